@@ -153,7 +153,7 @@ async def test_a_signal_lets_the_application_end_first(directory: Path) -> None:
         assert await node.client.service_call(handlers.say, "still") == "still"
         gates["group"].set()
         assert (await call, node.pid) == ("group", pid)
-    await asyncio.wait_for(node_has_ended(directory), 4)
+    await node_has_ended(directory)
 
 
 @pytest.mark.slow

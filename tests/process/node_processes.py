@@ -35,7 +35,8 @@ T = TypeVar("T")
 
 READY_WITHIN_S: Final = 60.0
 """Seconds on an idle machine of two cores; tests also run on busy ones."""
-STOPPED_WITHIN_S: Final = 5.0
+NO_SHUTDOWN_TIMEOUT: Final = 'shutdown-timeout = "1h"'
+"""A node with this key ends only if all its tasks stop by themselves."""
 COMMAND_WITHIN_S: Final = 60
 COMMAND_PAUSE_S: Final = 0.3
 """As long as a start of restatectl takes: a loop of commands leaves the processor to the nodes."""
@@ -176,7 +177,7 @@ class NodeProcess:
         """Send SIGTERM and return the outcome, including the time until the exit."""
         begun = monotonic()
         self.running.send_signal(signal.SIGTERM)
-        code = self.running.wait(STOPPED_WITHIN_S * 4)
+        code = self.running.wait(READY_WITHIN_S)
         return Outcome(code, "", self.last_lines(), monotonic() - begun)
 
     def ended(self) -> int:

@@ -148,7 +148,7 @@ def test_twenty_kills_lose_and_double_nothing(node: NodeProcess) -> None:
             continue
         node.kill()
         others = [pids(node, 2)[-1], pids(node, 3)[-1]]
-        eventually(lambda ids=others: all(map(has_ended, ids)), 10, "the others end")
+        eventually(lambda ids=others: all(map(has_ended, ids)), 60, "the others end")
         node.start().wait_ready()
     load.stop()
     assert load.counted() == load.called

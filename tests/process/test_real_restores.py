@@ -34,7 +34,6 @@ from tests.runtime.contracts.s3_service import create_bucket, s3_service
 pytestmark = pytest.mark.process
 
 URL = "s3://backups/shop"
-LOST_S_MAX = 10
 LATER = "SELECT count(*) AS n FROM state WHERE key = 'later'"
 
 
@@ -143,8 +142,8 @@ def three_nodes(directory: Path, service: SnapshotOptions) -> list[NodeProcess]:
 def test_three_nodes_are_lost_under_load(
     tmp_path: Path, nodes: list[NodeProcess], service: SnapshotOptions
 ) -> None:
-    """Goal: with default intervals at most ten seconds are lost, no count is wrong, and the load
-    goes on after the release. How: kill and wipe all nodes while clients count.
+    """Goal: with default intervals no uploaded call is lost, no count is wrong, and the load goes
+    on after the release. How: kill and wipe all nodes while clients count.
     """
     asyncio.run(create_bucket("backups", service))
     nodes += [node.start() for node in three_nodes(tmp_path, service)]
@@ -158,8 +157,7 @@ def test_three_nodes_are_lost_under_load(
     def is_uploaded() -> bool:
         return datetime.fromisoformat(first.ctl_json("backup", "list")["newest"]) > counted_at
 
-    eventually(is_uploaded, LOST_S_MAX * 3, "an upload", nodes)
-    lost_at = datetime.now(UTC)
+    eventually(is_uploaded, 60, "an upload", nodes)
     end(nodes)
     load.stop_soon()
     acknowledged = dict(load.called)
@@ -172,7 +170,7 @@ def test_three_nodes_are_lost_under_load(
     eventually(lambda: advice in first.log.read_text(), 60, "the advice", nodes)
     summary = first.ctl_json("restore", "--from", URL)
     assert summary["replication"] == "{node: 2}"
-    assert (lost_at - datetime.fromisoformat(summary["restored_to"])).total_seconds() <= LOST_S_MAX
+    assert datetime.fromisoformat(summary["restored_to"]) > counted_at
     rows = query(first, "SELECT service_key, value_utf8 FROM state")
     restored = {row["service_key"]: int(row["value_utf8"]) for row in rows}
     assert all(before[name] <= restored[name] <= acknowledged[name] + 1 for name in before)

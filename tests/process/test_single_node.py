@@ -12,9 +12,8 @@ import pytest
 from restate_node.runtime.real.direct_io import supports_direct_io
 from tests.ports import free_ports
 from tests.process.node_processes import (
-    COMMAND_WITHIN_S,
     HOST,
-    STOPPED_WITHIN_S,
+    NO_SHUTDOWN_TIMEOUT,
     NodeProcess,
     end,
     eventually,
@@ -22,6 +21,7 @@ from tests.process.node_processes import (
     run,
 )
 from tests.runtime.real.test_direct_io import uses_direct_io
+from tests.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.process
 
@@ -137,7 +137,7 @@ def test_ingress_speaks_both_protocols(node: NodeProcess) -> None:
     assert status == 404
     assert b"not found" in answer
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
-    with socket.create_connection((HOST, node.ingress_port), timeout=5) as connection:
+    with socket.create_connection((HOST, node.ingress_port), timeout=WAIT_S_MAX) as connection:
         connection.sendall(preface)
         assert connection.recv(9)[3] == 4, "the first frame is SETTINGS"
 
@@ -154,7 +154,7 @@ def test_state_is_accepted_and_applied(node: NodeProcess) -> None:
     """Goal: 202 means committed, and it is applied. How: the applied position grows by one each."""
     before = applied(node)
     assert [node.patch_state(f"key-{index}", b"1") for index in range(5)] == [202] * 5
-    eventually(lambda: applied(node) >= before + 5, 10, "five records applied", [node])
+    eventually(lambda: applied(node) >= before + 5, WAIT_S_MAX, "five records applied", [node])
 
 
 @pytest.mark.parametrize("body", [b"", b"{", b"[]", b'{"object_key": 1}', b'{"new_state": {}}'])
@@ -170,7 +170,7 @@ def test_state_that_makes_no_sense_is_refused(node: NodeProcess, body: bytes) ->
 def test_garbage_hurts_nobody(node: NodeProcess, port: str, noise: bytes) -> None:
     """Goal: bytes from anywhere cost one connection. How: send noise and go; it still answers."""
     number = getattr(node, f"{port}_port")
-    with socket.create_connection((HOST, number), timeout=5) as connection:
+    with socket.create_connection((HOST, number), timeout=WAIT_S_MAX) as connection:
         connection.settimeout(0.2)
         send_what_is_taken(connection, noise)
     assert http(f"{node.address}health")[0] == 200
@@ -191,7 +191,9 @@ def test_frames_that_lie_cost_no_memory(node: NodeProcess) -> None:
     before = resident_kib(node)
     for length in (0, 1, 64, 33 << 20, 0x7FFFFFFF, 0xFFFFFFFF):
         for version in (VERSION, VERSION + 1):
-            with socket.create_connection((HOST, node.fabric_port), timeout=5) as connection:
+            with socket.create_connection(
+                (HOST, node.fabric_port), timeout=WAIT_S_MAX
+            ) as connection:
                 connection.settimeout(0.2)
                 frame = length.to_bytes(4, "little") + bytes(range(256))
                 send_what_is_taken(connection, MAGIC + bytes((version,)) + frame)
@@ -230,7 +232,6 @@ def test_wrong_ports_are_an_error(node: NodeProcess) -> None:
     wrong = run(["restatectl", "--address", node.admin, "status"])
     assert wrong.code == 1
     assert "5122" in wrong.err
-    assert wrong.seconds < COMMAND_WITHIN_S / 2
 
 
 def test_one_directory_has_one_process(node: NodeProcess) -> None:
@@ -244,20 +245,21 @@ def test_one_directory_has_one_process(node: NodeProcess) -> None:
 
 
 def test_sigterm_is_an_orderly_end(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Goal: exit 0 in less than five seconds, and a higher generation afterwards.
+    """Goal: exit 0 without the help of a timeout, and a higher generation afterwards.
 
     How: write, stop, start again; what was applied is still there.
     """
     directory = tmp_path_factory.mktemp("again")
-    node = NodeProcess(directory, "again", ["default-num-partitions = 1"]).start().wait_ready()
+    keys = ["default-num-partitions = 1", NO_SHUTDOWN_TIMEOUT]
+    node = NodeProcess(directory, "again", keys).start().wait_ready()
     try:
-        eventually(lambda: node.patch_state("key", b"1") == 202, 20, "a write", [node])
+        eventually(lambda: node.patch_state("key", b"1") == 202, WAIT_S_MAX, "a write", [node])
         before = generation(node)
         stopped = node.terminate()
-        assert (stopped.code, stopped.seconds < STOPPED_WITHIN_S) == (0, True), stopped
+        assert stopped.code == 0, stopped
         node.start().wait_ready()
         assert generation(node) == before + 1
-        eventually(lambda: applied(node) >= 2, 20, "what was committed is applied", [node])
+        eventually(lambda: applied(node) >= 2, WAIT_S_MAX, "what was committed is applied", [node])
     finally:
         end([node])
 

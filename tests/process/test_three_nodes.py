@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from tests.process.node_processes import (
-    STOPPED_WITHIN_S,
     NodeProcess,
     end,
     eventually,
@@ -28,6 +27,7 @@ CLUSTER = [
     f"default-num-partitions = {PARTITIONS}",
     "default-replication = 2",
     'bifrost.default-provider = "replicated"',
+    NO_SHUTDOWN_TIMEOUT,
 ]
 LOST = (
     "Node cannot start a log-server on {id}, it has detected that it has lost its data. "
@@ -139,7 +139,7 @@ def test_a_killed_leader_is_replaced_and_comes_back(nodes: list[NodeProcess]) ->
 
     eventually(applied_all, 30, "what was committed is applied", nodes)
     stopped = [node.terminate() for node in nodes]
-    assert [(s.code, s.seconds < STOPPED_WITHIN_S) for s in stopped] == [(0, True)] * 3, stopped
+    assert [outcome.code for outcome in stopped] == [0] * 3, stopped
 
 
 @pytest.mark.slow

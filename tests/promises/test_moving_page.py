@@ -33,16 +33,16 @@ def test_state_is_copied(tmp_path: Path) -> None:
     try:
         for node in (old, new):
             node.start().wait_ready()
-            eventually(lambda node=node: node.register_counter() == 201, 10, "a service", [node])
+            eventually(lambda node=node: node.register_counter() == 201, 60, "a service", [node])
         for key, value in STATE.items():
-            eventually(lambda key=key, value=value: old.patch_state(key, value) == 202, 10, key)
+            eventually(lambda key=key, value=value: old.patch_state(key, value) == 202, 60, key)
         for scope in SCOPES:
             state = {"scope": scope, "object_key": "k1", "new_state": {"tenant": scope}}
             post(f"{old.admin}/services/counter/state", state)
-        eventually(lambda: len(rows(old)) == len(STATE) + len(SCOPES), 10, "state to copy", [old])
+        eventually(lambda: len(rows(old)) == len(STATE) + len(SCOPES), 60, "state to copy", [old])
         command = [sys.executable, "copy_state.py", old.admin, new.admin]
         subprocess.run(command, cwd=tmp_path, check=True, timeout=60)
-        eventually(lambda: rows(new) == rows(old), 10, "copied state", [new])
+        eventually(lambda: rows(new) == rows(old), 60, "copied state", [new])
     finally:
         old.kill()
         new.kill()

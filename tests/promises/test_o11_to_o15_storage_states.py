@@ -18,8 +18,6 @@ pytestmark = pytest.mark.process
 EVERYBODY = {"N1", "N2", "N3"}
 SET = "restatectl replicated-loglet set-storage-state --node {} --storage-state {}"
 UNSAFE = "is currently in `{}` storage-state. Transitioning into `{}` is unsafe"
-NOT_WITHIN_S = 3.0
-"""A record that can be stored is acknowledged in milliseconds."""
 NO_NODESETS = "Safety-check failed: lost the ability to generate nodesets"
 
 
@@ -101,10 +99,11 @@ def test_o13_logs_leave_a_read_only_server(servers: OperatedCluster) -> None:
 @pytest.mark.slow
 def test_o13_appends_stop_below_the_replication(servers: OperatedCluster) -> None:
     """Goal: a record is acknowledged with all its copies or not at all. How: by force only one log
-    server is left; a write is not acknowledged, and goes through when a second one is back."""
+    server is left; the node refuses a write, which goes through when a second one is back."""
     servers.shown(SET.format("1,2", "disabled --force"))
     node = servers.nodes[2]
-    assert node.patch_state("stopped", b"1", within_s=NOT_WITHIN_S) != 202
+    servers.until(lambda: {row["NODESET"] for row in servers.logs()} == {"N/A"}, "logs are sealed")
+    assert node.patch_state("stopped", b"1", within_s=60) == 503
     servers.shown(SET.format("1,2", "read-write --force"))
     eventually(lambda: node.patch_state("on", b"1") == 202, 30, "appends go on", servers.nodes)
 

@@ -8,7 +8,9 @@ import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -28,8 +30,7 @@ from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
 from tests.ports import free_ports
 from tests.waiting import until
 
-QUICK = Timeouts(connect_ms=150, request_ms=2_000)
-PATIENT = Timeouts(connect_ms=30_000)
+PATIENT = Timeouts(connect_ms=30_000, request_ms=30_000)
 
 
 def dead_address() -> str:
@@ -37,7 +38,7 @@ def dead_address() -> str:
     return f"http://127.0.0.1:{free_ports(1)[0]}/"
 
 
-def cluster(*addresses: str, single: bool = False, timeouts: Timeouts = QUICK) -> ClusterClient:
+def cluster(*addresses: str, single: bool = False, timeouts: Timeouts = PATIENT) -> ClusterClient:
     """A cluster with a fixed order of choices."""
     return ClusterClient(
         parse_addresses(list(addresses)), timeouts, single=single, rng=random.Random(0)
@@ -89,8 +90,9 @@ async def test_an_older_copy_is_better_than_none() -> None:
             assert (await found.nodes_configuration()).version == 3
 
 
-async def test_nobody_answers() -> None:
-    """Goal: each address with its reason. How: two dead addresses and an unknown host."""
+async def test_nobody_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: each address with its reason. How: two dead addresses, and a clock that leaps."""
+    monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=count(step=20).__next__))
     first, second = dead_address(), dead_address()
     async with cluster(first, second) as found:
         with pytest.raises(CtlError) as caught:
@@ -106,7 +108,7 @@ async def test_a_node_that_does_not_listen_yet_is_asked_again() -> None:
     attempt was refused.
     """
     address = dead_address()
-    async with cluster(address, timeouts=PATIENT) as found:
+    async with cluster(address) as found:
         with pytest.raises(CallFailed, match="connection refused"):
             await found.call(found.node_client(found.addresses[0]), NodeCtlSvc.GetIdent, Empty())
         async with FakeNode(1, listen=address.removeprefix("http://").rstrip("/")) as node:
@@ -116,7 +118,7 @@ async def test_a_node_that_does_not_listen_yet_is_asked_again() -> None:
 
 async def test_a_node_that_has_just_started_is_asked_again() -> None:
     """Goal: as above, for a node that listens but has not joined. How: it joins when asked."""
-    async with FakeNode(1) as node, cluster(node.address, timeouts=PATIENT) as found:
+    async with FakeNode(1) as node, cluster(node.address) as found:
         node.ident.age_s = 0
         asked = asyncio.create_task(found.nodes_configuration())
         await until(lambda: node.calls["GetIdent"])
@@ -166,7 +168,7 @@ async def test_a_silent_node_does_not_hold_up_the_majority(
         first.knows(nodes, one_log(4))
         second.knows(nodes, one_log(5))
         async with cluster(first.address, timeouts=Timeouts(60_000, 60_000)) as found:
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(30):
                 assert (await found.logs()).version == 5
 
 
@@ -206,7 +208,8 @@ async def test_unix_sockets(tmp_path: Path) -> None:
 )
 async def test_other_servers_are_recognised(reply: bytes | None, reason: str) -> None:
     """Goal: a wrong port says so. How: a web server, and a server that never speaks."""
-    async with raw_server(reply) as address, cluster(address) as found:
+    timeouts = PATIENT if reply else Timeouts(connect_ms=150)
+    async with raw_server(reply) as address, cluster(address, timeouts=timeouts) as found:
         with pytest.raises(CtlError) as caught:
             await found.nodes_configuration()
     assert f"{address}: {reason}" in str(caught.value)
@@ -233,7 +236,7 @@ async def test_slow_nodes_run_into_the_request_timeout() -> None:
 
     node = FakeNode(1)
     node.on(MetadataProxySvc.Get, wait)
-    async with node, cluster(node.address, timeouts=Timeouts(1_000, 50)) as found:
+    async with node, cluster(node.address, timeouts=Timeouts(30_000, 50)) as found:
         node_client = found.node_client(parse_address(node.address))
         with pytest.raises(CallFailed, match="no answer within 50 ms") as caught:
             await found.call(node_client, MetadataProxySvc.Get, GetRequest(key="x"))

@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.runtime.ports import FrameConnection, Swimlane, Unreachable
 from tests.runtime.contracts.conftest import FRAME_LIMITS, Link
+from tests.waiting import WAIT_S_MAX
 
 
 class Inbox:
@@ -29,7 +30,7 @@ class Inbox:
         self._changed.set()
 
     async def until(self, frames: int = 0, lost: int = 0) -> None:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S_MAX):
             while len(self.frames) < frames or len(self.lost) < lost:
                 self._changed.clear()
                 await self._changed.wait()
@@ -133,7 +134,7 @@ async def test_drained_returns_when_the_peer_has_taken_the_backlog(link: Link) -
     for _ in range(8):
         connection.send(b"x" * 1_500_000)
     assert connection.unsent_bytes > 0
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S_MAX):
         await connection.drained()
     assert connection.unsent_bytes < 4 * 1024 * 1024
     await server.inbox.until(frames=9)

@@ -22,6 +22,7 @@ from restate_node.runtime.real.loop import (
     StallCause,
     run,
 )
+from tests.waiting import WAIT_S_MAX
 
 QUICK = LoopWatchdogOptions(tick_ms=5, late_ms_max=20, hang_ms=20)
 
@@ -52,7 +53,7 @@ async def test_a_stall_is_reported_with_its_culprit(
     watchdog.start()
     await asyncio.sleep(0)
     hold(0.6)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S_MAX):
         stall = await reported
     watchdog.stop()
     watchdog.stop()
@@ -79,7 +80,7 @@ async def test_a_stall_inside_a_tick_is_reported(
     watchdog = LoopWatchdog(lambda stall: reported.done() or reported.set_result(stall), QUICK)
     watchdog.start()
     try:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S_MAX):
             assert (await reported).cause is StallCause.WORK
     finally:
         watchdog.stop()
@@ -103,7 +104,7 @@ async def test_a_stall_keeps_no_values() -> None:
     watchdog.start()
     await asyncio.sleep(0)
     found = hold()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S_MAX):
         assert hold.__name__ in (await reported).stack
     watchdog.stop()
     assert found() is None

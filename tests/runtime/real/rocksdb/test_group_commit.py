@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
+from tests.waiting import WAIT_S_MAX
 
 
 class SlowDisk:
@@ -21,7 +22,7 @@ class SlowDisk:
 
     def commit(self) -> None:
         self.started.release()
-        assert self.allowed.acquire(timeout=5)
+        assert self.allowed.acquire(timeout=WAIT_S_MAX)
         if self.error is not None:
             raise self.error
 

@@ -30,6 +30,7 @@ from restate_node.runtime.real.rocksdb import column_family as rocksdb_family
 from restate_node.runtime.real.rocksdb.files import KEPT_SUFFIX
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import UNLOGGED_BYTES, RocksStore, store_error
+from tests.waiting import WAIT_S_MAX, until
 
 LOG = StoreOptions(("data", "metadata"), write_buffer_bytes=1 << 20)
 NO_LOG = StoreOptions(("data", "metadata"), write_ahead_log=False, write_buffer_bytes=1 << 20)
@@ -286,10 +287,10 @@ async def test_a_reopening_waits_for_a_hung_disk(tmp_path: Path, monkeypatch) ->
     """Goal: the loop runs, and the store opens after the hang. How: `fsync` waits for the loop."""
     store = RocksStore(tmp_path / "store", LOG, StoreMemory())
     await store.close()
-    has_recovered = threading.Event()
-    monkeypatch.setattr(os, "fsync", lambda _: has_recovered.wait(2))
+    hangs, has_recovered = threading.Event(), threading.Event()
+    monkeypatch.setattr(os, "fsync", lambda _: hangs.set() or has_recovered.wait(WAIT_S_MAX))
     reopening = asyncio.create_task(store.reopen())
-    await asyncio.wait([reopening], timeout=0.05)
+    await until(hangs.is_set)
     assert not store.is_open
     has_recovered.set()
     await reopening
@@ -343,7 +344,7 @@ async def test_a_store_that_is_behind_asks_for_a_pause(tmp_path: Path) -> None:
     with pytest.raises(StoreBusy):
         for written in range(5000):
             put(store, b"%06d" % written, b"x" * 30_000)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S_MAX):
         while True:
             try:
                 put(store, b"again", b"v")

@@ -18,6 +18,7 @@ from restate_node.runtime.real.sockets.data_plane import (
     parse_address,
 )
 from tests.runtime.contracts.conftest import _Listener  # pyright: ignore[reportPrivateUsage]
+from tests.waiting import WAIT_S_MAX
 
 
 @pytest.mark.parametrize(
@@ -102,7 +103,7 @@ async def test_many_frames_of_one_read_come_in_one_call() -> None:
     async with raw_client(plane) as (_, writer):
         writer.write(b"RSTN\x01" + b"\x02\x00\x00\x00ab" * 100)
         writer.write_eof()
-        await asyncio.wait_for(frames.lost.wait(), 5)
+        await asyncio.wait_for(frames.lost.wait(), WAIT_S_MAX)
     assert frames.calls == [[b"ab"] * 100]
 
 
@@ -111,7 +112,7 @@ async def test_half_a_preface_is_no_connection() -> None:
     plane = DataPlane(DataPlaneOptions(connect_timeout_ms=20))
     async with raw_client(plane) as (reader, writer):
         writer.write(b"RSTN")
-        assert await asyncio.wait_for(reader.read(), 5) == b""
+        assert await asyncio.wait_for(reader.read(), WAIT_S_MAX) == b""
 
 
 async def test_bytes_may_arrive_one_by_one() -> None:
@@ -125,7 +126,7 @@ async def test_bytes_may_arrive_one_by_one() -> None:
             writer.write(bytes((byte,)))
             await asyncio.sleep(0.0005)
         writer.write_eof()
-        await asyncio.wait_for(frames.lost.wait(), 5)
+        await asyncio.wait_for(frames.lost.wait(), WAIT_S_MAX)
     assert [frame for call in frames.calls for frame in call] == [b"ab", b"", b"c"]
 
 
@@ -138,7 +139,7 @@ async def test_strangers_are_hung_up_on(greeting: bytes) -> None:
     plane.accept(frames.accept)
     async with raw_client(plane) as (reader, writer):
         writer.write(greeting)
-        assert await asyncio.wait_for(reader.read(), 5) == b""
+        assert await asyncio.wait_for(reader.read(), WAIT_S_MAX) == b""
     assert frames.calls == []
 
 

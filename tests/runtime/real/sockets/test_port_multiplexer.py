@@ -26,7 +26,7 @@ from restate_node.runtime.real.sockets.port_multiplexer import (
 )
 from restate_node.wire.pb import node_ctl_svc_pb2
 from restate_node.wire.pb.methods import NodeCtlSvc
-from tests.waiting import until
+from tests.waiting import WAIT_S_MAX, until
 
 LOCAL = ListenAddress("127.0.0.1", 0)
 NODE = "restate.node_ctl_svc.NodeCtlSvc"
@@ -72,7 +72,7 @@ async def connect(
 async def read_all(reader: asyncio.StreamReader) -> bytes:
     """Read until the peer closes or resets the connection."""
     with suppress(ConnectionResetError):
-        return await asyncio.wait_for(reader.read(), 5)
+        return await asyncio.wait_for(reader.read(), WAIT_S_MAX)
     return b""
 
 
@@ -97,9 +97,9 @@ def test_frames_go_to_the_data_plane(runner: asyncio.Runner) -> None:
                 for part in parts:
                     writer.write(part)
                     await asyncio.sleep(0)
-                assert await asyncio.wait_for(reader.readexactly(9), 5) == b"RSTNHELLO"
+                assert await asyncio.wait_for(reader.readexactly(9), WAIT_S_MAX) == b"RSTNHELLO"
                 writer.write(b" again")
-                assert await asyncio.wait_for(reader.readexactly(6), 5) == b" AGAIN"
+                assert await asyncio.wait_for(reader.readexactly(6), WAIT_S_MAX) == b" AGAIN"
                 writer.close()
                 await writer.wait_closed()
             assert multiplexer.unidentified_count == 0
@@ -111,7 +111,7 @@ def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) 
     """Goal: HTTP/1.1 and gRPC on the node's port. How: http.client and grpcio at once."""
 
     def get_health(port: int) -> tuple[int, bytes]:
-        client = http.client.HTTPConnection("127.0.0.1", port, timeout=5)
+        client = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_S_MAX)
         client.request("GET", "/health")
         response = client.getresponse()
         answer = (response.status, response.read())
@@ -148,7 +148,7 @@ def test_those_who_come_at_once_are_let_in_at_once(runner: asyncio.Runner) -> No
         multiplexer = PortMultiplexer(LOCAL, Echo, Echo)
         async with running(multiplexer):
             address = (multiplexer.bound.host, multiplexer.bound.port)
-            crowd = [socket.create_connection(address, timeout=5) for _ in range(100)]
+            crowd = [socket.create_connection(address, timeout=WAIT_S_MAX) for _ in range(100)]
             turns = 0
             while multiplexer.unidentified_count < len(crowd):
                 await asyncio.sleep(0)
@@ -214,7 +214,7 @@ def test_silent_connections_give_their_places(runner: asyncio.Runner) -> None:
             assert multiplexer.unidentified_count == 2
             for reader, writer in peers[1:]:
                 writer.write(FRAME_MAGIC)
-                assert await asyncio.wait_for(reader.readexactly(4), 5) == FRAME_MAGIC
+                assert await asyncio.wait_for(reader.readexactly(4), WAIT_S_MAX) == FRAME_MAGIC
             for _, writer in peers:
                 writer.close()
 
@@ -237,7 +237,7 @@ async def test_an_acceptor_that_fails_costs_one_connection() -> None:
         assert [log["log_level"] for log in logs] == ["error"]
         reader, writer = await connect(multiplexer)
         writer.write(FRAME_MAGIC)
-        assert await asyncio.wait_for(reader.readexactly(4), 5) == FRAME_MAGIC
+        assert await asyncio.wait_for(reader.readexactly(4), WAIT_S_MAX) == FRAME_MAGIC
         writer.close()
 
 
