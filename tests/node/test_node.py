@@ -204,7 +204,7 @@ def damage(volume: SimVolume) -> None:
 def test_lost_records_are_noticed_and_stop_the_node(lose: Callable[[SimVolume], None]) -> None:
     """Goal: a log server that lost its data, or the newest of it, must not come back as if whole.
 
-    How: remove its log store or damage its end, start: it ends with the operations page's line, the
+    How: remove its log store or damage its end, start: it ends with Restate's documented line, the
     state is data-loss, and the next start is refused with the same line.
     """
     line = (

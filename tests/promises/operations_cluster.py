@@ -1,5 +1,7 @@
-"""A cluster of real nodes that is operated with the commands of the operations page, as written
-there.
+"""A cluster of real nodes that is operated with the commands of Restate's cluster guide.
+
+That guide is "Operating Clusters", https://docs.restate.dev/operate/clusters. The tests that use
+this module call it "the page".
 
     cluster.page("restatectl replicated-loglet servers")       the first living node answers
     cluster.write("before")                                    acknowledged writes to all partitions

@@ -3,7 +3,7 @@
     NODE  GEN  NAME    ADDRESS                 ROLES
     N1    6    node-1  http://127.0.0.1:5122/  admin | worker
 
-Columns are distinguished by two blanks or more, as on the operations page; a cell is never empty.
+Two blanks or more separate columns, as in Restate's cluster guide; a cell is never empty.
 """
 
 from __future__ import annotations

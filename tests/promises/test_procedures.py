@@ -1,4 +1,4 @@
-"""The troubleshooting procedures of the operations page, run command by command.
+"""The troubleshooting procedures of Restate's cluster guide, run command by command.
 
 Each is a script that a person can run too, with the programs of this installation on the path:
 

@@ -1,4 +1,4 @@
-"""The operations page with default options, where each node has a machine of its own."""
+"""Restate's cluster guide with default options, where each node has a machine of its own."""
 
 from __future__ import annotations
 

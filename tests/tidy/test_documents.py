@@ -18,6 +18,7 @@ from restate_node.types.options.settings import walk
 from tests.tidy.sources import ROOT
 
 FOLDERS = ("", "docs/", "docs/contributing/", "docker/", "examples/")
+FOLDERS += ("benchmarks/", "config/", "tests/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
 ]

@@ -1,4 +1,4 @@
-"""Tables of the operations page, line by line, from values and messages."""
+"""Tables of Restate's cluster guide, line by line, from values and messages."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def node(number: int, generation: int, port: int, state: StorageState, *extra: R
 
 
 def three_nodes(version: int = 21, third: StorageState = StorageState.READ_WRITE):
-    """The cluster of the operations page."""
+    """The cluster of Restate's cluster guide."""
     ready = StorageState.READ_WRITE
     members = [
         node(1, 6, 5122, ready, Role.ADMIN),
@@ -106,7 +106,7 @@ TWO_LOGS = logs_of(8, {0: Chain((segment(0, 5, 61),)), 10: Chain((segment(10, 4,
 
 
 def test_nodes_list_is_that_of_the_page() -> None:
-    """Goal: the first table of the operations page, plus liveness. How: compare every line."""
+    """Goal: the first table of Restate's cluster guide, plus liveness. How: compare every line."""
     alive = {PlainNodeId(1): True, PlainNodeId(2): False}
     core = "log-server | metadata-server | worker"
     assert text_of(nodes.list_report(three_nodes(), alive)) == [

@@ -156,7 +156,7 @@ def test_unknown_ids_are_named_with_the_known_ones() -> None:
     ],
 )
 def test_durations_are_spelt_out(duration_ms: int, text: str) -> None:
-    """Goal: the durations of the operations page. How: its examples and the edges."""
+    """Goal: the durations of Restate's cluster guide. How: its examples and the edges."""
     assert precise(duration_ms) == text
 
 

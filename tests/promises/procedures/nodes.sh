@@ -5,7 +5,7 @@
 #   start 1 / stop 1 / ready 1     SIGTERM stops; ready waits for the ready line of this life
 #   aborts 1 TEXT                  it must end by itself and say TEXT
 #   says 1 TEXT                    it must say TEXT in this life, and go on
-#   ctl COMMAND...                 restatectl as on the operations page; must succeed
+#   ctl COMMAND...                 restatectl as in Restate's cluster guide; must succeed
 #   until_shows PATTERN COMMAND... the same, repeated until it prints PATTERN
 #   write_state KEY                an acknowledged write
 

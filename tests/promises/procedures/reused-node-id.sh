@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# "A node id was used again" of the operations page, command by command.
+# "A node id was used again" of Restate's cluster guide, command by command.
 source "$(dirname "${BASH_SOURCE[0]}")/nodes.sh"
 LINE='Node cannot start a log-server on N3, it has detected that it has lost its data. storage-state is `data-loss`'
 REPLICATION=2

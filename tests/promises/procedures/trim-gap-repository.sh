@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# "Trim gap: recovery procedure" of the operations page, steps 1 to 3, command by command.
+# "Trim gap: recovery procedure" of Restate's cluster guide, steps 1 to 3, command by command.
 # The object store is moto's; any other one that honours conditional puts would do.
 source "$(dirname "${BASH_SOURCE[0]}")/nodes.sh"
 source "$(dirname "${BASH_SOURCE[0]}")/trim-gap.sh"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# "Trim gap: recovery procedure" of the operations page, step 2b, command by command: the snapshot
+# "Trim gap: recovery procedure" of Restate's cluster guide, step 2b, command by command:
+# the snapshot
 # travels by hand.
 source "$(dirname "${BASH_SOURCE[0]}")/nodes.sh"
 source "$(dirname "${BASH_SOURCE[0]}")/trim-gap.sh"

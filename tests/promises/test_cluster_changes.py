@@ -1,4 +1,4 @@
-"""Promises O7, O8 and O10 of the operations page: changes of the size and the configuration."""
+"""Changes of a cluster's size and configuration, as in Restate's cluster guide."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def _read(descriptor: int) -> bytes:
         return b""
 
 
-def test_o7_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
+def test_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
     """Goal: nothing changes before a user has seen the plan and confirmed it. How: on a terminal
     answer no, with `--log-replication 3`; then without any input; then yes, and watch the logs and
     partitions follow while writes go on."""
@@ -107,7 +107,7 @@ def test_o7_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
     trio.settle().write("after")
 
 
-def test_o7_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
+def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     """Goal: an operator's mistake cannot stop a log. How: more copies than nodes, invalid values, a
     change of the fixed number of partitions; nothing may change."""
     before = calm.shown("restatectl config get")
@@ -128,7 +128,7 @@ def test_o7_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     assert calm.shown("restatectl config get") == before
 
 
-def test_o8_growing_from_one_node(single: OperatedCluster) -> None:
+def test_growing_from_one_node(single: OperatedCluster) -> None:
     """Goal: the page's three steps. How: one node with data; two more that know its address join
     under ids of their own; raising the replication spreads logs and partitions, and the first node
     may then fail without a loss."""
@@ -158,7 +158,7 @@ def test_o8_growing_from_one_node(single: OperatedCluster) -> None:
     single.write("without the first")
 
 
-def test_o10_log_servers_become_read_write_by_themselves(calm: OperatedCluster) -> None:
+def test_log_servers_become_read_write_by_themselves(calm: OperatedCluster) -> None:
     """Goal: a new log server needs no operator. How: one that cannot create its log store has
     joined and stays provisioning; without the obstacle it becomes read-write on its next start."""
     node = calm.add(roles=["log-server"], name="late")

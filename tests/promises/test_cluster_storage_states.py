@@ -1,6 +1,6 @@
-"""Promises O11, O12, O13 and O15 of the operations page: storage states of log servers.
+"""The storage states of log servers, as in Restate's cluster guide.
 
-O14, a log server that lost its data, has a file of its own.
+`test_cluster_lost_data.py` covers a log server that lost its data.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def wait_for_nodesets(cluster: OperatedCluster, wanted: set[str]) -> None:
 
 
 @pytest.mark.slow
-def test_o11_six_states(servers: OperatedCluster) -> None:
+def test_six_states(servers: OperatedCluster) -> None:
     """Goal: every state can be set and is shown, and only read-write servers get new segments. How:
     N3 goes through all of them by force; records are acknowledged in each."""
     for state in ("read-only", "gone", "data-loss", "disabled", "provisioning"):
@@ -63,7 +63,7 @@ def test_o11_six_states(servers: OperatedCluster) -> None:
     wait_for_nodesets(servers, EVERYBODY)
 
 
-def test_o12_two_spellings(servers: OperatedCluster) -> None:
+def test_two_spellings(servers: OperatedCluster) -> None:
     """Goal: the page's command and its present name do the same. How: one sets read-only, the other
     read-write, for one node and for two, by number and by id; each says what it did."""
     there = servers.shown(SET.format(1, "read-only"))
@@ -76,7 +76,7 @@ def test_o12_two_spellings(servers: OperatedCluster) -> None:
     assert "Node N2 storage-state updated from read-write to read-write\n" in again
 
 
-def test_o13_logs_leave_a_read_only_server(servers: OperatedCluster) -> None:
+def test_logs_leave_a_read_only_server(servers: OperatedCluster) -> None:
     """Goal: the control plane empties a server, warns when little is left, and refuses to break the
     logs. How: N1 of three becomes read-only, then N2 is to; writes never stop, and N1 returns."""
     servers.write("before")
@@ -97,7 +97,7 @@ def test_o13_logs_leave_a_read_only_server(servers: OperatedCluster) -> None:
 
 
 @pytest.mark.slow
-def test_o13_appends_stop_below_the_replication(servers: OperatedCluster) -> None:
+def test_appends_stop_below_the_replication(servers: OperatedCluster) -> None:
     """Goal: a record is acknowledged with all its copies or not at all. How: by force only one log
     server is left; the node refuses a write, which goes through when a second one is back."""
     servers.shown(SET.format("1,2", "disabled --force"))
@@ -108,7 +108,7 @@ def test_o13_appends_stop_below_the_replication(servers: OperatedCluster) -> Non
     eventually(lambda: node.patch_state("on", b"1") == 202, 30, "appends go on", servers.nodes)
 
 
-def test_o15_transitions_that_need_force(servers: OperatedCluster) -> None:
+def test_transitions_that_need_force(servers: OperatedCluster) -> None:
     """Goal: nothing dangerous by mistake. How: every change that is not one of the safe ones is
     refused with the reason and changes nothing; --force does it."""
     for state in ("disabled", "data-loss", "gone", "provisioning"):

@@ -1,4 +1,4 @@
-"""Promise O16 of the operations page: a replica that cannot bridge a trim gap says why, and waits.
+"""As in Restate's cluster guide, a replica that cannot bridge a trim gap says why, and waits.
 
 The recovery, command by command, is `procedures/trim-gap.sh`.
 """
@@ -27,7 +27,7 @@ NO_SNAPSHOT = "A log trim gap was encountered, but no snapshot is available for 
 TOO_OLD = "The latest available snapshot is from an LSN before the target LSN!"
 
 
-def test_o16_three_lines(empty: OperatedCluster, tmp_path: Path, monkeypatch) -> None:
+def test_three_lines(empty: OperatedCluster, tmp_path: Path, monkeypatch) -> None:
     """Goal: no record is ever skipped, and each cause has its line. How: a worker without its
     store, its log trimmed: first without a repository, then with an empty one, then with a snapshot
     from below the trim point. One from above it ends the waiting; both replicas are then equal."""

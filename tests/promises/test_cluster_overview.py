@@ -1,4 +1,4 @@
-"""Promises O1 to O6 and O9 of the operations page: what an operator sees of a healthy cluster.
+"""What an operator sees of a healthy cluster, as in Restate's cluster guide.
 
 The titles and texts are those of the page; one cluster serves them all.
 """
@@ -20,7 +20,7 @@ EVERYBODY = ["N1", "N2", "N3"]
 HEADER = [" Logs Provider: replicated", " Log replication: {node: 2}", " Nodeset size: 0"]
 
 
-def test_o1_status_is_one_overview(calm: OperatedCluster) -> None:
+def test_status_is_one_overview(calm: OperatedCluster) -> None:
     """Goal: one command shows nodes, roles, leaders, log membership and metadata. How: compare its
     counts with those that the partitions and the nodesets imply."""
     titles = "NODE-ID  NAME  UPTIME  METADATA  LEADER  FOLLOWER  NODESET-MEMBER  SEQUENCER  ROLES"
@@ -34,7 +34,7 @@ def test_o1_status_is_one_overview(calm: OperatedCluster) -> None:
 
 
 @pytest.mark.parametrize("option", ["--address", "--addresses", "--server", "-s"])
-def test_o2_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None:
+def test_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None:
     """Goal: the page's option and its other names. How: each names one node, alone behind the
     command and beside a dead address before it; the variable would lead nowhere."""
     port = calm.nodes[1].fabric_port
@@ -45,7 +45,7 @@ def test_o2_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> N
         assert [row["NODE"] for row in table(outcome.out, NODES)] == EVERYBODY
 
 
-def test_o2_addresses_of_sockets_and_variables(calm: OperatedCluster) -> None:
+def test_addresses_of_sockets_and_variables(calm: OperatedCluster) -> None:
     """Goal: a node is reached without a port, and without an option. How: its Unix socket; the
     variable; and an address without a listener, which the error must name."""
     socket = calm.nodes[0].data / "node-1" / "fabric.sock"
@@ -59,7 +59,7 @@ def test_o2_addresses_of_sockets_and_variables(calm: OperatedCluster) -> None:
     assert "127.0.0.1:1" in unreachable.refused()
 
 
-def test_o3_nodes_list(calm: OperatedCluster) -> None:
+def test_nodes_list(calm: OperatedCluster) -> None:
     """Goal: the list shows each node with generation, address and roles. How: compare with the
     started nodes; the founder is in its second generation."""
     shown = calm.shown("restatectl nodes list")
@@ -73,7 +73,7 @@ def test_o3_nodes_list(calm: OperatedCluster) -> None:
     assert {row["ROLES"] for row in rows} == {ROLES}
 
 
-def test_o4_logs_list(calm: OperatedCluster) -> None:
+def test_logs_list(calm: OperatedCluster) -> None:
     """Goal: the header of the page, and each log's open segment. How: what two logs that are kept
     twice among three log servers must show."""
     lines = calm.shown("restatectl logs list").splitlines()
@@ -90,7 +90,7 @@ def test_o4_logs_list(calm: OperatedCluster) -> None:
         assert int(row["FROM-LSN"]) >= 1
 
 
-def test_o4_logs_describe(calm: OperatedCluster) -> None:
+def test_logs_describe(calm: OperatedCluster) -> None:
     """Goal: the same table without arguments, and the whole chain of a log by its id. How: compare
     with the list; the marked segment is the open one."""
     shown = calm.shown("restatectl logs describe")
@@ -102,7 +102,7 @@ def test_o4_logs_describe(calm: OperatedCluster) -> None:
     assert [words[4] for words in marked] == [calm.logs()[0]["LOGLET-ID"]]
 
 
-def test_o5_partitions_list(calm: OperatedCluster) -> None:
+def test_partitions_list(calm: OperatedCluster) -> None:
     """Goal: each replica, what it does and how far it is. How: one leader and one follower for each
     partition, without lag, in the leader's epoch."""
     shown = calm.shown("restatectl partitions list")
@@ -122,7 +122,7 @@ def test_o5_partitions_list(calm: OperatedCluster) -> None:
     assert "Dead nodes" not in shown
 
 
-def test_o6_config_get(calm: OperatedCluster) -> None:
+def test_config_get(calm: OperatedCluster) -> None:
     """Goal: the configuration is printed as the page shows it. How: the whole text."""
     assert calm.shown("restatectl config get").splitlines() == [
         "⚙️ Cluster Configuration",
@@ -133,7 +133,7 @@ def test_o6_config_get(calm: OperatedCluster) -> None:
 
 
 @pytest.mark.parametrize("spelling", ["list-servers", "servers"])
-def test_o9_replicated_loglet_servers(calm: OperatedCluster, spelling: str) -> None:
+def test_replicated_loglet_servers(calm: OperatedCluster, spelling: str) -> None:
     """Goal: the log servers, their state, their loglets, under both names. How: compare with the
     nodesets of `logs list`."""
     shown = calm.shown(f"restatectl replicated-loglet {spelling}")

@@ -1,4 +1,4 @@
-"""Promise O20 of the operations page: dead nodes are shown, and what they led moves."""
+"""Dead nodes are shown, and their leaders move, as in Restate's cluster guide."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.process
 LONG_AGO = re.compile(r"(\d+ \w+, )*(\d+ seconds? and )?\d+ (ms|seconds?|minutes?) ago")
 
 
-def test_o20_a_dead_node_is_listed_and_its_leaders_move(trio: OperatedCluster) -> None:
+def test_a_dead_node_is_listed_and_its_leaders_move(trio: OperatedCluster) -> None:
     """Goal: an operator sees which node is dead and for how long, and the cluster keeps working.
     How: kill -9 a node that leads; watch the list, the leaders, `status`; start it again."""
     led = trio.leaders()

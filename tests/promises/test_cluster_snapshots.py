@@ -1,4 +1,4 @@
-"""Promises O17, O18 and O19 of the operations page: snapshots are published, carried, started from.
+"""Snapshots are published, copied and started from, as in Restate's cluster guide.
 
 The object store is moto's, on this machine.
 """
@@ -94,7 +94,7 @@ def archived(cluster: OperatedCluster) -> dict[str, int]:
     return {row["ID"]: int(row["ARCHIVED"]) for row in rows if row["ARCHIVED"] != "-"}
 
 
-def test_o17_snapshots_in_a_bucket(empty: OperatedCluster, bucket: Bucket) -> None:
+def test_snapshots_in_a_bucket(empty: OperatedCluster, bucket: Bucket) -> None:
     """Goal: snapshots on request, by id, range, option and all, in the tree of the page; and by
     themselves after a number of records. How: look into the bucket; ARCHIVED follows."""
     empty.replication = 1
@@ -121,7 +121,7 @@ def test_o17_snapshots_in_a_bucket(empty: OperatedCluster, bucket: Bucket) -> No
     eventually(by_itself, PUBLISHED_WITHIN_S, "ARCHIVED moves", empty.nodes)
 
 
-def test_o18_directories_that_are_merged(empty: OperatedCluster, tmp_path: Path) -> None:
+def test_directories_that_are_merged(empty: OperatedCluster, tmp_path: Path) -> None:
     """Goal: step 2b, without an object store. How: two nodes lead a partition each and publish it
     to directories of their own; the contents of both are copied to a third, which starts from
     them although the logs are trimmed."""
@@ -155,7 +155,7 @@ def test_o18_directories_that_are_merged(empty: OperatedCluster, tmp_path: Path)
     assert said.count("Downloaded partition snapshot") == 2, said
 
 
-def test_o19_starting_from_a_snapshot(empty: OperatedCluster, bucket: Bucket) -> None:
+def test_starting_from_a_snapshot(empty: OperatedCluster, bucket: Bucket) -> None:
     """Goal: step 3: with the repository configured the affected node starts and joins. How: a
     worker lost its store, its log is trimmed up to a snapshot; afterwards both replicas are
     equal."""

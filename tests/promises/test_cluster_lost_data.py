@@ -1,4 +1,4 @@
-"""Promise O14 of the operations page: a log server that finds no data does not pretend it never
+"""As in Restate's cluster guide, a log server that finds no data does not pretend it never
 had any, and neither does the node whose id was taken.
 
 The whole procedure, command by command, is `procedures/reused-node-id.sh`.
@@ -32,7 +32,7 @@ def aborts(node: NodeProcess, name: str) -> None:
     assert re.search(LINE.format(name), said, re.MULTILINE), said
 
 
-def test_o14_a_node_id_that_was_used_again(trio: OperatedCluster) -> None:
+def test_a_node_id_that_was_used_again(trio: OperatedCluster) -> None:
     """Goal: readers never rely on a server that lost its records, and an operator can force the
     node back in. How: a second node of the same name with an empty directory, while the first runs;
     both stop, and stop again with the page's line, until --force; nothing is lost.
