@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.node_processes import (
+    NO_SHUTDOWN_TIMEOUT,
     NodeProcess,
     end,
     eventually,
@@ -27,7 +28,6 @@ CLUSTER = [
     f"default-num-partitions = {PARTITIONS}",
     "default-replication = 2",
     'bifrost.default-provider = "replicated"',
-    NO_SHUTDOWN_TIMEOUT,
 ]
 LOST = (
     "Node cannot start a log-server on {id}, it has detected that it has lost its data. "
@@ -41,6 +41,7 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
     started = trio(tmp_path)
     try:
         for node in started:
+            node.keys = [*node.keys, NO_SHUTDOWN_TIMEOUT]
             node.start()
         for node in started:
             node.wait_ready()
@@ -167,7 +168,7 @@ def test_a_log_server_that_lost_its_data(nodes: list[NodeProcess]) -> None:
 
 
 def test_a_log_server_is_repaired_from_its_peers(nodes: list[NodeProcess]) -> None:
-    """Goal: O14 and the way back: lost data stops the node with the line of the operations page;
+    """Goal: lost data stops the node with the line of Restate's cluster guide, and it can return;
     with the option it starts, is repaired by one command, and is a whole log server again.
 
     How: wipe the log store of a stopped node, follow the procedure of the manual, then let the
