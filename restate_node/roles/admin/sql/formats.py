@@ -11,8 +11,9 @@ null only in lists.
 from __future__ import annotations
 
 import io
+import struct
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from functools import partial
 from operator import methodcaller
@@ -24,7 +25,9 @@ from restate_node.roles.admin.sql.arrow import DataType, RecordBatch, pa
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.session import QueryResult
 
-_EPOCH: Final = datetime(1970, 1, 1)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SECONDS_END: Final = len("1970-01-01T00:00:00")
+_DAY_TIME: Final = struct.Struct("=ii")
 _DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 
 Convert = Callable[[Any], list[Any]]
@@ -105,7 +108,15 @@ def _converter(kind: DataType) -> Convert:
     if types.is_large_string(kind) or types.is_string(kind) or types.is_integer(kind):
         return methodcaller("to_pylist")
     if types.is_timestamp(kind):
-        return _moments(kind.unit, "Z" if kind.tz else "")
+        return _moments(kind.unit, kind.tz)
+    if types.is_date64(kind):
+        return _moments("ms", None)
+    if types.is_time(kind):
+        return _times_of_day
+    if types.is_float32(kind) or types.is_float16(kind):
+        return _short_floats
+    if types.is_dictionary(kind):
+        return lambda column: _converter(kind.value_type)(column.dictionary_decode())
     if types.is_duration(kind):
         return _durations(kind.unit)
     if types.is_interval(kind):
@@ -128,17 +139,34 @@ def _scalar(value: Any) -> Any:
         case bytes():
             return value.hex()
         case Decimal():
-            return msgspec.Raw(str(value).encode())
+            return msgspec.Raw(f"{value:f}".encode())
         case None | bool() | int() | float() | str():
             return value
-        case date() | time():
+        case date():
             return value.isoformat()
         case _:
             return str(value)
 
 
-def _moments(unit: str, zone: str) -> Convert:
-    return partial(_time_texts, partial(_moment, digits=_DIGITS[unit], zone=zone))
+def _short_floats(column: Any) -> list[Any]:
+    """With the fewest digits that identify a number of 32 bits: 0.1, not 0.10000000149011612."""
+    texts: list[str | None] = column.cast(pa.float32()).cast(pa.string()).to_pylist()
+    return [None if text is None else float(text) for text in texts]
+
+
+def _times_of_day(column: Any) -> list[Any]:
+    moments = _moments("ns", None)(column.cast(pa.time64("ns")))
+    return [None if text is None else text.partition("T")[2] for text in moments]
+
+
+def _moments(unit: str, zone: str | None) -> Convert:
+    return partial(_time_texts, partial(_moment, digits=_DIGITS[unit], zone=_zone(zone)))
+
+
+def _zone(name: str | None) -> tzinfo | None:
+    if name in (None, "UTC", "+00:00"):
+        return None if name is None else UTC
+    return pa.scalar(0, pa.timestamp("s", name)).as_py().tzinfo
 
 
 def _time_texts(text_of: Callable[[int | None], str | None], column: Any) -> list[Any]:
@@ -148,15 +176,17 @@ def _time_texts(text_of: Callable[[int | None], str | None], column: Any) -> lis
     return [texts[value] for value in values]
 
 
-def _moment(value: int | None, digits: int, zone: str) -> str | None:
+def _moment(value: int | None, digits: int, zone: tzinfo | None) -> str | None:
     if value is None:
         return None
     seconds, fraction = divmod(value, 10**digits)
     try:
-        moment = _EPOCH + timedelta(seconds=seconds)
+        moment = (_EPOCH + timedelta(seconds=seconds)).astimezone(zone or UTC)
     except OverflowError:  # beyond the year 9999
         return None
-    return f"{moment.isoformat()}{_fraction(fraction, digits, groups=3)}{zone}"
+    text = moment.isoformat()
+    offset = "" if zone is None else text[_SECONDS_END:].replace("+00:00", "Z")
+    return f"{text[:_SECONDS_END]}{_fraction(fraction, digits, groups=3)}{offset}"
 
 
 def _durations(unit: str) -> Convert:
@@ -172,10 +202,18 @@ def _duration(value: int | None, digits: int) -> str | None:
 
 
 def _intervals(column: Any) -> list[Any]:
+    """pyarrow reads only the third kind of interval, so the other two are read as integers."""
+    if str(column.type) == "month_interval":
+        months: list[int | None] = column.view(pa.int32()).to_pylist()
+        return [None if n is None else f"{n // 12} years {n % 12} mons" for n in months]
+    if str(column.type) == "day_time_interval":
+        rows: list[bytes | None] = column.view(pa.binary(_DAY_TIME.size)).to_pylist()
+        pairs = (row and _DAY_TIME.unpack(row) for row in rows)
+        return [_interval(0, pair[0], pair[1] * 10**6, 3) if pair else None for pair in pairs]
     return [None if value is None else _interval(*value) for value in column.to_pylist()]
 
 
-def _interval(months: int, days: int, nanoseconds: int) -> str:
+def _interval(months: int, days: int, nanoseconds: int, digits: int = 9) -> str:
     """An interval such as `14 mons 3 days 4 hours`, or `0 secs` if it is empty."""
     sign = "-" if nanoseconds < 0 else ""
     seconds, rest = divmod(abs(nanoseconds), 10**9)
@@ -184,7 +222,11 @@ def _interval(months: int, days: int, nanoseconds: int) -> str:
     parts += [f"{days} days"] if days else []
     parts += [f"{sign}{hours} hours"] if hours else []
     parts += [f"{sign}{minutes} mins"] if minutes else []
-    parts += [f"{sign}{seconds % 60}.{rest:09} secs"] if seconds % 60 or rest else []
+    parts += (
+        [f"{sign}{seconds % 60}.{rest // 10 ** (9 - digits):0{digits}} secs"]
+        if seconds % 60 or rest
+        else []
+    )
     return " ".join(parts) or "0 secs"
 
 

@@ -65,18 +65,20 @@ def run_query(
         context.register_dataset(name, dataset)
     register(context, query.functions.items())
     frame, counted = _parsed(context, query), None
+    schema, names = frame.schema(), frame.schema().names
     with unless_it_fails():
         optimized = frame.optimized_logical_plan()
+        # Only this plan has coerced types: an unsigned number divided by a signed one has decimals.
+        schema = context.create_dataframe_from_logical_plan(optimized).schema()
         if has_misread_filter(optimized):
             context.remove_optimizer_rule("push_down_filter")
             frame = _planned(context, query)
         elif not is_volatile(optimized):
             _narrow_scans(optimized, datasets)
             counted = _counted(frame, new_context, read)
-    schema = frame.schema()
-    if query.functions:
-        titled = [column.with_name(query.title(column.name)) for column in schema]
-        schema = pa.schema(titled, schema.metadata)
+    titles = map(query.title, names) if query.functions else names
+    titled = [column.with_name(title) for column, title in zip(schema, titles, strict=True)]
+    schema = pa.schema(titled, schema.metadata)
     batches = _executed(frame, datasets) if counted is None else counted
     return QueryResult(schema, _named(batches, query, schema))
 
@@ -148,7 +150,7 @@ def _named(
 ) -> Iterator[RecordBatch]:
     try:
         for batch in batches:
-            yield pa.RecordBatch.from_arrays(batch.columns, schema=schema)
+            yield batch.rename_columns(schema.names)
     except Exception as error:
         # DataFusion has one class for all errors, and names their kinds in the text.
         is_large = isinstance(error, MemoryError) or "Resources exhausted" in str(error)
