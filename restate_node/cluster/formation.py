@@ -68,6 +68,9 @@ class StartingNode(msgspec.Struct, frozen=True):
     """CANDIDATE with auto-provision, otherwise LOOKING."""
     belongs: Callable[[], bool | None]
     """Returns whether its data belongs to a cluster. None while that is unknown."""
+    defers: bool = False
+    awaits_operator: bool = False
+    """See `protocol.formation` for both."""
 
 
 class RestoreOrigin(msgspec.Struct, frozen=True):
@@ -137,9 +140,8 @@ class ClusterFormation:
             self.contact = contact_of(me, asked)
             known = tuple(self._known.values())
             self._note_addresses(me)
-            step = decide(
-                PollResult(me, self._goal(), asked, known, self._looking_since, started, now)
-            )
+            since, defers = self._looking_since, self._starter.defers
+            step = decide(PollResult(me, self._goal(), asked, known, since, started, now, defers))
             if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
                 step = Wait(objection, step.standing)
             if isinstance(step, Wait):
@@ -228,7 +230,13 @@ class ClusterFormation:
             self._stand(FormationState.JOINED)
             servers = self._servers()
         return PeerInfo(
-            self.process, starter.name, starter.address(), self._standing, servers, self._changes
+            self.process,
+            starter.name,
+            starter.address(),
+            self._standing,
+            servers,
+            self._changes,
+            starter.awaits_operator,
         )
 
     def _stand(self, standing: FormationState) -> None:

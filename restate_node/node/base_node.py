@@ -184,8 +184,16 @@ class BaseNode:
     def _build_forming(self) -> ClusterFormation:
         name = self.options.node_name
         configured = self.options.metadata_client.addresses
-        goal = boot.goal(self.options)
-        starter = StartingNode(name, self.address.pinned, configured, goal, self.belongs_to_cluster)
+        is_admin = Role.ADMIN in self.options.roles
+        starter = StartingNode(
+            name,
+            self.address.pinned,
+            configured,
+            boot.goal(self.options),
+            self.belongs_to_cluster,
+            defers=not is_admin and self.inferred.provisions_by_default,
+            awaits_operator=is_admin and not self.options.auto_provision,
+        )
         return ClusterFormation(
             starter, self.fabric, self.cache, self.ports.clock, self.ports.stream()
         )

@@ -29,6 +29,10 @@ A node that has an operator's order waits for no configured address longer than 
 operator knows which nodes there are. Without an order, a node that is not in its own list founds no
 cluster: the list says where its cluster is.
 
+A metadata server without the role admin *defers* to the operator, unless `auto-provision` is set
+explicitly: scripts for 0.6.0 and older provision such a cluster themselves. It waits ABSENT_AFTER_S
+for an order, and without limit once it has heard of an admin node with `auto-provision` off.
+
 Driven by `restate_node/cluster/formation.py`.
 """
 
@@ -86,6 +90,7 @@ class PollResult:
     """When this node began to look for its cluster."""
     started: float
     now: float
+    defers: bool = False
 
 
 class JoinCluster(msgspec.Struct, frozen=True):
@@ -132,7 +137,7 @@ def decide(poll: PollResult) -> Verdict:
         return WrongCluster(f"{poll.asked[0].address}: {poll.asked[0].problem}")
     if poll.goal is FormationState.LOOKING:
         return Wait(_rival(poll) or _not_provisioned(poll), FormationState.LOOKING)
-    missing = _missing(poll)
+    missing = _missing(poll) or _awaited_order(poll)
     if missing is not None:
         return Wait(missing, FormationState.LOOKING)
     if poll.me.standing is not poll.goal:
@@ -193,6 +198,19 @@ def _missing(poll: PollResult) -> str | None:
     is_alone = len(mine) == len(poll.asked) and any(each.is_name for each in mine)
     if is_alone and poll.now - poll.looking_since < ABSENT_AFTER_S:
         return "metadata-client.addresses name only this node so far"
+    return None
+
+
+def _awaited_order(poll: PollResult) -> str | None:
+    """Describe why this node leaves the provisioning to an operator."""
+    if not poll.defers or poll.goal is FormationState.ORDERED:
+        return None
+    advice = "run `restatectl provision`, or set auto-provision = true on this node"
+    for known in poll.known:
+        if known.who.awaits_operator:
+            return f"the admin node {known.who.name} has auto-provision = false: {advice}"
+    if poll.now - poll.looking_since < ABSENT_AFTER_S:
+        return f"the cluster is provisioned in {ABSENT_AFTER_S:.0f} s; to do it now, {advice}"
     return None
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from restate_node.protocol.formation import (
@@ -69,12 +71,29 @@ def gone(number: int, standing: FormationState, seconds_ago: float) -> KnownProc
     return KnownProcess(who(number, standing), NOW - seconds_ago, in_person=True)
 
 
+def deferring(goal: FormationState, looking_s: float, *others: PeerInfo) -> PollResult:
+    known = tuple(KnownProcess(other, NOW, in_person=True) for other in others)
+    return replace(poll(goal, goal, at(2, 0), known=known, looking_s=looking_s), defers=True)
+
+
+OBJECTING = PeerInfo(3, "n3", "http://n3:5122/", LOOKING, awaits_operator=True)
 TABLE: list[tuple[str, PollResult, Verdict | str]] = [
     # One node.
     ("alone: claim", poll(AUTO, LOOKING, at(2, 0)), ClaimBootstrap(CANDIDATE)),
     ("alone: found", poll(AUTO, CANDIDATE, at(2, 0)), BootstrapCluster()),
     ("alone, no auto-provision", poll(LOOKING, LOOKING, at(2, 0)), "run `restatectl provision`"),
     ("alone, ordered", poll(ORDERED, ORDERED, at(2, 0)), BootstrapCluster()),
+    # A metadata server without the role admin, and with the default of auto-provision.
+    ("defers: waits for an order", deferring(AUTO, 9), "to do it now, run `restatectl provision`"),
+    ("defers: no order has come", deferring(AUTO, 11), BootstrapCluster()),
+    ("defers: an admin node agrees", deferring(AUTO, 11, who(3)), BootstrapCluster()),
+    ("defers: an admin node objects", deferring(AUTO, 999, OBJECTING), "n3 has auto-provision"),
+    ("defers: ordered", deferring(ORDERED, 1, OBJECTING), BootstrapCluster()),
+    (
+        "does not defer",
+        poll(AUTO, CANDIDATE, at(2, 0), known=(KnownProcess(OBJECTING, NOW, True),)),
+        BootstrapCluster(),
+    ),
     # The founder is not the first of the list.
     ("second of the list", poll(AUTO, CANDIDATE, at(1, 0), at(2, 1), at(3, 2)), BootstrapCluster()),
     (

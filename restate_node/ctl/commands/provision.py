@@ -8,7 +8,8 @@ asked, because that one might found a second cluster.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+import asyncio
+from typing import Annotated, Final, Literal
 
 import typer
 from google.protobuf.empty_pb2 import Empty
@@ -28,12 +29,18 @@ from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.output.configuration_rows import (
+    EVERYWHERE,
     configuration_document,
     configuration_lines,
     log_replication,
     partition_replication,
 )
 from restate_node.ctl.output.render import Json, Report
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.log.chains import Logs, ProviderConfiguration
+from restate_node.types.partitions import PartitionTable
+from restate_node.wire.logs import decode_logs
+from restate_node.wire.partitions import decode_partition_table
 from restate_node.wire.pb.cluster_pb2 import ReplicationProperty as ReplicationMessage
 from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import (
@@ -41,6 +48,10 @@ from restate_node.wire.pb.node_ctl_svc_pb2 import (
     ProvisionClusterRequest,
     ProvisionClusterResponse,
 )
+from restate_node.wire.storage_codec import CodecError
+
+READS_MAX: Final = 40
+READ_PAUSE_S: Final = 0.25
 
 Outcome = Literal["provisioned", "already-provisioned", "dry-run"]
 
@@ -73,7 +84,8 @@ async def provision(
 ) -> Report:
     """Provision a new cluster, after showing its configuration and asking for confirmation.
 
-    The defaults come from the configuration of the node. Repeating the command changes nothing.
+    The defaults come from the configuration of the node. Repeating the command changes nothing. It
+    fails if the cluster exists with other values than the flags.
 
     Examples:
       restatectl provision --num-partitions 8 --replication 2
@@ -98,13 +110,66 @@ async def provision(
     )
     answer = await _dry_run(session, request)
     if answer is None:
-        return provision_report("already-provisioned", None)
+        return await _existing(session, request)
     node_client, preview = answer
     if dry_run:
         return provision_report("dry-run", preview)
     session.show(*preview_lines(preview))
     session.require("Provision cluster with this configuration?")
-    return provision_report(await _for_real(session, node_client, request, preview), preview)
+    if await _for_real(session, node_client, request, preview) == "provisioned":
+        return provision_report("provisioned", preview)
+    return await _existing(session, request)
+
+
+async def _existing(session: Session, asked: ProvisionClusterRequest) -> Report:
+    """Raises CtlError if the cluster has other values than the flags."""
+    if asked != ProvisionClusterRequest(dry_run=True, disabled_features=asked.disabled_features):
+        table, logs = await _stored_configuration(session)
+        if found := differences(asked, table, logs.configuration):
+            raise CtlError(
+                f"the cluster exists already, with {', and '.join(found)}: see `restatectl config "
+                "get`. Set auto-provision = false on all nodes before their first start"
+            )
+    return provision_report("already-provisioned", None)
+
+
+async def _stored_configuration(session: Session) -> tuple[PartitionTable, Logs]:
+    """Another node may be provisioning the cluster now. An admin node need not run yet."""
+    for _ in range(READS_MAX):
+        copies = await session.cluster.newest_copies()
+        table, logs = map(copies.get, (MetadataKind.PARTITION_TABLE, MetadataKind.LOGS))
+        if table is not None and logs is not None:
+            try:
+                return decode_partition_table(table), decode_logs(logs)
+            except CodecError as error:
+                raise CtlError(f"a node sent an unreadable object: {error}") from None
+        await asyncio.sleep(READ_PAUSE_S)
+    raise CtlError(
+        "the cluster exists already, but its values cannot be compared with the flags yet: run the "
+        "command again"
+    )
+
+
+def differences(
+    asked: ProvisionClusterRequest, table: PartitionTable, logs: ProviderConfiguration
+) -> list[str]:
+    """The values of a cluster that are not those of the request."""
+    values = {
+        "num_partitions": (len(table.partitions), asked.num_partitions),
+        "partition_replication": (
+            str(table.replication or EVERYWHERE),
+            asked.partition_replication.replication_property,
+        ),
+        "log_provider": (logs.kind.value, asked.log_provider),
+        "log_replication": (str(logs.replication), asked.log_replication.replication_property),
+        "target_nodeset_size": (logs.target_nodeset_size, asked.target_nodeset_size),
+    }
+    given = {field.name for field, _ in asked.ListFields()}
+    return [
+        f"{name.replace('_', '-')} {has} instead of {wanted}"
+        for name, (has, wanted) in values.items()
+        if name in given and has != wanted
+    ]
 
 
 def provision_report(outcome: Outcome, preview: ProvisionClusterResponse | None) -> Report:

@@ -148,7 +148,11 @@ def load_config(
     shown = complete if flags.shows_secrets else without_secrets(complete)
     output = toml_text(shown, _DUMP_HEADER) if flags.dump else None
     notices = tuple(_unused(sources))
-    inferred = InferredOptions(automatic_addresses(options), is_name_stored=stored is not None)
+    inferred = InferredOptions(
+        automatic_addresses(options),
+        is_name_stored=stored is not None,
+        provisions_by_default="auto-provision" not in given,
+    )
     return LoadedConfig(
         complete, warnings, notices, output, sources.path, frozenset(given), inferred
     )

@@ -52,6 +52,8 @@ class InferredOptions:
     """
     is_name_stored: bool = False
     """The name is that of the data, and the host has another."""
+    provisions_by_default: bool = False
+    """No source has set `auto-provision`."""
 
 
 NOTHING_INFERRED: Final = InferredOptions()

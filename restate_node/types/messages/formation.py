@@ -45,6 +45,8 @@ class PeerInfo(msgspec.Struct, frozen=True, array_like=True):
     change: int = 0
     """Counts the changes of its standing, because an old answer may arrive after a newer question.
     """
+    awaits_operator: bool = False
+    """It has the role admin, and its `auto-provision` is off."""
 
 
 class DiscoverPeer(msgspec.Struct, frozen=True, array_like=True):
