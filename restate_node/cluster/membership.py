@@ -88,8 +88,9 @@ class Membership:
         rng: random.Random,
         disk_is_full: Callable[[], bool] = lambda: False,
         cluster_format: ClusterFormat = ALL_FEATURES,
+        needs_trim: Callable[[], bool] = lambda: False,
     ) -> None:
-        """This node reports the result of `disk_is_full` in its gossip."""
+        """This node reports the results of `disk_is_full` and `needs_trim` in its gossip."""
         self._me = me
         self._fabric = fabric
         self._nodes = nodes
@@ -99,6 +100,7 @@ class Membership:
         self._loop = asyncio.get_running_loop()
         now = clock.monotonic()
         self._disk_is_full = disk_is_full
+        self._needs_trim = needs_trim
         self._cluster_format = cluster_format
         self._broken_links: tuple[BrokenLink, ...] = ()
         self._detector = FailureDetector(me, clock.unix_ms(), options, rng, now)
@@ -181,6 +183,10 @@ class Membership:
         detector = self._detector  # Each call asks twice, and almost always there are none.
         return detector.full_disks(self._clock.monotonic()) if detector.knows_full_disks else {}
 
+    def any_needs_trim(self) -> bool:
+        """Whether the log store of a living node will soon fill its disk."""
+        return self._detector.any_needs_trim()
+
     def disk_reports(self) -> Mapping[PlainNodeId, DiskReport]:
         """What the living nodes report of their disks."""
         return self._detector.disk_reports()
@@ -230,6 +236,7 @@ class Membership:
     def _tick(self) -> None:
         self._follow_nodes()
         self._detector.own_disk(self._disk_is_full(), self._clock.monotonic())
+        self._detector.needs_trim = self._needs_trim()
         self._act(self._detector.tick(*self._now(), self._is_connected))
         has_detours = self._cluster_format.has(Feature.DETOURS)
         answered = self._fabric.take_answered() if has_detours else self.states.value

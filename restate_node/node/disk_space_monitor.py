@@ -1,6 +1,8 @@
 """Watches the free space on the disk of this node, and keeps its reserved file.
 
     every `POLL_S` ─▶ free space ─▶ protocol.disk_space ─┬▶ `no_room`: ingress, health, controller
+                                                         ├▶ `needs_trim`: gossip, all leaders
+                                                         ├▶ `needs_compaction`: `node.compaction`
                                                          └▶ reserved file is made or deleted
 
 The reserved file of the former process is deleted first, because databases need space to open.
@@ -9,12 +11,19 @@ The reserved file of the former process is deleted first, because databases need
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import structlog
 
-from restate_node.protocol.disk_space import is_low, reserve_bytes, room_needed
+from restate_node.protocol.disk_space import (
+    crowds_disk,
+    is_low,
+    is_short,
+    reserve_bytes,
+    room_needed,
+)
 from restate_node.runtime.ports import Clock, Disk, StoreError
 
 logger = structlog.get_logger(__name__)
@@ -37,7 +46,12 @@ class DiskSpaceMonitor:
         self._reserved_bytes = 0
         self._needed_bytes = 0
         self.has_room = True
+        self._room_bytes = self._disk_bytes = 0
         self.is_low = False
+        self.log_bytes: Callable[[], int] = int
+        """A node with a log server sets this to the size of its store."""
+        self.needs_trim = False
+        """The log store will soon fill the disk, or has filled it."""
         disk.remove_tree(RESERVED_FILE)
         self._poll()
 
@@ -47,6 +61,11 @@ class DiskSpaceMonitor:
             with suppress(StoreError):  # `run` reports it
                 self._poll()
         return None if self.has_room else self._reason()
+
+    def needs_compaction(self, store_bytes: Callable[[], int]) -> bool:
+        """Whether the disk is nearly full, and the size of the stores matters for that."""
+        room, size = self._room_bytes, self._disk_bytes
+        return is_short(room, size) and crowds_disk(store_bytes(), room, size)
 
     @property
     def _needed_mib(self) -> int:
@@ -61,6 +80,7 @@ class DiskSpaceMonitor:
         while True:
             try:
                 self._poll()
+                self.needs_trim = crowds_disk(self.log_bytes(), self._room_bytes, self._disk_bytes)
                 await self._keep_reserve()
             except StoreError as error:
                 logger.debug("disk reservation failed", reason=str(error))
@@ -70,6 +90,7 @@ class DiskSpaceMonitor:
         self._polled_s = self._clock.monotonic()
         space = self._disk.space()
         room_bytes = space.free_bytes + self._reserved_bytes
+        self._room_bytes, self._disk_bytes = room_bytes, space.size_bytes
         self.is_low = is_low(room_bytes, space.size_bytes)
         reserve = reserve_bytes(space.size_bytes)
         self._needed_bytes = room_needed(reserve, had_room=self.has_room)

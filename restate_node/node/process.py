@@ -298,6 +298,8 @@ async def serve_fabric_port(
     stops.
     """
     handlers = node_ctl(node, _bound(addresses, sockets))
+    compacting = handlers.compactor.run(node.disk_watch, node.ports.clock)
+    node.tasks.spawn(TaskKind.BACKGROUND, "compaction", compacting)
     refusals = DenialLog("fabric", node.ports.clock, node.ports.meters)
     admission = security.admission(lambda: node.clock.unix_ms() / 1000, refusals)
     audit = ControlAudit(security.name_of, node.ports.clock)

@@ -148,6 +148,7 @@ def _start_membership(node: BaseNode, me: GenerationalNodeId) -> Membership:
         node.ports.stream(),
         lambda: not node.disk_watch.has_room,
         node.cluster_format,
+        lambda: node.disk_watch.needs_trim,
     )
     membership.start(node.tasks)
     node.leaving.callback(membership.failing_over)
@@ -158,6 +159,8 @@ def _watch_disk(node: BaseNode, me: GenerationalNodeId, running: RunningNode) ->
     running.disk.start(partial(_store_wait_s, running))
     if running.log_server is not None:
         server = running.log_server.server
+        node.disk_watch.log_bytes = lambda: server.size_bytes
+        server.reclaimer.is_urgent = lambda: node.disk_watch.needs_trim
         exiting = disk_failover.exit_after_failed_write(node, running.membership, server)
         node.tasks.spawn(TaskKind.LOG_SERVER, "log store monitor", exiting)
     if node.metadata_server is not None:

@@ -9,6 +9,9 @@ new work earlier. It also keeps a reserved file, and deletes it to finish the wo
 
 Between these limits nothing changes. Otherwise a node at the limit would switch with every call.
 
+Before that, a node frees what it can. If its log store is larger than the rest of its room, it asks
+all leaders to trim at once. If its disk is nearly full, it compacts its stores.
+
 Driven by `node.disk_space_monitor`. Each node reports its state by gossip
 (`protocol.gossip.detector`). So `cluster.partition_client` can check on every ingress which
 partitions accept no new work.
@@ -46,6 +49,17 @@ def reserve_bytes(disk_bytes: int) -> int:
 def room_needed(reserved_bytes: int, *, had_room: bool) -> int:
     """The room that a node needs to accept new work."""
     return reserved_bytes * (2 if had_room else 3)
+
+
+def crowds_disk(store_bytes: int, room_bytes: int, disk_bytes: int) -> bool:
+    """Whether stores would fill the disk by doubling, and are large enough to matter."""
+    reserve = reserve_bytes(disk_bytes)
+    return store_bytes > max(room_bytes - room_needed(reserve, had_room=True), reserve // 4)
+
+
+def is_short(room_bytes: int, disk_bytes: int) -> bool:
+    """Whether a disk is nearly full, or so small that it is full before it counts as `is_low`."""
+    return is_low(room_bytes, disk_bytes) or room_bytes < 4 * reserve_bytes(disk_bytes)
 
 
 def disks_blocking_log(

@@ -6,6 +6,8 @@
 Without conditions, snapshots are taken only on request of an operator. If there is no snapshot yet,
 the interval does not matter. A snapshot is never due if it would contain nothing new.
 
+While the logs are about to fill a disk, the conditions do not count: see `allows_trim`.
+
 Driven by `roles.worker.snapshots.snapshotter`, once a second on leaders that have caught up.
 """
 
@@ -16,10 +18,12 @@ from typing import Final
 
 import msgspec
 
+from restate_node.protocol.log.durability import is_worth_proposing
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 
 JITTER_RATIO_MAX: Final = 0.1
 """Partitions that were created together should not always be exported together."""
+URGENT_INTERVAL_MS: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,3 +63,18 @@ def is_due(
     wanted_ms = policy.interval_ms * (1 + JITTER_RATIO_MAX * jitter)
     # A clock that was wrong may have dated the newest one into the future.
     return abs(now_ms - newest.created_at_ms) > wanted_ms
+
+
+def allows_trim(
+    applied: Lsn, newest: NewestSnapshot | None, trim_point: Lsn, *, now_ms: int
+) -> bool:
+    """Whether a new snapshot would let the leader trim further. It would not while something else
+    keeps the log from being trimmed up to the newest one.
+    """
+    if newest is None:
+        return is_worth_proposing(applied, None)
+    return (
+        is_worth_proposing(applied, newest.min_applied_lsn)
+        and not is_worth_proposing(newest.min_applied_lsn, trim_point)
+        and abs(now_ms - newest.created_at_ms) > URGENT_INTERVAL_MS
+    )

@@ -202,6 +202,11 @@ class KeyValueStore(Protocol):
         """
         ...
 
+    @property
+    def size_bytes(self) -> int:
+        """About how much of the disk it takes. 0 while it is closed."""
+        ...
+
     def get(self, family: str, key: bytes) -> bytes | None: ...
 
     def scan(
@@ -250,8 +255,10 @@ class KeyValueStore(Protocol):
         """Move memory to sorted files; durable without a write-ahead log. Raises StoreError."""
         ...
 
-    async def compact(self) -> None:
-        """Merge files and drop what was deleted. Raises StoreError."""
+    async def compact(self, kept_share: float = 0.0) -> None:
+        """Merge files, and return when deleted rows take at most that share of the store. Raises
+        StoreError.
+        """
         ...
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:

@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from restate_node.runtime.simulated.patching import Patch
+from restate_node.sim import space
 from restate_node.sim.diagnosis.trial import run_trial
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.hosts import run as hosts
@@ -119,6 +120,12 @@ def _hosts(options: RunOptions, sink: Sink | None) -> SeedResult:
     return SeedResult(options.seed, summary, outcome.findings)
 
 
+def _space(options: RunOptions, sink: Sink | None) -> SeedResult:
+    outcome = space.run_seed(options.seed, _bug("space", options), sink)
+    summary = f"{outcome.settings}: recovered in {outcome.recovery_seconds:.1f}s"
+    return SeedResult(options.seed, summary, outcome.findings)
+
+
 def _workers(options: RunOptions, sink: Sink | None) -> SeedResult:
     outcome = workers.run_seed(options.seed, _bug("workers", options), sink)
     summary = (
@@ -159,6 +166,7 @@ SIMULATORS: Final[Mapping[str, Simulator]] = {
     "cluster": Simulator(_cluster, "catalog"),
     "restoring": Simulator(_restoring, "backups"),
     "hosts": Simulator(_hosts, "hosts"),
+    "space": Simulator(_space, "space"),
     "streams": Simulator(_streams, "streams"),
     "workers": Simulator(_workers, "workers"),
     "diagnosis": Simulator(_diagnosis, conclude=_conclude_diagnosis),

@@ -10,10 +10,10 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.node.compaction import Compactor, Databases
 from restate_node.node.serving.node_ctl import (
     Addresses,
     AddressKind,
-    Databases,
     LogServerStatus,
     MetadataServerStatus,
     NamedAddress,
@@ -22,7 +22,6 @@ from restate_node.node.serving.node_ctl import (
     RoleStatus,
     Statuses,
     age_text,
-    no_databases,
 )
 from restate_node.runtime.ports import StoreError
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
@@ -95,7 +94,7 @@ def node_ctl(
     *,
     member: bool = True,
     founder: Founder | None = None,
-    databases: Databases = no_databases,
+    databases: Databases = dict,
     **options: Any,
 ) -> NodeCtl:
     cache = MetadataCache("test")
@@ -110,7 +109,7 @@ def node_ctl(
         lambda: statuses(member),
         Addresses([BOUND], lambda: [ADVERTISED]),
         (founder or Founder()).provision,
-        databases,
+        Compactor(databases),
     )
 
 
@@ -284,7 +283,7 @@ class FakeDatabase:
         self.compactions = 0
         self._error = error
 
-    async def compact(self) -> None:
+    async def compact(self, kept_share: float) -> None:
         if self._error:
             raise StoreError(self._error)
         self.compactions += 1

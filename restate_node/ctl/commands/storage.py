@@ -48,7 +48,8 @@ async def compact(
 ) -> Report:
     """Compact RocksDB databases, to free the disk space of deleted records.
 
-    A compaction reads and writes much data, so appends may be slower meanwhile.
+    It returns when the space is free, and also works on a full disk. A compaction reads and writes
+    much data, so appends may be slower meanwhile.
 
     Example:
       restatectl storage compact --database log-server --node N1

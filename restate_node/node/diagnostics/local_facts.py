@@ -15,13 +15,14 @@ from restate_node.node.config.values import render
 from restate_node.node.running_node import RunningNode
 from restate_node.protocol.diagnosis.documents import vote_of
 from restate_node.protocol.diagnosis.shared_options import shared_option
-from restate_node.protocol.diagnosis.trends import DISK_SPANS_S, Trend, full_in_ms
+from restate_node.protocol.diagnosis.trends import DISK_SPANS_S, Trend, full_in_ms, is_filling
 from restate_node.roles.log_server.service import LogServer, LogServerState
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.diagnosis.facts import (
     BundleDetails,
     DiskFacts,
+    DiskUsage,
     GetFacts,
     JwksFacts,
     Link,
@@ -87,6 +88,8 @@ class LocalFactCollector:
         log_store = running.log_server and _log_store(running.log_server.server)
         report = running.disk.report
         disk = replace(facts.disk, delay_ms=report.delay_ms, is_failing=report.is_failing)
+        if disk.is_full or is_filling(disk):
+            disk = replace(disk, usage=await _usage(running))
         peers = _peers(me.id, running.membership)
         facts = replace(facts, disk=disk, peers=peers, log_store=log_store)
         if running.admin is not None:
@@ -162,6 +165,12 @@ def _peers(me: PlainNodeId, membership: Membership) -> PeerFacts:
         {n: now_ms - seen_ms for n in away if (seen_ms := membership.last_seen_ms(n)) is not None},
         dict(membership.wrong_clocks()),
     )
+
+
+async def _usage(running: RunningNode) -> DiskUsage:
+    usage = await running.worker.partitions.space.read() if running.worker else DiskUsage()
+    log_bytes = running.log_server.server.size_bytes if running.log_server else 0
+    return replace(usage, log_bytes=log_bytes)
 
 
 def _log_store(server: LogServer) -> LogStoreFacts:

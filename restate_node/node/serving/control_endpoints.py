@@ -6,14 +6,17 @@ Only `/health` and `/ready` are there from the start. The metrics and the method
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
+from restate_node.node.compaction import Compactor
 from restate_node.node.node import Node
 from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
-from restate_node.runtime.ports import Disk
+from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.control_plane.application import TEXT
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, HttpReply, PageHandler
 from restate_node.runtime.real.disk import RealDisk
@@ -36,13 +39,19 @@ def node_ctl(node: Node, bound: Sequence[NamedAddress]) -> NodeCtl:
         lambda: statuses_of(node),
         Addresses(bound, lambda: _advertised(node)),
         node.provision,
-        lambda: _open_stores(node.ports.disk),
+        Compactor(lambda: _open_stores(node.ports.disk), partial(_flush_partitions, node)),
     )
 
 
 def _open_stores(disk: Disk) -> Mapping[str, RocksStore]:
     """The open databases. Simulated disks have none to compact."""
     return disk.open_stores() if isinstance(disk, RealDisk) else {}
+
+
+async def _flush_partitions(node: Node) -> None:
+    for store in node.partitions.stores().values() if node.partitions else ():
+        with suppress(StoreError):  # Its processor reports it.
+            await store.flush()
 
 
 def _advertised(node: Node) -> list[NamedAddress]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 from google.protobuf.empty_pb2 import Empty
@@ -22,13 +22,15 @@ from google.protobuf.empty_pb2 import Empty
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.boot import default_configuration
+from restate_node.node.compaction import Compactable as Compactable
+from restate_node.node.compaction import Compactor
 from restate_node.protocol.log.nodesets import NODESET_SIZE_MAX
 from restate_node.roles.admin.grpc.configuration_message import (
     configuration_message,
     read_choice,
     read_replication,
 )
-from restate_node.runtime.ports import Clock, StoreError
+from restate_node.runtime.ports import Clock
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
@@ -144,24 +146,6 @@ Provision = Callable[[ClusterConfiguration], Awaitable[bool]]
 """Found the cluster; False when it exists already. Raises MetadataError."""
 
 
-class Compactable(Protocol):
-    """A database of this node."""
-
-    @property
-    def column_families(self) -> int: ...
-
-    async def compact(self) -> None: ...
-
-
-Databases = Callable[[], Mapping[str, Compactable]]
-"""The databases that are open, by their place in the data directory."""
-
-
-def no_databases() -> Mapping[str, Compactable]:
-    """The default for a node without a real disk."""
-    return {}
-
-
 class NodeCtl:
     """The handlers, one method each; errors are GrpcErrors."""
 
@@ -174,7 +158,7 @@ class NodeCtl:
         statuses: Callable[[], Statuses],
         addresses: Addresses,
         provision: Provision,
-        databases: Databases = no_databases,
+        compactor: Compactor | None = None,
     ) -> None:
         """`started_at` is monotonic time of the clock."""
         self._options = options
@@ -184,7 +168,7 @@ class NodeCtl:
         self._statuses = statuses
         self._addresses = addresses
         self._provision = provision
-        self._databases = databases
+        self.compactor = compactor or Compactor(dict)
         self._compacting = asyncio.Lock()
 
     # ------------------------------------------------------------ identity
@@ -280,7 +264,7 @@ class NodeCtl:
     async def trigger_compaction(
         self, request: messages.TriggerCompactionRequest
     ) -> messages.TriggerCompactionResponse:
-        """One database after the other: together they would starve the node's own work.
+        """Returns when the deleted rows of the chosen databases take no more space.
 
         Cancellation-safe: a running compaction continues to its end.
         """
@@ -295,11 +279,19 @@ class NodeCtl:
             raise GrpcError(StatusCode.RESOURCE_EXHAUSTED, text)
         wanted = {kind for number in request.databases for kind in _KIND_DIRECTORY.get(number, ())}
         async with self._compacting:
-            results = [
-                await _compacted(name, database)
-                for name, database in self._databases().items()
+            families = {
+                name: database.column_families
+                for name, database in self.compactor.databases().items()
                 if not request.databases or name.partition("/")[0] in wanted
-            ]
+            }
+            failures = await self.compactor.compact(families.__contains__)
+        result = messages.DatabaseCompactionResult
+        results = [
+            result(db_name=name, success=True, column_families_compacted=families[name])
+            if failure is None
+            else result(db_name=name, success=False, error=str(failure))
+            for name, failure in failures.items()
+        ]
         return messages.TriggerCompactionResponse(results=results)
 
     # ------------------------------------------------------------ founding
@@ -336,17 +328,6 @@ class NodeCtl:
 
     def _age_s(self) -> float:
         return max(0.0, self._clock.monotonic() - self._started_at)
-
-
-async def _compacted(name: str, database: Compactable) -> messages.DatabaseCompactionResult:
-    try:
-        count = database.column_families
-        await database.compact()
-    except StoreError as error:
-        return messages.DatabaseCompactionResult(db_name=name, success=False, error=str(error))
-    return messages.DatabaseCompactionResult(
-        db_name=name, success=True, column_families_compacted=count
-    )
 
 
 def age_text(seconds: float) -> str:

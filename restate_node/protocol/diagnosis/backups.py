@@ -66,7 +66,8 @@ def _why_behind(backup: BackupFacts) -> tuple[Severity, str] | None:
         return Severity.WARNING, "The backup ends in the future, so a clock was wrong"
     if backup.age_ms is None:
         is_late = backup.running_ms > DELAY_MS_MAX
-        return Severity.WARNING if is_late else Severity.NOTE, "No full backup is known yet"
+        cause = "The backup was not read yet" if backup.is_unread else "No full backup is known yet"
+        return Severity.WARNING if is_late else Severity.NOTE, cause
     if backup.gap is not None and backup.gap.is_open:
         return Severity.WARNING, "The backup has a gap, and waits for a new full backup"
     if backup.age_ms > backup.interval_ms + UPLOAD_MS_MAX:
@@ -78,13 +79,18 @@ def _finding(
     code: FindingCode, severity: Severity, backup: BackupFacts, cause: str, remedy: Remediation
 ) -> Finding:
     loss = "everything" if backup.age_ms is None else f"the last {span(backup.age_ms)}"
-    summary = f"{cause}: the loss of all machines may cost {loss}."
+    effect = (
+        "its age is not known" if backup.is_unread else f"the loss of all machines may cost {loss}"
+    )
+    summary = f"{cause}: {effect}."
     evidence = [backup.problem or f"an upload is due every {span(backup.interval_ms)}"]
     return code.finding(severity, [backup.destination], summary, evidence, remedy)
 
 
 def proof_text(backup: BackupFacts) -> str:
     """How recent the backup is, how it was verified, and how long a restore would take."""
+    if backup.is_unread:
+        return f"The backup at {backup.destination} was not read yet."
     age, last = backup.age_ms, backup.verified
     parts = ["has nothing yet" if age is None else f"restores to {span(age)} ago"]
     if last is None:

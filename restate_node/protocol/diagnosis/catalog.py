@@ -85,7 +85,9 @@ class FindingCode(Enum):
     )
     DISK_FULL = (
         "A node takes no new work, because its disk is full.",
-        "Make space. The node continues by itself; see [A full disk](operations.md#a-full-disk).",
+        "The finding says what fills the disk. The cluster trims its logs by itself. For journals "
+        "and results, run `restatectl invocations purge` and `restatectl storage compact`, or "
+        "enlarge the disk; see [Disk space](disk-space.md).",
     )
     LOG_STORE_FAILED = (
         "The disk of a log server has failed to write, or has not finished a write for seconds.",
@@ -159,8 +161,8 @@ class FindingCode(Enum):
         "The log of its node has the reason. Usually it cannot read from the log servers.",
     )
     REPLICA_REBUILDING = (
-        "A replica receives its store from another one.",
-        "Wait. The transfer begins again if one of the two nodes stops.",
+        "A replica receives its store from another one, or from the snapshot repository.",
+        "Wait. The transfer begins again if its node or its source stops.",
     )
     TOO_FEW_REPLICAS = (
         "A partition has fewer replicas that are up to date than its replication says.",

@@ -18,6 +18,7 @@ from restate_node.protocol.diagnosis.formatting import (
 from restate_node.types.diagnosis.facts import BlockedReason, ReplicaFacts
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.processors import StoreTransfer, source_text
 from restate_node.types.nodes import Role, WorkerState
 from restate_node.types.texts.plurals import counted
 
@@ -80,16 +81,18 @@ def stalled(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 def transfers(cluster: ClusterAnalysis) -> Iterator[Finding]:
     moving = [(node, one) for node, one in cluster.all_replicas() if one.transfer]
-    progress = [
-        f"{_name(node, one)} has {size(transfer.received_bytes)} of {size(transfer.size_bytes)} "
-        f"from N{transfer.source}"
-        for node, one in moving
-        if (transfer := one.transfer)
-    ]
+    progress = [f"{_name(n, one)} {_progress(one.transfer)}" for n, one in moving if one.transfer]
     if moving:
         state = f"{by_number(moving, 'is', 'are')} being rebuilt"
         remedy = Remediation("To wait for the transfer, run", "restatectl doctor --wait 30m")
         yield _finding(FindingCode.REPLICA_REBUILDING, cluster, moving, state, progress, remedy)
+
+
+def _progress(transfer: StoreTransfer) -> str:
+    source = source_text(transfer.source)
+    if not transfer.size_bytes:
+        return f"waits for its store from {source}"
+    return f"has {size(transfer.received_bytes)} of {size(transfer.size_bytes)} from {source}"
 
 
 def _finding(

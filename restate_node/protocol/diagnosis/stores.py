@@ -7,9 +7,9 @@ from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
-from restate_node.protocol.diagnosis.formatting import node_ids, numbered, size, some, span
+from restate_node.protocol.diagnosis.formatting import node_ids, numbered, some, span
+from restate_node.protocol.diagnosis.space import disk_filling, disk_full
 from restate_node.protocol.disk_health import SLOW_MS
-from restate_node.protocol.disk_space import is_low
 from restate_node.types.diagnosis.facts import DiskFacts, LogStoreFacts
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
@@ -56,52 +56,6 @@ def _repair(cluster: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Rem
         action = f"Start N{node}. If it stops again, follow its last line. Then run"
     command = f"restatectl replicated-loglet repair --node N{node}{flags}"
     return Remediation(action, command, "None: a repair overwrites no record.")
-
-
-def disk_full(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    if nodes := cluster.full:
-        effect = cluster.effect
-        if cluster.severity is not Severity.ERROR:
-            effect = "new calls fail there, and continue through other nodes"
-        yield FindingCode.DISK_FULL.finding(
-            Severity.ERROR,
-            node_ids(nodes),
-            f"The disk of {cluster.named(nodes)} is full: {effect}.",
-            (_space(node, cluster.present[node].disk) for node in sorted(nodes)),
-            Remediation(
-                "Enlarge the disk, or delete other files on it. Then run",
-                WAIT,
-                "Never delete files in the data directory.",
-            ),
-        )
-
-
-def disk_filling(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    disks = {node: answer.disk for node, answer in cluster.present.items()}
-    disks = {node: disk for node, disk in disks.items() if _is_filling(disk)}
-    if not disks:
-        return
-    soonest_ms = min((d.full_in_ms for d in disks.values() if d.full_in_ms is not None), default=0)
-    state = f"will be full in about {span(soonest_ms)}" if soonest_ms else "is nearly full"
-    yield FindingCode.DISK_FILLING.finding(
-        Severity.WARNING,
-        node_ids(disks),
-        f"The disk of {cluster.named(disks)} {state}: on a full disk, a node refuses new calls.",
-        (_space(node, disk) for node, disk in disks.items()),
-        Remediation("Enlarge the disk, or delete other files on it. Then run", WAIT),
-    )
-
-
-def _is_filling(disk: DiskFacts) -> bool:
-    is_short = is_low(disk.free_bytes, disk.size_bytes)
-    return not disk.is_full and (is_short or disk.full_in_ms is not None)
-
-
-def _space(node: PlainNodeId, disk: DiskFacts) -> str:
-    if not disk.size_bytes:
-        return f"N{node} reports a full disk"
-    used = f"{1 - disk.free_bytes / disk.size_bytes:.0%}".replace("%", " %")
-    return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
 
 
 def log_store_failed(cluster: ClusterAnalysis) -> Iterator[Finding]:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, Generic, TypeVar
 
+from restate_node.protocol.disk_space import is_low
+from restate_node.types.diagnosis.facts import DiskFacts
+
 Value = TypeVar("Value")
 
 DISK_SPANS_S: Final = (30, 300, 3600)
@@ -53,3 +56,9 @@ def full_in_ms(free: Trend[int], free_bytes: int, now_s: float) -> int | None:
         if free_bytes < bytes_per_s * span_s * EXTRAPOLATION_MAX:
             return max(1, round(1000 * free_bytes / bytes_per_s))
     return None
+
+
+def is_filling(disk: DiskFacts) -> bool:
+    """Whether a disk is nearly full, or will soon be full."""
+    is_short = is_low(disk.free_bytes, disk.size_bytes)
+    return not disk.is_full and (is_short or disk.full_in_ms is not None)

@@ -106,6 +106,8 @@ class FailureDetector:
         self._full_since: dict[PlainNodeId, float] = {}
         self.disk: DiskReport | None = None
         """What this node reports of its disk. The driver sets it."""
+        self.needs_trim = False
+        """This node's log store will soon fill its disk. The driver sets it."""
         self._ticks = 0
         self._received = 0
         self._received_at = 0.0
@@ -146,6 +148,11 @@ class FailureDetector:
         """The nodes whose disk is full, this node included, and for how many seconds."""
         return {node: now - since for node, since in self._full_since.items()}
 
+    def any_needs_trim(self) -> bool:
+        """Whether the log store of a living node will soon fill its disk."""
+        living = (peer for peer in self._peers.values() if peer.state is NodeLiveness.ALIVE)
+        return self.needs_trim or any(peer.needs_trim for peer in living)
+
     def disk_reports(self) -> dict[PlainNodeId, DiskReport]:
         """The reports of the living peers, and that of this node."""
         living = (peer for peer in self._peers.values() if peer.state is NodeLiveness.ALIVE)
@@ -185,7 +192,7 @@ class FailureDetector:
         self._received_at = at
         sender.hear(gossip.sender, at, now, direct=not gossip.lonely)
         self._note_disk(gossip.sender.node.id, gossip.disk_is_full, now)
-        sender.disk = gossip.disk
+        sender.disk, sender.needs_trim = gossip.disk, gossip.needs_trim
         touched = [sender]
         for beat in gossip.nodes:
             peer = self._peers.get(beat.node.id)
@@ -309,7 +316,14 @@ class FailureDetector:
         beats = tuple(peer.as_beat() for peer in self._peers.values() if peer.beat)
         is_full = self._me.node.id in self._full_since
         return Gossip(
-            self._me, unix_ms, self.is_lonely(now), beats, leaderships, is_full, self.disk
+            self._me,
+            unix_ms,
+            self.is_lonely(now),
+            beats,
+            leaderships,
+            is_full,
+            self.disk,
+            self.needs_trim,
         )
 
     def _leaderships_of_tick(self) -> tuple[Leadership, ...]:

@@ -71,6 +71,7 @@ class PeerRecord:
         "heard_at",
         "instance_ts",
         "is_connected",
+        "needs_trim",
         "node",
         "phase",
         "seen_at",
@@ -90,6 +91,7 @@ class PeerRecord:
         self.beat = 0
         self.broken_links: tuple[BrokenLink, ...] = ()
         self.disk: DiskReport | None = None
+        self.needs_trim = False
         self.phase = LifecyclePhase.STARTING
         self.state = NodeLiveness.SUSPECT
         self.heard_at: float | None = None

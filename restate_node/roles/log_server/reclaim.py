@@ -12,6 +12,9 @@ blob files and stay there, but each row that is kept costs a pointer of about 25
 waits until enough records are trimmed to pay for that. A few records may be large, so time pays,
 too: their space returns on an idle node, after a wait that grows with the store.
 
+While the store is about to fill its disk, a merge follows each trim, and also copies the records
+out of blob files that are partly trimmed.
+
 The count is in memory only. After a restart, the next merge covers the earlier trims.
 
 Driven by one task of `LogServer`.
@@ -20,6 +23,7 @@ Driven by one task of `LogServer`.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final, Protocol
 
 import structlog
@@ -35,6 +39,9 @@ ROWS_PER_RECORD: Final = 4
 ROWS_PER_S: Final = 1_000
 """and so many for each second that it has waited."""
 WAIT_S_MAX: Final = 1800.0
+URGENT_PAUSE_S: Final = 2.0
+URGENT_KEPT_SHARE: Final = 0.2
+"""Most other records will soon be trimmed, too, so a copy of them must free this much."""
 _LAST_KEY: Final = b"\xff" * 16
 
 
@@ -49,6 +56,10 @@ class CompactableStore(Protocol):
         """Write the rows in memory to files."""
         ...
 
+    async def compact(self, kept_share: float = 0.0) -> None:
+        """Free the space of deleted rows, except that share of the store."""
+        ...
+
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Free the space of deleted rows in the range."""
         ...
@@ -58,6 +69,8 @@ class SpaceReclaimer:
     """Counts the trimmed records that still occupy space, and merges their files."""
 
     def __init__(self) -> None:
+        self.is_urgent: Callable[[], bool] = lambda: False
+        """Whether the store is about to fill its disk. The node sets it."""
         self._records = 0
         self._noted = asyncio.Event()
 
@@ -77,7 +90,10 @@ class SpaceReclaimer:
                 # The write-ahead log also holds the records, until all column families are flushed.
                 # The other family is small, and would stay in memory for a long time.
                 await store.flush()
-                await store.compact_range(DATA, b"", _LAST_KEY)
+                if self.is_urgent():
+                    await store.compact(URGENT_KEPT_SHARE)
+                else:
+                    await store.compact_range(DATA, b"", _LAST_KEY)
                 self._records -= records
             except StoreError as error:
                 logger.info("disk space of trimmed records not freed yet", reason=str(error))
@@ -85,8 +101,10 @@ class SpaceReclaimer:
     async def _wait_until_it_pays(self, store: CompactableStore) -> None:
         waited_s = 0.0
         while waited_s < WAIT_S_MAX:
-            await asyncio.sleep(PAUSE_S)
-            waited_s += PAUSE_S
+            await asyncio.sleep(pause_s := URGENT_PAUSE_S if self.is_urgent() else PAUSE_S)
+            waited_s += pause_s
             self._noted.clear()
+            if self.is_urgent():
+                return
             if store.estimate_rows(DATA) <= self._records * ROWS_PER_RECORD + waited_s * ROWS_PER_S:
                 return

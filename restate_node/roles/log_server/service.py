@@ -89,7 +89,7 @@ class LogServer:
         self._tasks = tasks
         self.corruption = store.corruption
         self.writer = Writer(store.store, self._disk_failed, store.corruption.note_files)
-        self._reclaim = SpaceReclaimer()
+        self.reclaimer = SpaceReclaimer()
         self._workers: OrderedDict[LogletId, LogletWorker] = OrderedDict()
         self._loop = asyncio.get_running_loop()
         self._waited_for: set[LogletId] = set()
@@ -105,7 +105,7 @@ class LogServer:
         self._serve_reads(GetRecords, LogletWorker.records)
         self._serve_reads(GetChecksums, LogletWorker.checksums)
         self._tasks.spawn(TaskKind.LOG_SERVER, "log server writer", self.writer.run())
-        reclaiming = self._reclaim.run(self._store.store)
+        reclaiming = self.reclaimer.run(self._store.store)
         self._tasks.spawn(TaskKind.BACKGROUND, "log server disk", reclaiming)
         if mode is StartMode.WHOLE:
             self.serve_wholly()
@@ -145,7 +145,7 @@ class LogServer:
 
     def delete(self, rows: DeleteRange) -> None:
         """Delete records that no log has any more, and free their disk space."""
-        self.writer.stage([rows], lambda _: self._reclaim.note(rows))
+        self.writer.stage([rows], lambda _: self.reclaimer.note(rows))
 
     @property
     def is_ready(self) -> bool:
@@ -160,7 +160,7 @@ class LogServer:
             return worker
         try:
             worker = LogletWorker(
-                self._store.load(loglet), self._store, self.writer, self._reclaim.note
+                self._store.load(loglet), self._store, self.writer, self.reclaimer.note
             )
         except (CorruptStore, StoreError) as error:
             raise RpcFailure(RpcCode.FAILED, str(error)) from None
@@ -181,6 +181,11 @@ class LogServer:
             self._fabric.router.forget(request)
         self.writer.stop()
         await self._store.store.close()
+
+    @property
+    def size_bytes(self) -> int:
+        """About how much of the disk its store takes."""
+        return self._store.store.size_bytes
 
     def _on_store(self, peer: Peer, store: Store, reply: Reply) -> None:
         if peer.node is None:

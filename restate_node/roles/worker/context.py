@@ -108,6 +108,8 @@ class WorkerContext:
     """Whether the node takes no new work, because its disk has no room for it."""
     lacks_space: Callable[[], bool] = lambda: False
     """Whether this node's disk is nearly full, or that of any node is full."""
+    needs_trim: Callable[[], bool] = lambda: False
+    """Whether the logs will soon fill the disk of any node, or have filled it."""
     before_opening: Callable[[PartitionId], Awaitable[None]] | None = None
     """Waits until the disk is fit for opening the store of a partition."""
     log_damage: Callable[[], str | None] = lambda: None

@@ -46,6 +46,7 @@ from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
 from restate_node.roles.worker.snapshots.checkpoint_server import CheckpointServer
 from restate_node.roles.worker.snapshots.snapshotter import remove_leftovers
+from restate_node.roles.worker.space_usage import SpaceUsage
 from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
@@ -116,6 +117,7 @@ class PartitionManager:
         self._backup: BackupGuard | None = None
         self._trimmer: LogTrimmer | None = None
         self.facts = WorkerFacts(context, self._processors, self._why_untrimmed)
+        self.space = SpaceUsage(context, self.stores)
 
     def start(self, backup: BackupGuard | None = None) -> None:
         """Serve requests from now on, and tell the cluster that this worker node is active."""

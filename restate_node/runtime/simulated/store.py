@@ -114,6 +114,10 @@ class SimStore:
 
     # ------------------------------------------------------------ reading
 
+    @property
+    def size_bytes(self) -> int:
+        return 0 if self._closed else self._image.size_bytes
+
     def get(self, family: str, key: bytes) -> bytes | None:
         self._check_open()
         self._check_block(family, key)
@@ -195,7 +199,7 @@ class SimStore:
         self._check_writable()
         await self._flush.wait()
 
-    async def compact(self) -> None:
+    async def compact(self, kept_share: float = 0.0) -> None:
         self._check_writable()
         await asyncio.sleep(self._volume.sync_seconds() * 10)
 

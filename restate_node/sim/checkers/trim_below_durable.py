@@ -6,6 +6,9 @@
     snapshot-and-replica-set    both
     balanced                    the snapshots, and the disk of one replica
 
+Once a disk has lacked space, the newest snapshot suffices. In the mode `balanced`, which is the
+default with a repository, the rule of `replica-set-only` then suffices, too.
+
 An operator may have reduced the number of replicas. This checker does not know when a partition
 gets another replica later, so it uses the smallest number that was ever configured.
 
@@ -24,6 +27,7 @@ from restate_node.sim.history.cluster import (
     SnapshotTrimRequested,
     TrimRequested,
 )
+from restate_node.sim.history.disks import DiskFilled
 from restate_node.sim.history.events import (
     DurabilityRule,
     History,
@@ -43,6 +47,7 @@ class DurableState:
     def __init__(self) -> None:
         self.mode = ""
         self.replicas = 1
+        self.has_lacked_space = False
         self.archived: dict[int, int] = {}
         self.newest: dict[int, int] = {}
         self.ordered: dict[int, int] = {}
@@ -63,7 +68,7 @@ class DurableState:
 
     def durable(self, partition: int) -> int:
         """The durable point of the mode."""
-        archived = self.archived.get(partition, 0)
+        archived = (self.newest if self.has_lacked_space else self.archived).get(partition, 0)
         match self.mode:
             case "snapshot-only":
                 return archived
@@ -85,6 +90,8 @@ def find(history: History) -> Iterator[str]:
                 facts.mode, facts.replicas = event.mode, event.replicas
             case ReplicationRequested():
                 facts.replicas = min(facts.replicas, event.copies)
+            case DiskFilled():
+                facts.has_lacked_space = True
             case StoreFlushed():
                 facts.flush(event)
             case TrimRequested():
@@ -108,6 +115,9 @@ def _too_far(facts: DurableState, trim: TrimStarted) -> Iterator[str]:
     durable = facts.durable(trim.log)
     if trim.log in facts.trims_with_snapshots:
         durable = max(durable, facts.newest.get(trim.log, 0))
+    may_skip_snapshots = facts.has_lacked_space and facts.mode == "balanced"
+    if may_skip_snapshots and durable < trim.lsn <= facts.on_disks(trim.log, facts.replicas):
+        return
     if trim.lsn > durable:
         yield (
             f"log {trim.log}: {trim.node} trims up to LSN {trim.lsn} at {trim.at:.3f}s; by mode "

@@ -45,6 +45,7 @@ from restate_node.sim.faults.storage import (
     StoreLoss,
 )
 from restate_node.sim.faults.timing import ClockSkew, SlowCpu
+from restate_node.sim.history.disks import DiskFilled
 from restate_node.sim.history.events import CopyCorrupted, FaultEnded, FaultStarted
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.operators.cluster_observer import working_replicas
@@ -119,6 +120,7 @@ async def _strike(fault: Fault, world: World) -> None:
         case ObjectStoreFailure():
             await _fail_objects(fault, world.bucket)
         case FullDisk():
+            world.recorder.add(DiskFilled(world.recorder.now(), fault.host))
             await _fill_disk(fault, world.volume(fault.host))
         case BitRot():
             world.rot(fault.host)

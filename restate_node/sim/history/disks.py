@@ -1,8 +1,14 @@
-"""Events of a history about a failing disk that is the only fault. See `history`."""
+"""Events of a history about full disks, and a disk that fails as the only fault. See `history`."""
 
 from __future__ import annotations
 
 from restate_node.sim.history.events import Event
+
+
+class DiskFilled(Event, frozen=True):
+    """A disk has little space from now on, for a while."""
+
+    host: str
 
 
 class DiskFailureStarted(Event, frozen=True):

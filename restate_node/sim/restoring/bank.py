@@ -153,7 +153,8 @@ class Bank:
         """Of an idle cluster. Each transfer has both bookings once, or none."""
         booked = Counter[tuple[str, str]]()
         for entry in (entry for store in stores for entry in tables.all_state(store)):
-            booked[entry.owner.key, entry.name] += len(entry.value)
+            if entry.owner.service == "Account":
+                booked[entry.owner.key, entry.name] += len(entry.value)
         for one in self.transfers:
             counts = (
                 booked.pop((one.source, f"-{one.id}"), 0),

@@ -222,6 +222,8 @@ class BackupFacts(_Facts, frozen=True):
     replay_ms_max: int = 0
     claim_wait_ms: int | None = None
     """Set if `problem` is only a hold, or this wait for the silence of the former cluster."""
+    is_unread: bool = False
+    """The destination was not read since the start, so its content is not known."""
 
 
 class RestoreFacts(_Facts, frozen=True):
@@ -233,6 +235,24 @@ class RestoreFacts(_Facts, frozen=True):
 
 
 # ---------------------------------------------------------------- nodes
+
+
+class StoredRows(_Facts, frozen=True):
+    """An estimate for one kind of rows of one service, before compression."""
+
+    kind: str
+    """`state`, `journals`, `results` or `streams`."""
+    service: str
+    size_bytes: int
+
+
+class DiskUsage(_Facts, frozen=True):
+    """What the stores of a node take of its disk."""
+
+    log_bytes: int = 0
+    partition_bytes: int = 0
+    rows: tuple[StoredRows, ...] = ()
+    """The largest parts of the partitions first. Empty until some were measured."""
 
 
 class DiskFacts(_Facts, frozen=True):
@@ -247,6 +267,8 @@ class DiskFacts(_Facts, frozen=True):
     """How long a small write takes."""
     is_failing: bool = False
     """It hangs or is slow, or did so a moment ago: other nodes should lead."""
+    usage: DiskUsage | None = None
+    """Set while it is full, or filling."""
 
 
 class LogStoreFacts(_Facts, frozen=True):

@@ -78,6 +78,8 @@ class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the newest time cannot be restored, until the next full backup."""
     verified: VerificationResult | None = None
     restore_time: RestoreEstimate | None = None
+    is_unread: bool = False
+    """The destination was not read yet, so the fields above say nothing about its content."""
 
 
 class UploadRecords(msgspec.Struct, frozen=True, array_like=True):

@@ -95,6 +95,8 @@ class Gossip(Message, frozen=True):
     """Whether the sender's disk is full."""
     disk: DiskReport | None = None
     """None from a node that is starting, and from release 0.3.0 and older."""
+    needs_trim: bool = False
+    """The sender's log store will soon fill its disk. Release 0.7.0 and older ignore it."""
 
 
 class GossipRequest(Message, frozen=True):

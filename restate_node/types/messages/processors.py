@@ -9,6 +9,7 @@ run (`ControlProcessors`). An ingress sends a user's request to the leader of th
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
@@ -39,13 +40,24 @@ class ReplayStatus(IntEnum):
     CATCHING_UP = 3
 
 
+REPOSITORY: Final = PlainNodeId(0)
+"""The source of a transfer that is a download of a snapshot. No node has this id."""
+
+
 class StoreTransfer(Message, frozen=True):
-    """A replica gets its store from that node. The log must keep the records above `applied`."""
+    """A replica gets its store from that node. The log must keep the records above `applied`. The
+    size is 0 until the source has named it.
+    """
 
     source: PlainNodeId
     applied: Lsn
     size_bytes: int
     received_bytes: int = 0
+
+
+def source_text(source: int) -> str:
+    """`N2`, or `the repository`."""
+    return "the repository" if source == REPOSITORY else f"N{source}"
 
 
 class ProcessorStatus(Message, frozen=True):

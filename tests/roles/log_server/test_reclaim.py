@@ -28,6 +28,9 @@ class Merging:
     async def flush(self) -> None:
         self.flushes += 1
 
+    async def compact(self, kept_share: float) -> None:
+        self.merged.append((b"", b""))
+
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         assert family == DATA
         if self.refuses:
@@ -98,5 +101,17 @@ def test_a_store_that_refuses_is_asked_again_after_the_next_trim() -> None:
             reclaim.note(DeleteRange(DATA, b"a0", b"a1"), records)
             await asyncio.sleep(PAUSE_S * 2)
         assert len(store.merged) == 1
+
+    run(main)
+
+
+def test_a_store_that_fills_its_disk_does_not_wait_until_a_merge_pays() -> None:
+    """Goal: each trim frees its space within seconds. How: one record of a billion."""
+
+    async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
+        store.rows, reclaim.is_urgent = 10**9, lambda: True
+        reclaim.note(DeleteRange(DATA, b"a0", b"a1"), 1)
+        await asyncio.sleep(3)
+        assert store.merged == [(b"", b"")]
 
     run(main)

@@ -307,7 +307,7 @@ class MemoryMetadata:
 class Worker:
     """One node with the worker role, across its restarts."""
 
-    lacks_space = False
+    lacks_space = needs_trim = False
 
     def __init__(self, world: World, number: int) -> None:
         self.world = world
@@ -355,6 +355,7 @@ class Worker:
                 self.world.record_bytes_max, ClusterFormat(lambda: self.world.cluster_format)
             ),
             lacks_space=lambda: self.lacks_space,
+            needs_trim=lambda: self.needs_trim,
         )
         self.manager = PartitionManager(context, self.router, self.world.table)
         self.manager.start()

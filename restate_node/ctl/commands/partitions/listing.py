@@ -16,6 +16,7 @@ from restate_node.ctl.output.render import Cell, Json, Report, Style, draft_repo
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import Version
 from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.processors import source_text
 from restate_node.types.partitions import PARTITIONS_MAX, PartitionTable
 from restate_node.wire.partitions import encode_partition_table
 from restate_node.wire.pb import cluster_pb2
@@ -109,9 +110,8 @@ def status_text(status: PartitionProcessorStatus) -> str:
 
 def transfer_text(transfer: cluster_pb2.Transfer) -> str:
     """`40 % from N2`."""
-    return (
-        f"{100 * transfer.received_bytes // max(1, transfer.size_bytes)} % from N{transfer.source}"
-    )
+    percent = 100 * transfer.received_bytes // max(1, transfer.size_bytes)
+    return f"{percent} % from {source_text(transfer.source)}"
 
 
 def node_text(node: NodeId) -> str:

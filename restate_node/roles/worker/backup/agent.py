@@ -9,6 +9,7 @@ Only worker nodes with a destination answer, so the option can be rolled out nod
 moment two worker nodes may upload. That is safe, because each increment is written only once.
 
 The status says how far each log is uploaded. Leaders trim only up to there, for a limited time.
+While a disk is full, they wait only as long as the uploads advance.
 """
 
 from __future__ import annotations
@@ -55,6 +56,8 @@ from restate_node.wire.storage_codec import encode_shape
 ANSWER_S_MAX: Final = 2.0
 UPLOAD_S_MAX: Final = 5.0
 POLL_S_MAX: Final = 5.0
+STALLED_MS: Final = 40_000
+"""On a full disk, a trim waits so long for uploads that do not advance."""
 EARLIER_RELEASE: Final = "the backup begins when all nodes are upgraded"
 
 
@@ -68,8 +71,9 @@ class BackupAgent:
         self._verifier: VerificationScheduler | None = None
         """These three exist while this node uploads."""
         self._uploading: list[asyncio.Task[None]] = []
-        self._heard = BackupStatus()
-        self._started_s = context.worker.clock.monotonic()
+        self._heard = BackupStatus(is_unread=True)
+        self._started_s = self._advanced_s = context.worker.clock.monotonic()
+        self._uploaded = self._heard.uploaded
         cache, book = context.cache, context.worker.rules.last_read
         self._schemas = MetadataHistory(
             "schema", cache.schema, partial(cache.blob, MetadataKind.SCHEMA), context
@@ -123,6 +127,7 @@ class BackupAgent:
             replay_ms=status.restore_time.replay_ms if status.restore_time else 0,
             replay_ms_max=context.options.replay_ms_max,
             claim_wait_ms=self.uploader and self.uploader.claim_wait_ms,
+            is_unread=status.is_unread,
         )
 
     async def note_verification(self, found: VerificationReport | None) -> None:
@@ -145,8 +150,10 @@ class BackupAgent:
 
     def trim_wait_ms(self) -> int:
         """See `BackupGuard`."""
-        may_wait = self._is_possible and not self.context.full_disks()
-        return self.context.options.trim_wait_ms_max if may_wait else 0
+        context = self.context
+        wait_ms = context.options.trim_wait_ms_max if self._is_possible else 0
+        is_stalled = (context.worker.clock.monotonic() - self._advanced_s) * 1000 > STALLED_MS
+        return min(wait_ms, STALLED_MS) if is_stalled and context.full_disks() else wait_ms
 
     async def upload_now(self) -> None:
         """See `BackupGuard`."""
@@ -173,6 +180,8 @@ class BackupAgent:
                 self._heard = heard if heard.uploader else replace(self._heard, uploader=None)
             elif self.uploader is None and self._is_possible:
                 self._begin_uploading()
+            if (uploaded := self.status.uploaded) != self._uploaded:
+                self._uploaded, self._advanced_s = uploaded, context.worker.clock.monotonic()
             poll_s = min(POLL_S_MAX, context.options.upload_interval_ms / 1000)
             await wait_at_most(poll_s, alive.changed(revision))
 

@@ -41,6 +41,7 @@ REREAD_S: Final = 300.0
 TIMEOUT_S: Final = 20.0
 """How long a full backup repeats rounds that fail."""
 ROUND_PAUSE_S: Final = 1.0
+URGENT_INTERVAL_S: Final = 5.0
 LOST_RACES_MAX: Final = 2
 """A condition that fails more often in a row is no race: the service refuses the write."""
 
@@ -117,13 +118,16 @@ class Uploader:
             await self._wait_for_interval(began_s)
 
     async def _wait_for_interval(self, began_s: float) -> None:
-        """A reload that changes the interval also moves the end of this wait."""
-        options, clock = self._context.live_options, self._context.worker.clock
+        """A reload that changes the interval also moves the end of this wait. Logs that are about
+        to fill a disk end it early, because their trims wait for the upload.
+        """
+        options, worker = self._context.live_options, self._context.worker
         while True:
             revision = options.revision
-            left_s = began_s + options.value.upload_interval_ms / 1000 - clock.monotonic()
-            await wait_at_most(max(0.0, left_s), options.changed(revision))
-            if options.revision == revision:
+            left_s = began_s + options.value.upload_interval_ms / 1000 - worker.clock.monotonic()
+            await wait_at_most(min(max(0.0, left_s), URGENT_INTERVAL_S), options.changed(revision))
+            is_urgent = worker.needs_trim() or bool(self._context.full_disks())
+            if options.revision == revision and (left_s <= URGENT_INTERVAL_S or is_urgent):
                 return
 
     async def upload(self) -> Increment | None:

@@ -11,8 +11,12 @@ another one, the log is not trimmed, so that it can catch up afterwards.
 Nor is it while its replicas differ: it may be needed to find out which one is right. If the mode
 needs snapshots and there is no repository, nothing is trimmed; a warning says why.
 
-For a limited time, and unless disks lack space, a point also waits for the upload of its records to
-the backup, and for replicas that are down or behind: they would need a whole snapshot otherwise.
+For a limited time, a point also waits for the upload of its records to the backup. Unless disks
+lack space, it waits for replicas that are down or behind: they would need a whole snapshot.
+
+While the logs are about to fill a disk, both steps run every second, and there is no delay. The
+newest snapshot then counts as archived, not the oldest. If the repository fails as well, the
+default mode becomes that of a cluster without one.
 
 Drives `protocol.log.durability`; `run` is one task per worker node. It writes nothing while nothing
 is new.
@@ -22,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from itertools import count
 from typing import Final
 
 import msgspec
@@ -50,6 +55,7 @@ logger = structlog.get_logger(__name__)
 
 PROPOSE_INTERVAL_S: Final = 5.0
 ROUNDS_PER_TRIM: Final = 6
+URGENT_INTERVAL_S: Final = 1.0
 FEWER_COPIES: Final = "partitions have fewer copies than logs: raise the partition replication"
 
 
@@ -62,6 +68,8 @@ class LeaderPartition(msgspec.Struct, frozen=True):
     recorded: Lsn | None
     trims: TrimQueue
     propose: Callable[[UpdateDurability], object]
+    newest_snapshot: Lsn | None = None
+    repository_fails: bool = False
 
 
 class _Bounds(msgspec.Struct, frozen=True):
@@ -94,11 +102,12 @@ class LogTrimmer:
 
     async def run(self) -> None:
         """Trim logs until cancelled."""
-        while True:
-            points: dict[PartitionId, _Bounds] = {}
-            for _ in range(ROUNDS_PER_TRIM):
-                await asyncio.sleep(PROPOSE_INTERVAL_S)
-                points = await self._propose()
+        needs_trim = self._context.needs_trim
+        for round_ in count(1):
+            await asyncio.sleep(URGENT_INTERVAL_S if needs_trim() else PROPOSE_INTERVAL_S)
+            points = await self._propose()
+            if round_ % ROUNDS_PER_TRIM and not needs_trim():
+                continue
             for led, _ in self._led():
                 if led.partition.id in points:
                     await self._trim(led, points[led.partition.id])
@@ -122,13 +131,15 @@ class LogTrimmer:
 
     # ------------------------------------------------------------ inside
 
-    def _mode(self, epoch: EpochMetadata) -> DurabilityMode:
+    def _mode(self, epoch: EpochMetadata, led: LeaderPartition | None = None) -> DurabilityMode:
         context = self._context
+        cannot_wait = led is not None and led.repository_fails and context.needs_trim()
+        lacks_repository = context.snapshots is None or cannot_wait
         return mode_of(
             context.options.durability_mode,
             replicas=len(epoch.replicas),
             workers=self._neighbours.workers(),
-            relies_on_peers=context.snapshots is None and self._why_not_from_peers() is None,
+            relies_on_peers=lacks_repository and self._why_not_from_peers() is None,
             has_fewer_copies=self._has_fewer_copies(epoch),
         )
 
@@ -145,7 +156,7 @@ class LogTrimmer:
         return not all(one.replication.survives_as_much_as(of_log) for one in sets)
 
     def _may_have_point(self, led: LeaderPartition, epoch: EpochMetadata) -> bool:
-        mode = self._mode(epoch)
+        mode = self._mode(epoch, led)
         if mode is DurabilityMode.NONE:
             return False
         if mode not in NEEDS_ARCHIVE:
@@ -179,7 +190,8 @@ class LogTrimmer:
                 one.durable,
                 *(None if status is None else status.durable_lsn for status in others),
             ]
-            point = durable_point(self._mode(epoch), one.archived, known)
+            archived = one.newest_snapshot if self._context.needs_trim() else one.archived
+            point = durable_point(self._mode(epoch, one), archived, known)
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
             if point is not None and not any(status and status.transfer for status in others):
@@ -200,12 +212,13 @@ class LogTrimmer:
 
     def _due_point(self, led: LeaderPartition, bounds: _Bounds) -> Lsn | None:
         context, readers = self._context, list[SlowReader]()
-        if not context.lacks_space():
+        is_urgent = context.needs_trim()
+        if not is_urgent and not context.lacks_space():
             wait_ms = context.options.replica_replacement_delay_ms
             readers.append(SlowReader(bounds.on_all_replicas, wait_ms))
         if (backup := self._backup) is not None:
             readers.append(SlowReader(backup.uploaded(led.partition.id), backup.trim_wait_ms()))
-        delay_ms = context.options.trim_delay_interval_ms
+        delay_ms = 0 if is_urgent else context.options.trim_delay_interval_ms
         return led.trims.due(context.clock.unix_ms(), delay_ms, bounds.durable, readers)
 
     async def _trim(self, led: LeaderPartition, bounds: _Bounds) -> None:

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeAlias
 
 import structlog
@@ -50,12 +51,13 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore, st
 from restate_node.roles.worker.snapshots.checkpoint_client import CheckpointClient
 from restate_node.roles.worker.snapshots.errors import NoSnapshot, SnapshotError, SnapshotTooOld
 from restate_node.roles.worker.snapshots.exports import DiskDirectory
-from restate_node.roles.worker.snapshots.repository import SnapshotRepository
+from restate_node.roles.worker.snapshots.repository_client import RepositoryClient
 from restate_node.roles.worker.snapshots.snapshotter import DOWNLOADS
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
+from restate_node.types.messages.processors import StoreTransfer
 from restate_node.types.partitions import Partition
 
 logger = structlog.get_logger(__name__)
@@ -78,6 +80,11 @@ class Bootstrap:
         self._partition = partition
         self._context = context
         self._peers = peers
+        self._repository = context.snapshots and RepositoryClient(
+            partition.id, context.snapshots, context.downloading
+        )
+        self._queued: StoreTransfer | None = None
+        """The transfer from a peer, before that has answered."""
         self._directory = DiskDirectory(context.disk, f"{DOWNLOADS}/{partition.id}")
         self._target: Lsn | None = None
         """The last record of the trim gap: the log begins after it."""
@@ -85,6 +92,12 @@ class Bootstrap:
         self.rebuilds = 0
         self.is_empty = False
         """The store had no record when it was opened, so a trim gap is no surprise."""
+
+    @property
+    def transfer(self) -> StoreTransfer | None:
+        """The one that waits or runs. One from a peer stays until the replica has caught up."""
+        download = self._repository and self._repository.transfer
+        return download or (self._peers and self._peers.transfer) or self._queued
 
     def explain(self, gap: TrimGapEncountered) -> Exception:
         """Remember the gap. Returns the error that names what is missing."""
@@ -97,11 +110,7 @@ class Bootstrap:
 
     async def has_source(self, order: RebuildRequested) -> bool:
         """Whether the order can be carried out, as far as that shows without a download."""
-        if (
-            self._peers
-            and self._uses_peers
-            and await self._peers.sources(INVALID_LSN, order.source)
-        ):
+        if await self._has_peers(INVALID_LSN, order.source):
             return True
         if order.source is not None:
             return False
@@ -109,24 +118,29 @@ class Bootstrap:
             trim_point = await self._context.log.trim_point(self._partition.log_id)
             if not trim_point and self._context.log_damage() is None:
                 return True
-            if self._context.snapshots is not None and not order.is_disputed:
-                status = await self._context.snapshots.status(self._partition.id)
-                return status is not None and status.newest.min_applied_lsn >= trim_point
+            if self._repository is not None and not order.is_disputed:
+                await self._repository.newest(trim_point)
+                return True
         return False
 
     async def run(self) -> None:
         """Leave either a usable store or none. Raises ProcessorBlocked, StoreError. After
         cancellation, the store is the old one, the new one, or gone.
         """
-        if isinstance(self._defect, RebuildRequested):
-            await self._obey(self._defect)
-        elif self._defect is not None and self._has_store():
-            await self._rebuild(self._defect)
-        elif self._target is not None:
-            await self._bridge(self._target)
-        elif not self._has_store():
-            await self._begin()
-        self._defect = None
+        has_store = False
+        try:
+            if isinstance(self._defect, RebuildRequested):
+                await self._obey(self._defect)
+            elif self._defect is not None and self._has_store():
+                await self._rebuild(self._defect)
+            elif self._target is not None:
+                await self._bridge(self._target)
+            elif not self._has_store():
+                await self._begin()
+            self._defect, has_store = None, True
+        finally:
+            if self._repository is not None:
+                self._repository.note_outcome(has_store=has_store)
 
     def opened(self, store: PartitionStore) -> None:
         """Forget the trim gap if the store has reached the end of it."""
@@ -146,9 +160,9 @@ class Bootstrap:
 
     async def _begin(self) -> None:
         number = self._partition.id
-        if self._context.snapshots is not None:
+        if self._repository is not None:
             try:
-                await self._from_repository(self._context.snapshots, None)
+                await self._from_repository(self._repository, None)
                 return
             except NoSnapshot:
                 logger.info("partition started without a snapshot", partition=number)
@@ -207,10 +221,10 @@ class Bootstrap:
         """Load a snapshot beyond the gap. Raises ProcessorBlocked, worded as in Restate's
         manual.
         """
-        if self._context.snapshots is None:
+        if self._repository is None:
             raise NoRepository
         try:
-            await self._from_repository(self._context.snapshots, target)
+            await self._from_repository(self._repository, target)
         except NoSnapshot:
             raise NoSnapshotAvailable from None
         except SnapshotTooOld:
@@ -218,13 +232,15 @@ class Bootstrap:
         except (SnapshotError, ObjectStoreError) as error:
             raise ProcessorBlocked(f"no snapshot beyond LSN {target}: {error}") from None
 
-    async def _from_repository(self, repository: SnapshotRepository, target: Lsn | None) -> None:
+    async def _from_repository(self, repository: RepositoryClient, target: Lsn | None) -> None:
         """Download, check, swap. Raises SnapshotError, ObjectStoreError, UnusableSnapshot."""
         number = self._partition.id
-        async with self._context.downloading:
-            await self._directory.clear()
-            logger.info("looking for a snapshot", partition=number, target_lsn=target)
-            found = await repository.download(number, self._directory, at_least=target)
+        logger.info("looking for a snapshot", partition=number, target_lsn=target)
+        at_least = target or INVALID_LSN
+        await self._directory.clear()
+        found = await repository.fetch(
+            self._directory, at_least, partial(self._has_peers, at_least)
+        )
         snapshot, theirs = found.metadata.snapshot.snapshot_id, found.metadata.key_range
         if theirs != (ours := self._partition.key_range):
             raise UnusableSnapshot(f"{snapshot} holds keys {theirs}, this partition {ours}")
@@ -238,15 +254,24 @@ class Bootstrap:
             passed_over=[str(bad.snapshot.snapshot_id) for bad in found.passed_over],
         )
 
+    async def _has_peers(self, at_least: Lsn, chosen: PlainNodeId | None = None) -> bool:
+        return bool(
+            self._peers and self._uses_peers and await self._peers.sources(at_least, chosen)
+        )
+
     async def _from_peer(self, at_least: Lsn, chosen: PlainNodeId | None = None) -> bool:
         if self._peers is None or not self._uses_peers:
             return False
         for source in await self._peers.sources(at_least, chosen):
-            async with self._context.downloading:
-                await self._directory.clear()
-                transfer = await self._peers.fetch(
-                    source, self._directory, is_chosen=source == chosen
-                )
+            self._queued = StoreTransfer(source, at_least, size_bytes=0)
+            try:
+                async with self._context.downloading:
+                    await self._directory.clear()
+                    transfer = await self._peers.fetch(
+                        source, self._directory, is_chosen=source == chosen
+                    )
+            finally:
+                self._queued = None
             if transfer is not None:
                 await self._swap()
                 logger.info(

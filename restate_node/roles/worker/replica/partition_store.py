@@ -160,6 +160,11 @@ class PartitionStore:
         return tables.read_format(self, self._partition)
 
     @property
+    def size_bytes(self) -> int:
+        """About how much of the disk it takes."""
+        return self._store.size_bytes
+
+    @property
     def is_full(self) -> bool:
         """Whether the next commit has to `write` first."""
         return self._rows.is_full

@@ -285,6 +285,7 @@ class PartitionProcessor:
         if life is None or not life.elector.leadership.is_leader or life.differs_at_lsn is not None:
             return None
         recorded = tables.read_durable_point(life.store, self._partition.id)
+        newest = life.snapshots and life.snapshots.newest
         return LeaderPartition(
             self._partition,
             None if life.snapshots is None else life.snapshots.archived,
@@ -292,6 +293,8 @@ class PartitionProcessor:
             None if recorded is None else recorded.lsn,
             life.trims,
             life.elector.propose,
+            newest and newest.min_applied_lsn,
+            life.snapshots is not None and life.snapshots.failure is not None,
         )
 
     async def create_snapshot(self, request: CreateSnapshot) -> SnapshotCreated:
@@ -462,7 +465,7 @@ class PartitionProcessor:
             if life is None or life.snapshots is None
             else life.snapshots.archived,
             problem=self._problem if is_behind else None,
-            transfer=None if self._peers is None else self._peers.transfer,
+            transfer=self._bootstrap.transfer,
             differs_at_lsn=None if life is None else life.differs_at_lsn,
         )
 

@@ -11,7 +11,8 @@ A follower takes no snapshots, but reads the list of the repository now and then
 report how far the partition is archived, and a new leader knows the latest snapshot at once.
 
 Snapshots can vanish, with their bucket or by a lifecycle rule. The partition then counts as not
-archived, and its leader publishes a new one, whatever the policy says.
+archived, and its leader publishes a new one, whatever the policy says. It also does so while the
+logs are about to fill a disk.
 
 Drives `protocol.snapshot_policy`; `run` is a task of one life of a processor, and goes on after
 every failure of a snapshot, also an unexpected one.
@@ -29,7 +30,12 @@ import structlog
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.durability import NEEDS_ARCHIVE, mode_of
 from restate_node.protocol.partition.rows import tables
-from restate_node.protocol.snapshot_policy import NewestSnapshot, SnapshotPolicy, is_due
+from restate_node.protocol.snapshot_policy import (
+    NewestSnapshot,
+    SnapshotPolicy,
+    allows_trim,
+    is_due,
+)
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots.errors import SnapshotError
@@ -159,7 +165,7 @@ class Snapshotter:
             if checks_files:
                 check_at = refresh_at if self._read_failure else now + FILE_CHECK_INTERVAL_S
                 await self._expect_what_the_log_needs()
-            if self._is_known and may_export() and (self._is_missing() or self._is_due()):
+            if self._is_known and may_export() and await self._is_wanted() and may_export():
                 # After a failure, retry only after the next read of the repository.
                 self._is_known = await self._try_to_create()
             await asyncio.sleep(jittered(CHECK_INTERVAL_S, self._context.rng))
@@ -171,15 +177,17 @@ class Snapshotter:
         return reached < self._expected <= self._store.applied
 
     async def _expect_what_the_log_needs(self) -> None:
-        """This finds snapshots that have vanished while the node was down."""
-        if self._status is not None or self._read_failure:
+        """This finds snapshots that have vanished while the node was down, and those that a trim
+        has passed while the repository failed.
+        """
+        if self._read_failure:
             return
         options = self._context.options
         replicas = len(self._replicas())
         if mode_of(options.durability_mode, replicas=replicas, workers=replicas) in NEEDS_ARCHIVE:
             point = tables.read_durable_point(self._store, self._partition.id)
             self._expected = max(self._expected, point.lsn if point else INVALID_LSN)
-        if options.snapshots.snapshot_interval_num_records is not None:
+        if self._status is None and options.snapshots.snapshot_interval_num_records is not None:
             with suppress(LogError):  # The next check asks again.
                 trim_point = await self._context.log.trim_point(self._partition.log_id)
                 self._expected = max(self._expected, trim_point)
@@ -192,16 +200,24 @@ class Snapshotter:
             self._write_failure = None  # Another leader, or a put without an answer, has published.
         self._status = status
 
-    def _is_due(self) -> bool:
-        newest = None
-        if self._status is not None:
-            latest = self._status.newest
-            newest = NewestSnapshot(latest.min_applied_lsn, latest.created_at_ms)
-        now_ms = self._context.clock.unix_ms()
-        applied = self._store.applied
-        options = self._context.options.snapshots
+    async def _is_wanted(self) -> bool:
+        context, latest = self._context, self.newest
+        newest = latest and NewestSnapshot(latest.min_applied_lsn, latest.created_at_ms)
+        now_ms, applied = context.clock.unix_ms(), self._store.applied
+        options = context.options.snapshots
         policy = SnapshotPolicy(options.snapshot_interval_ms, options.snapshot_interval_num_records)
-        return is_due(policy, applied, newest, now_ms=now_ms, jitter=self._jitter)
+        if self._is_missing() or is_due(
+            policy, applied, newest, now_ms=now_ms, jitter=self._jitter
+        ):
+            return True
+        # The log servers are asked only if their answer decides.
+        if not context.needs_trim() or not allows_trim(applied, newest, applied, now_ms=now_ms):
+            return False
+        try:
+            trim_point = await context.log.trim_point(self._partition.log_id)
+        except LogError:
+            return False
+        return allows_trim(applied, newest, trim_point, now_ms=now_ms)
 
     async def _try_to_refresh(self, *, checks_files: bool) -> None:
         try:

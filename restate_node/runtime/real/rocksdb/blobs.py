@@ -15,17 +15,29 @@ less than it frees.
 A quiet partition would be collected again and again, for the number of its files. So after such a
 collection its flushes make no blob files, and the compaction of several flushes makes one.
 
+A compaction of the whole store does not wait for that much waste: an operator has asked for it, or
+the disk is nearly full.
+
 Driven by `store`, after flushes and compactions.
 """
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from itertools import accumulate
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import structlog
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
+
+from restate_node.runtime.real.rocksdb.compaction import compact
 
 logger = structlog.get_logger(__name__)
 
@@ -38,6 +50,7 @@ STEP_BYTES: Final = 128 * 1024 * 1024
 _IS_ENABLED: Final = "enable_blob_garbage_collection"
 _OLDEST_SHARE: Final = "blob_garbage_collection_age_cutoff"
 _FIRST_LEVEL: Final = "blob_file_starting_level"
+_STEP_BYTES: Final = "max_compaction_bytes"
 _PROPERTIES: Final = (
     "num-blob-files",
     "live-blob-file-size",
@@ -77,6 +90,14 @@ class BlobUsage(NamedTuple):
         step_bytes = max(STEP_BYTES, self.sorted_bytes)
         return max(1, min(self.files, self.files * step_bytes // max(1, self.blob_bytes)))
 
+    def fitting_files(self, sizes: Sequence[int], free_bytes: int) -> int:
+        """The files of one step, which leaves half of the free space to other writes. If the oldest
+        file is too large for that, it is a step alone, provided that its rows probably fit.
+        """
+        files = sum(total <= free_bytes // 2 for total in accumulate(sizes[: self.step_files]))
+        live_share = 1 - self.deleted_bytes / max(1, self.blob_bytes)
+        return files or int(sum(sizes[:1]) * live_share < free_bytes)
+
 
 class BlobCollector:
     """Frees the blob files of a store, on a thread of its own: that may take minutes."""
@@ -95,8 +116,20 @@ class BlobCollector:
         """Begin a collection if one pays."""
         for rows in columns:
             if not self.is_running and BlobUsage.of(rows).waste_share > 1:
-                self._thread = threading.Thread(target=self._run, args=(rows,), daemon=True)
-                self._thread.start()
+                self._start(partial(self._collect, rows))
+
+    async def free_all(
+        self, database: Rdict, columns: Sequence[Rdict], kept_share: float, step_bytes: int
+    ) -> None:
+        """Merge the sorted files, at most `step_bytes` at a time, and collect all but that share of
+        deleted blobs. Raises plain exceptions. Cancellation leaves it running.
+        """
+
+        def work() -> None:
+            for rows in columns:
+                self._free(database, rows, kept_share, step_bytes)
+
+        await asyncio.wrap_future(self._start(work))
 
     def stop(self, database: Rdict) -> None:
         """End a collection. Blocks. The database can then only be closed."""
@@ -107,26 +140,77 @@ class BlobCollector:
             self._thread.join()
             self._thread, self._is_stopping = None, False
 
-    def _run(self, rows: Rdict) -> None:
-        try:
+    def _start(self, work: Callable[[], None]) -> Future[None]:
+        """Run work after the former one."""
+        former, done = self._thread, Future[None]()
+        done.set_running_or_notify_cancel()
+
+        def run() -> None:
+            if former is not None:
+                former.join()
             try:
-                self._collect(rows)
-            finally:
-                rows.set_options({_IS_ENABLED: "false"})
-        except Exception as error:  # The next write reports corruption, and a full disk.
-            logger.debug("blob files not collected", store=self._store, reason=str(error))
+                work()
+                done.set_result(None)
+            except Exception as error:
+                logger.debug("blob files not collected", store=self._store, reason=str(error))
+                done.set_exception(error)
+
+        self._thread = threading.Thread(target=run, daemon=True)
+        self._thread.start()
+        return done
 
     def _collect(self, rows: Rdict) -> None:
-        """Move the oldest rows until half of the waste is gone, or each file had its turn."""
-        everything = CompactOptions()
-        everything.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        """Move the oldest rows until half of the waste is gone, or each file had its turn. The next
+        write reports corruption, and a full disk.
+        """
         use = BlobUsage.of(rows)
         if self._is_flushed_often:
             rows.set_options({_FIRST_LEVEL: "1" if use.has_small_files else "0"})
+        self._move_oldest(rows, rows, lambda use: use.waste_share > 1 / 2)
+
+    def _free(self, database: Rdict, rows: Rdict, kept_share: float, step_bytes: int) -> None:
+        fitting_bytes = max(FILE_WASTE_BYTES, _free_bytes(rows) // 2)
+        rows.set_options({_STEP_BYTES: str(min(step_bytes, fitting_bytes))})
+        try:
+            compact(database, rows, None, None)  # Only this shows which blobs are deleted.
+            self._move_oldest(
+                database, rows, lambda use: use.deleted_bytes > kept_share * use.blob_bytes
+            )
+        finally:
+            rows.set_options({_STEP_BYTES: str(step_bytes)})
+        if self._is_stopping:
+            raise OSError("the store was closed meanwhile")
+
+    def _move_oldest(
+        self, database: Rdict, rows: Rdict, goes_on: Callable[[BlobUsage], bool]
+    ) -> None:
+        """Move the rows of the oldest files, in steps that fit on the disk, each file once."""
+        everything = CompactOptions()
+        everything.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        use = BlobUsage.of(rows)
         files_left = use.files
-        while files_left > 0 and use.waste_share > 1 / 2 and not self._is_stopping:
-            oldest_share = min(1.0, (use.step_files + 0.5) / use.files)  # RocksDB rounds down
+        while files_left > 0 and use.files and goes_on(use) and not self._is_stopping:
+            files = min(files_left, use.fitting_files(_blob_sizes(rows), _free_bytes(rows)))
+            if not files:
+                raise OSError("No space left for a copy of the rows of its oldest blob file")
+            oldest_share = min(1.0, (files + 0.5) / use.files)  # RocksDB rounds down
             rows.set_options({_IS_ENABLED: "true", _OLDEST_SHARE: f"{oldest_share:f}"})
-            rows.compact_range(None, None, everything)
-            files_left -= use.step_files
+            try:
+                compact(database, rows, None, None, everything)
+            finally:
+                rows.set_options({_IS_ENABLED: "false"})
+            files_left -= files
             use = BlobUsage.of(rows)
+
+
+def _free_bytes(rows: Rdict) -> int:
+    return shutil.disk_usage(rows.path()).free
+
+
+def _blob_sizes(rows: Rdict) -> list[int]:
+    """The oldest first."""
+    sizes: list[int] = []
+    for file in sorted(Path(rows.path()).glob("*.blob"), key=lambda file: int(file.stem)):
+        with suppress(FileNotFoundError):
+            sizes.append(file.stat().st_size)
+    return sizes

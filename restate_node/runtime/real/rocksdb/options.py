@@ -60,6 +60,12 @@ BLOB_BYTES_MIN = 1024
 """Shorter rows are often scanned, and a scan needs a read of the disk for each blob."""
 LOG_BLOB_BYTES_MIN = 128
 """The blobs of a log lie in the order in which they are read. Each takes 44 bytes more."""
+BLOB_FILE_BYTES_MAX = 32 * 1024 * 1024
+"""To free a part of a file, the rest is copied. That must fit on a disk that counts as full."""
+FILES_PER_COMPACTION = 25
+"""RocksDB's default."""
+LOG_FILE_BYTES = 64 * 1024 * 1024
+"""RocksDB's default for the size of a sorted file."""
 FIRST_LEVEL_BYTES = 2 * 1024 * 1024
 LEVEL_GROWTH = 4
 FLUSHES_BEFORE_COMPACTION = 8
@@ -126,6 +132,7 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode
     _be_quiet(tuned)
     tuned.enable_statistics()
     tuned.set_enable_blob_files(options.blob_files)
+    tuned.set_blob_file_size(BLOB_FILE_BYTES_MAX)
     tuned.set_min_blob_size(LOG_BLOB_BYTES_MIN if options.write_ahead_log else BLOB_BYTES_MIN)
     if options.direct_io:
         tuned.set_use_direct_io_for_flush_and_compaction(True)
@@ -157,6 +164,12 @@ def compact_by_age(database: Rdict) -> None:
     """
     with suppress(Exception):  # The next write reports a failing disk.
         database.set_options({"ttl": str(COMPACTED_WITHIN_S)})
+
+
+def compaction_bytes_max(options: StoreOptions) -> int:
+    """How much one step of a compaction may read while the disk has room."""
+    file_bytes = LOG_FILE_BYTES if options.write_ahead_log else 2 * FIRST_LEVEL_BYTES
+    return FILES_PER_COMPACTION * file_bytes
 
 
 def write_options(*, logged: bool) -> WriteOptions:

@@ -59,18 +59,14 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
-from itertools import repeat
 from pathlib import Path, PurePath
-from typing import TypeAlias
 
 import structlog
 from rocksdict import Checkpoint, Rdict
-from rocksdict import WriteBatch as RawBatch
 
 from restate_node.runtime.ports import (
     StoreBusy,
@@ -82,8 +78,9 @@ from restate_node.runtime.ports import (
     WriteBatch,
 )
 from restate_node.runtime.real.file_writes import sync_directory
+from restate_node.runtime.real.rocksdb.batch import RocksBatch
 from restate_node.runtime.real.rocksdb.blobs import BlobCollector
-from restate_node.runtime.real.rocksdb.column_family import DELETIONS_PER_SWEEP, ColumnFamilyScanner
+from restate_node.runtime.real.rocksdb.column_family import ColumnFamilyScanner
 from restate_node.runtime.real.rocksdb.compaction import compact
 from restate_node.runtime.real.rocksdb.files import (
     check_files,
@@ -96,6 +93,7 @@ from restate_node.runtime.real.rocksdb.options import (
     StoreMemory,
     WalRecoveryMode,
     compact_by_age,
+    compaction_bytes_max,
     rocksdb_options,
     write_options,
 )
@@ -113,6 +111,8 @@ NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
 UNREADABLE = re.compile(r"While pread .*\.(sst|blob): Input/output error|\.blob: No such file")
 """A bad sector, or a lost blob file: RocksDB misses that only when it reads a row."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
+SIZES = ("total-blob-file-size", "total-sst-files-size", "size-all-mem-tables")
+"""The rows in memory are in the write-ahead log, or will soon be in files."""
 MARK_AFTER_S = 1.0
 """How long after a sync `SyncWatermark` learns of it; syncs in between share one mark."""
 _THREADS = ThreadPoolExecutor(thread_name_prefix="store")
@@ -133,63 +133,6 @@ def store_error(error: Exception, doing: str) -> StoreError:
             return StoreCorrupted(f"{doing}: {text}")
         case _:
             return StoreError(f"{doing}: {text}")
-
-
-_Changes: TypeAlias = defaultdict[str, list[tuple[bytes, bool]]]
-"""By family: each changed key, and whether it has a row now."""
-
-
-class RocksBatch:
-    """A `WriteBatch` of RocksDB. Only the store that made it can write it."""
-
-    __slots__ = ("_changes", "_families", "raw")
-
-    def __init__(self, families: dict[str, ColumnFamilyScanner]) -> None:
-        self._families = families
-        self._changes: _Changes = defaultdict(list)
-        self.raw = RawBatch(raw_mode=True)
-
-    def put(self, family: str, key: bytes, value: bytes) -> None:
-        home = self._families[family]
-        self.raw.put(home.prefix + key, value, home.column)
-        self._changes[family].append((key, True))
-
-    def put_all(self, family: str, rows: Mapping[bytes, bytes]) -> None:
-        home = self._families[family]
-        keys = map(home.prefix.__add__, rows)
-        list(map(self.raw.put, keys, rows.values(), repeat(home.column)))  # The loop runs in C.
-        self._changes[family] += zip(rows, repeat(True))
-
-    def delete(self, family: str, key: bytes) -> None:
-        home = self._families[family]
-        self.raw.delete(home.prefix + key, home.column)
-        self._changes[family].append((key, False))
-        home.deletions += 1
-        home.last_deleted = key
-
-    def delete_range(self, family: str, start: bytes, end: bytes) -> None:
-        if start < end:  # RocksDB takes a range that ends before it starts for corruption
-            home = self._families[family]
-            self.raw.delete_range(home.prefix + start, home.prefix + end, home.column)
-
-    def large_family(self) -> ColumnFamilyScanner | None:
-        """The family of a large batch whose rows all belong to one family, or None."""
-        if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != 1:
-            return None
-        [(family, changes)] = self._changes.items()
-        return self._families[family] if len(changes) == self.raw.len() else None
-
-    def written(self) -> None:
-        """The rows are visible now: tell the families' empty ranges."""
-        for family, changes in self._changes.items():
-            home = self._families[family]
-            home.exhausted = None
-            if home.empty:
-                for key, has_row in changes:
-                    home.empty.note(key, has_row=has_row)
-            if home.deletions >= DELETIONS_PER_SWEEP:
-                with suppress(Exception):  # the write has succeeded, and readers report corruption
-                    home.sweep()
 
 
 class RocksStore:
@@ -227,6 +170,8 @@ class RocksStore:
         self._marking: asyncio.TimerHandle | None = None
         self._noting = threading.Lock()
         self._blobs = BlobCollector(self._path.name, is_flushed_often=not options.write_ahead_log)
+        self.deleted_share_max = 1.0
+        """What the last compaction may have kept. 1 after any later write, and after a failure."""
         self._group_commit = self._begin()
 
     def _begin(self) -> GroupCommit:
@@ -295,7 +240,7 @@ class RocksStore:
             raise type(failure)(*failure.args) from failure
         if self._unlogged is not None:
             raise StoreBusy("a large batch is on its way to the disk: retry in a few milliseconds")
-        unlogged = batch.large_family() if self._options.write_ahead_log else None
+        unlogged = batch.large_family(UNLOGGED_BYTES) if self._options.write_ahead_log else None
         chosen = self._write_options if unlogged is None else self._without_log
         try:
             self._opened().write(batch.raw, chosen)
@@ -306,6 +251,7 @@ class RocksStore:
                 self._group_commit.fail(mapped)
             raise mapped from error
         batch.written()
+        self.deleted_share_max = 1.0
         if unlogged is not None:
             self._unlogged = unlogged
             # If this sync fails, the next caller gets the error.
@@ -352,6 +298,12 @@ class RocksStore:
         return self._closing is None and self._database is not None
 
     @property
+    def size_bytes(self) -> int:
+        """About how much of the disk it takes. 0 while it is closed."""
+        columns = [home.rows for home in self._columns()] if self.is_open else []
+        return sum(rows.property_int_value(f"rocksdb.{n}") or 0 for rows in columns for n in SIZES)
+
+    @property
     def column_families(self) -> int:
         """The number of RocksDB's column families. Families of the port may share one."""
         return len(self._columns())
@@ -379,16 +331,27 @@ class RocksStore:
         """Make the operating system read the files from the disk again."""
         await self._in_thread(lambda: drop_cache(self._path))
 
-    async def compact(self) -> None:
-        """Merge all files of all families. Cancellation leaves it running."""
-        await self._in_thread(lambda: self._compact(self._columns(), None, None))
+    async def compact(self, kept_share: float = 0.0) -> None:
+        """Merge all files, and free the space of deleted rows, except that share of the blob files.
+        Cancellation leaves it running, and `close` ends it.
+        """
+        self.deleted_share_max = kept_share
+        try:
+            await self._in_thread(self._flush_families)
+            self._check_open()
+            columns, step_bytes = self._columns(), compaction_bytes_max(self._options)
+            rows = [home.rows for home in columns]
+            await self._blobs.free_all(self._opened(), rows, kept_share, step_bytes)
+        except Exception as error:
+            self.deleted_share_max = 1.0
+            raise self._error(error, "compact") from error
         self._poll_blobs()
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Merge the files that overlap the range. Cancellation leaves it running."""
         self._check_open()
         home = self._families[family]
-        await self._in_thread(lambda: self._compact([home], home.prefix + start, home.prefix + end))
+        await self._in_thread(lambda: self._compact(home, home.prefix + start, home.prefix + end))
         self._poll_blobs()
 
     def _poll_blobs(self) -> None:
@@ -478,12 +441,9 @@ class RocksStore:
         with self._noting:
             note_manifest(self._path)
 
-    def _compact(
-        self, columns: list[ColumnFamilyScanner], start: bytes | None, end: bytes | None
-    ) -> None:
+    def _compact(self, home: ColumnFamilyScanner, start: bytes, end: bytes) -> None:
         try:
-            for home in columns:
-                compact(self._opened(), home.rows, start, end)
+            compact(self._opened(), home.rows, start, end)
         except Exception as error:
             raise self._error(error, "compact") from error
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
+import structlog
 
 from restate_node.types.options.choices import DurabilityMode
+from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
 from tests.roles.worker.worker_world import Worker, World, run
 
@@ -81,6 +84,52 @@ def test_a_cluster_trims_to_its_snapshot(lacks_space: bool) -> None:
         assert world.log.trimmed == snapshot.min_applied_lsn
 
     run(main, options=options(None))
+
+
+@pytest.mark.parametrize("retained", [1, 3])
+@pytest.mark.parametrize("records", [None, 10_000])
+def test_a_log_that_fills_a_disk_is_trimmed_at_once(records: int | None, retained: int) -> None:
+    """Goal: under any snapshot settings, and the log then comes to rest. How: an older snapshot
+    exists, and none is due.
+    """
+
+    async def main(world: World) -> None:
+        bucket = world.add_bucket()
+        one, _ = await world.add_workers(2)
+        await world.elect(one)
+        await one.snapshot()
+        await write(one, 20)
+        await asyncio.sleep(20)
+        assert world.log.trimmed == 0
+        one.needs_trim = True
+        await asyncio.sleep(15)
+        assert world.log.trimmed > 20
+        await asyncio.sleep(15)
+        tail, objects = world.log.tail.value, dict(bucket.objects)
+        await asyncio.sleep(120)
+        assert (world.log.tail.value, bucket.objects) == (tail, objects)
+
+    snapshots = SnapshotOptions(snapshot_interval_num_records=records, num_retained=retained)
+    run(main, options=replace(options(None), snapshots=snapshots))
+
+
+def test_no_snapshots_follow_each_other_for_a_log_that_stays() -> None:
+    """Goal: a full disk causes no endless uploads. How: the mode needs a replica that is down."""
+
+    async def main(world: World) -> None:
+        world.add_bucket()
+        one, two = await world.add_workers(2)
+        await world.elect(one)
+        two.kill()
+        one.needs_trim = True
+        with structlog.testing.capture_logs() as lines:
+            for _ in range(5):
+                await write(one, 5)
+                await asyncio.sleep(20)
+        assert [line["event"] for line in lines].count("snapshot published") == 1
+        assert world.log.trimmed == 0
+
+    run(main, options=options(DurabilityMode.SNAPSHOT_AND_REPLICA_SET))
 
 
 def test_a_replica_that_is_down_keeps_the_log_where_all_count() -> None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
+import threading
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from restate_node.runtime.ports import StoreCorrupted, StoreOptions
+from restate_node.runtime.ports import StoreCorrupted, StoreError, StoreFull, StoreOptions
 from restate_node.runtime.real.rocksdb import blobs, column_family
 from restate_node.runtime.real.rocksdb.blobs import BlobUsage
 from restate_node.runtime.real.rocksdb.options import LOG_BLOB_BYTES_MIN, StoreMemory
@@ -185,5 +187,70 @@ async def test_a_slow_uncached_scan_ends_early(tmp_path: Path, monkeypatch) -> N
     for row in rows.items():
         assert store.scan("data", start, b"\xff", rows_max=9, cached=False) == [row]
         start = row[0] + b"\x00"
+    assert content(store) == rows
+    await store.close()
+
+
+async def with_deleted_rows(path: Path, options: StoreOptions) -> tuple[RocksStore, dict]:
+    """Eight files of 1 MiB, of which a quarter is deleted: too little for a collection."""
+    store, rows = RocksStore(path, options, StoreMemory()), {}
+    for file in range(8):
+        rows |= await flushed(store, rows_of(file, 16))
+    batch = store.batch()
+    batch.delete_range("data", b"012", b"999")
+    store.write(batch)
+    return store, {key: row for key, row in rows.items() if key < b"012"}
+
+
+@both_kinds
+@pytest.mark.parametrize("free_mib", [3, 1000])
+async def test_a_compaction_frees_all_deleted_rows(
+    tmp_path: Path, options, free_mib: int, monkeypatch
+) -> None:
+    """Goal: before it returns, also in the small steps of a full disk."""
+    monkeypatch.setattr(blobs, "_free_bytes", lambda _: free_mib * MIB)
+    store, rows = await with_deleted_rows(tmp_path, options)
+    await store.compact(kept_share=0.3)
+    assert sum(blob_files(tmp_path).values()) > 8 * MIB and store.deleted_share_max == 0.3
+    await store.compact()
+    assert 6 * MIB < sum(blob_files(tmp_path).values()) <= store.size_bytes < 6.2 * MIB
+    assert content(store) == rows
+    await store.close()
+
+
+async def test_a_compaction_without_any_room_fails_and_harms_nothing(
+    tmp_path: Path, monkeypatch
+) -> None:
+    """Goal: it does not take the last bytes from the log. How: no file's rows fit."""
+    monkeypatch.setattr(blobs, "_free_bytes", lambda _: MIB // 2)
+    store, rows = await with_deleted_rows(tmp_path, NO_LOG)
+    with pytest.raises(StoreFull, match="free space on the disk"):
+        await store.compact()
+    assert store.deleted_share_max == 1
+    rows |= await flushed(store, rows_of(9, 1))
+    assert content(store) == rows
+    await store.close()
+
+
+async def test_a_store_closes_during_a_compaction(tmp_path: Path, monkeypatch) -> None:
+    """Goal: the caller gets an error, and the store keeps its rows. How: a step waits for it."""
+    store, rows = await with_deleted_rows(tmp_path, NO_LOG)
+    has_begun, stops = threading.Event(), threading.Event()
+
+    def sizes(_: object) -> list[int]:
+        has_begun.set()
+        stops.wait()
+        return [MIB] * 8
+
+    monkeypatch.setattr(blobs, "_blob_sizes", sizes)
+    compacting = asyncio.ensure_future(store.compact())
+    await until(has_begun.is_set)
+    closing = asyncio.ensure_future(store.close())
+    await until(lambda: store._blobs._is_stopping)
+    stops.set()
+    await closing
+    with pytest.raises(StoreError):
+        await compacting
+    store = RocksStore(tmp_path, NO_LOG, StoreMemory())
     assert content(store) == rows
     await store.close()

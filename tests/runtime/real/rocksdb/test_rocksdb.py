@@ -455,7 +455,7 @@ async def test_the_first_scan_skips_a_mass_deletion(tmp_path, monkeypatch, befor
 async def test_sweeps_hide_no_row(tmp_path, monkeypatch) -> None:
     """Goal: scans stay right. How: random batches with a sweep after each, beside a dict."""
     monkeypatch.setattr(rocksdb_family, "SLOW_SCAN_S", -1)
-    monkeypatch.setattr("restate_node.runtime.real.rocksdb.store.DELETIONS_PER_SWEEP", 1)
+    monkeypatch.setattr("restate_node.runtime.real.rocksdb.batch.DELETIONS_PER_SWEEP", 1)
     store, rng, model = RocksStore(tmp_path / "s", NO_LOG, StoreMemory()), Random(1), {}
     keys = [bytes([first]) + bytes(zeros) for first in range(8) for zeros in range(3)]
     for _ in range(2000):

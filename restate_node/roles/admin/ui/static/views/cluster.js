@@ -144,7 +144,8 @@ function machinesCard() {
 function follower({ node, lag, transfer }) {
   if (!transfer) return name(node) + (lag ? ` (${number(lag)} behind)` : "");
   const { received_bytes, size_bytes, source } = transfer;
-  return `${name(node)} (has ${size(received_bytes)} of ${size(size_bytes)} from ${name(source)})`;
+  const from = source ? name(source) : "the repository";
+  return `${name(node)} (has ${size(received_bytes)} of ${size(size_bytes)} from ${from})`;
 }
 
 function partitionsCard() {

@@ -1,0 +1,102 @@
+"""Rules about full disks: what fills them, and which command frees space."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import node_ids, size, span
+from restate_node.protocol.diagnosis.trends import is_filling
+from restate_node.protocol.disk_space import crowds_disk
+from restate_node.types.diagnosis.facts import DiskFacts, DiskUsage
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
+from restate_node.types.ids import PlainNodeId
+
+LARGEST_OBJECTS: Final = (
+    "select service_name, service_key, sum(value_length) as bytes from state "
+    "group by 1, 2 order by 3 desc limit 10"
+)
+COMPACTION: Final = (
+    "The node then frees the space, and `restatectl storage compact` does so at once."
+)
+ENLARGE: Final = Remediation(
+    "Enlarge the disk, or delete other files on it. Then run",
+    WAIT,
+    "Never delete files in the data directory.",
+)
+
+
+def disk_full(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if disks := {node: cluster.present[node].disk for node in sorted(cluster.full)}:
+        effect = cluster.effect
+        if cluster.severity is not Severity.ERROR:
+            effect = "new calls fail there, and continue through other nodes"
+        summary = f"The disk of {cluster.named(disks)} is full: {effect}."
+        yield _finding(FindingCode.DISK_FULL, Severity.ERROR, summary, disks)
+
+
+def disk_filling(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    disks = {node: one.disk for node, one in cluster.present.items() if is_filling(one.disk)}
+    if not disks:
+        return
+    soonest_ms = min((d.full_in_ms for d in disks.values() if d.full_in_ms is not None), default=0)
+    state = f"will be full in about {span(soonest_ms)}" if soonest_ms else "is nearly full"
+    summary = (
+        f"The disk of {cluster.named(disks)} {state}: on a full disk, a node refuses new calls."
+    )
+    yield _finding(FindingCode.DISK_FILLING, Severity.WARNING, summary, disks)
+
+
+def _finding(
+    code: FindingCode, severity: Severity, summary: str, disks: Mapping[PlainNodeId, DiskFacts]
+) -> Finding:
+    fullest = min(disks, key=lambda node: disks[node].free_bytes)
+    evidence = [*_contents(fullest, disks[fullest]), *(_space(*one) for one in disks.items())]
+    return code.finding(severity, node_ids(disks), summary, evidence, _remedy(disks[fullest]))
+
+
+def _space(node: PlainNodeId, disk: DiskFacts) -> str:
+    if not disk.size_bytes:
+        return f"N{node} reports a full disk"
+    used = f"{1 - disk.free_bytes / disk.size_bytes:.0%}".replace("%", " %")
+    return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
+
+
+def _contents(node: PlainNodeId, disk: DiskFacts) -> Iterable[str]:
+    if (usage := disk.usage) is None:
+        return
+    other_bytes = max(0, disk.size_bytes - disk.free_bytes - _store_bytes(usage))
+    yield (
+        f"the disk of N{node} holds {size(usage.log_bytes)} of log, "
+        f"{size(usage.partition_bytes)} of partitions, and {size(other_bytes)} of other files"
+    )
+    if usage.rows:
+        parts = (f"{size(one.size_bytes)} of {one.kind} of {one.service}" for one in usage.rows)
+        yield f"before compression, its partitions hold about {', '.join(parts)}"
+
+
+def _store_bytes(usage: DiskUsage) -> int:
+    return usage.log_bytes + usage.partition_bytes
+
+
+def _remedy(disk: DiskFacts) -> Remediation:
+    usage = disk.usage
+    if usage is None or not crowds_disk(_store_bytes(usage), 0, disk.size_bytes):
+        return ENLARGE
+    if usage.log_bytes > usage.partition_bytes:
+        action = "The cluster trims its logs by itself, unless another finding prevents that."
+        return Remediation(f"{action} To wait for it, run", WAIT, ENLARGE.risk)
+    if not usage.rows:
+        return ENLARGE
+    purgeable = [one for one in usage.rows if one.kind != "state"]
+    if 4 * sum(one.size_bytes for one in purgeable) < sum(one.size_bytes for one in usage.rows):
+        action = f"Enlarge the disk, or clear state. {COMPACTION} To see the largest objects, run"
+        return Remediation(action, f'restatectl sql "{LARGEST_OBJECTS}"')
+    return Remediation(
+        f"Enlarge the disk, or purge completed invocations. {COMPACTION} To purge, run",
+        f"restatectl invocations purge --service {shlex.quote(purgeable[0].service)}",
+        "Their results are lost. A call with the same idempotency key or workflow id runs again.",
+    )
