@@ -17,14 +17,15 @@ BASE_DIR ?= cluster-data
 SEEDS ?= 50
 MINUTES ?= 5
 N ?= 1
-WORKERS ?= 2
+# One more than the cores, because tests of real processes often wait.
+WORKERS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 1)
 ARGS ?=
 COVERED ?= restate_node
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long coverage sim chaos bench protos config docs screenshots dist audit clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-quick test-sources test-medium test-slow test-long coverage sim chaos bench protos config docs screenshots dist audit clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -38,40 +39,38 @@ cluster: $(VENV)/installed ## three nodes on this machine, data in ./cluster-dat
 node: $(VENV)/installed ## one of these three again, after it was killed: make node N=2
 	@exec $(BIN)/restate-node --config config/three-nodes/node-$(N).toml --base-dir $(BASE_DIR) $(ARGS)
 
-test: lint ## everything that must hold: lint, types, layers, tests
+test: style ## before a commit, in five minutes: lint, types, layers, quick tests
 ifeq ($(ARGS),)
-	@$(MAKE) --no-print-directory -j4 test-processes test-units test-pure types NICE=nice
+	@$(MAKE) --no-print-directory -j2 test-quick test-sources
 else
-	@$(MAKE) --no-print-directory types
+	@$(MAKE) --no-print-directory lint types
 	$(PYTEST) $(ARGS)
 endif
 
 # A test that hangs prints its stack, and ends its run.
 PYTEST := $(BIN)/pytest -o faulthandler_timeout=300
+ON_ALL_CORES = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0 --durations=10
 
-# Tests of real processes often wait, so the others run beside them. Those print when they are done.
+# A command that runs beside another one prints when it is done.
 quietly = said=$$($(1) 2>&1); code=$$?; echo "$$said"; exit $$code
 
-# This names their files, because each worker would need seconds to collect all tests.
-test-processes:
-	@$(PYTEST) -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0 \
-	    -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
+QUICK := -m 'not medium and not slow'
 
-# These have no deadlines in real time, so they take only the CPU time that the others leave.
-# tests/tidy comes last: its syntax trees would make each garbage collection of the others slow.
-PURE := tests/protocol tests/sim tests/tidy
+test-quick:
+	$(PYTEST) $(ON_ALL_CORES) $(QUICK) --ignore=tests/tidy
 
-test-pure:
-	@$(call quietly,$(NICE) $(PYTEST) -m 'not process and not slow' $(PURE))
+# tests/tidy has its own process: its syntax trees would make each garbage collection of other tests slow.
+test-sources:
+	@$(call quietly,{ $(BIN)/lint-imports && $(BIN)/pyright && $(PYTEST) $(QUICK) tests/tidy; })
 
-test-units:
-	@$(call quietly,$(PYTEST) -m 'not process and not slow' $(PURE:%=--ignore=%))
+test-medium: $(VENV)/installed-dev ## seeds, faults and browser tests above a second; .ci/run runs these, too
+	$(PYTEST) $(ON_ALL_CORES) -m 'medium and not slow' $(ARGS)
 
 check: $(VENV)/installed-dev ## in under a minute: style, layers, types of changed files, tests of types, bytes and decisions
 	@$(MAKE) --no-print-directory -j2 check-decisions check-rules
 
 check-decisions:
-	@$(call quietly,$(PYTEST) tests/types tests/wire tests/protocol)
+	@$(call quietly,$(PYTEST) $(QUICK) tests/types tests/wire tests/protocol)
 
 # The changes since the last push, or else since the last commit.
 CHANGED = $(wildcard $(shell { git diff --name-only @{upstream} || git diff --name-only HEAD; \
@@ -79,7 +78,7 @@ CHANGED = $(wildcard $(shell { git diff --name-only @{upstream} || git diff --na
 
 check-rules: style
 	$(if $(CHANGED),$(BIN)/pyright $(CHANGED))
-	@$(call quietly,$(PYTEST) tests/tidy)
+	@$(call quietly,$(PYTEST) $(QUICK) tests/tidy)
 
 test-slow: $(VENV)/installed-docs ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
@@ -87,7 +86,7 @@ test-slow: $(VENV)/installed-docs ## tests that take more than a few seconds
 test-long: $(VENV)/installed-docs ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
 	@exec $(BIN)/python -m tests.long_run --seeds $(SEEDS) --minutes $(MINUTES) $(ARGS)
 
-coverage: $(VENV)/installed-dev ## branch coverage of the quick tests: make coverage COVERED=restate_node/protocol
+coverage: $(VENV)/installed-dev ## branch coverage of the quick and medium tests: make coverage COVERED=restate_node/protocol
 	$(BIN)/pytest -n $(WORKERS) --dist loadfile $(COVERED:%=--cov=%) --cov-report term:skip-covered \
 	    --cov-report html:build/coverage/html --cov-report json:build/coverage/coverage.json $(ARGS)
 
@@ -108,7 +107,7 @@ style: $(VENV)/installed-dev
 	$(BIN)/ruff format --check .
 
 types: $(VENV)/installed-dev ## pyright, strict
-	$(NICE) $(BIN)/pyright
+	$(BIN)/pyright
 
 protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 	$(BIN)/python protos/generate.py

@@ -36,7 +36,7 @@ class Prerequisite:
     check: str = ""
     """A shell command that succeeds if it is there. By default, the name is that of a program."""
     quick: bool = False
-    """Whether it is installed for `make test`."""
+    """Whether it is installed for `make test` and `make test-medium`."""
     debian: str = ""
     """Of `a|b`, the first one that the distribution has."""
     unpack: bool = False

@@ -46,6 +46,7 @@ def test_methods_that_change_are_audited() -> None:
     assert not READS.match("Readmit")
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_changes_and_their_callers(tmp_path: Path) -> None:
     """Goal: who, from where, what, target and result, and no payload or secret. How: change things

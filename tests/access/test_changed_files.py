@@ -31,7 +31,7 @@ from tests.process.test_members import kill_member, samples
 from tests.runtime.authority import Authority
 from tests.waiting import until
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 CALL = "POST /Mirror/headers"
 

@@ -148,6 +148,7 @@ async def check(client: Client, port: str, request: str, role: str | None) -> No
             assert request.startswith("HEAD") or f"the role {role}" in answer.json["message"]
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_the_admin_port(node: NodeProcess, client: Client) -> None:
     """Goal: each route serves its role and no weaker one. How: all routes with all tokens."""
@@ -160,6 +161,7 @@ async def test_the_admin_port(node: NodeProcess, client: Client) -> None:
     assert (await client.ask(node.admin, "GET /ui/")).status == 200
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_the_ingress_port(node: NodeProcess, client: Client) -> None:
     """Goal: the same, and strangers learn no names of services. How: all forms of paths."""
@@ -175,6 +177,7 @@ async def test_the_ingress_port(node: NodeProcess, client: Client) -> None:
     assert (await client.ask(node.ingress, "OPTIONS /Mirror/headers")).status == 200
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_other_spellings(node: NodeProcess, client: Client) -> None:
     """Goal: no spelling of a path reaches its handler with a weaker role. How: a list of them."""
@@ -196,6 +199,7 @@ async def test_other_spellings(node: NodeProcess, client: Client) -> None:
             assert (await client.ask(node.ingress, f"POST {path}", name)).status >= 400, path
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_a_token_goes_no_further(node: NodeProcess, client: Client) -> None:
     """Goal: handlers get the name, and neither they nor journal and log get the token. How: forge
@@ -223,6 +227,7 @@ async def test_a_token_goes_no_further(node: NodeProcess, client: Client) -> Non
     assert not any(b"rst_" in raw for raw in stored) and logged(node, "rst_") == []
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_a_token_for_one_service(node: NodeProcess, client: Client) -> None:
     """Goal: it reaches no invocation of another service, by whatever name. How: each way."""
@@ -244,6 +249,7 @@ async def test_a_token_for_one_service(node: NodeProcess, client: Client) -> Non
     assert unknown.status == 404
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_readers_get_no_credentials(node: NodeProcess, client: Client) -> None:
     """Goal: a reader cannot call a deployment as the node does. How: read its headers."""
@@ -253,6 +259,7 @@ async def test_readers_get_no_credentials(node: NodeProcess, client: Client) -> 
         assert listed["additional_headers"] == one["additional_headers"] == {"x-key": shown}
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_ingestion(node: NodeProcess) -> None:
     """Goal: gRPC needs the role, too, for each record. How: each token; then revoke one while its

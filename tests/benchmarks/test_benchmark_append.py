@@ -69,6 +69,7 @@ async def test_a_wrong_log_gets_no_figures(fault: str) -> None:
         await run_append_case([log], find("64"), Effort(0.01, 1, 0), lambda _: None)
 
 
+@pytest.mark.medium
 async def test_the_sustained_case_trims_and_reads_the_rest() -> None:
     """Goal: trimmed records do not count as lost, and the progress ends at 1."""
     log, shares = ListLog(), []

@@ -41,6 +41,7 @@ def test_partitions_share_their_fixed_costs(workload: str) -> None:
         assert many["instructions"] <= 1.2 * one["instructions"]
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.needs("recorded-counts")
 @pytest.mark.parametrize(

@@ -138,6 +138,7 @@ def test_append_and_read(kind: ProviderKind) -> None:
     tell(story, kind=kind)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("death", list(CrashKind))
 def test_an_appender_survives_its_sequencer(death: CrashKind) -> None:
     """Goal: when the sequencer's host dies, an appender elsewhere opens the next segment and goes

@@ -158,6 +158,7 @@ def test_find_tail_covers_all_that_was_acknowledged(tell: Callable[[Story], None
     tell(story)
 
 
+@pytest.mark.medium
 def test_known_tail_follows_the_commits(tell: Callable[[Story], None]) -> None:
     """Goal: `wait_for_tail` wakes a follower, after which the known tail allows to read. How:
     the follower waits in rounds while the writer appends later."""

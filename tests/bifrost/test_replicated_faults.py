@@ -401,6 +401,7 @@ def test_a_loglet_without_write_quorum_of_servers_asks_for_another_nodeset() -> 
     tell(story)
 
 
+@pytest.mark.medium
 def test_a_record_that_takes_long_arrives() -> None:
     """Goal: a large record is not sent or asked for again and again on a slow network. How:
     links that need four seconds for one; store it on two hosts, and read it on the third.

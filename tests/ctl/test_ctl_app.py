@@ -155,6 +155,7 @@ def commands() -> Iterator[list[str]]:
         yield from below([noun], app) if hasattr(app, "commands") else [[noun]]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("arguments", list(commands()), ids=" ".join)
 def test_every_command_shows_an_example(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
@@ -227,6 +228,7 @@ def test_options_may_stand_anywhere_and_words_may_be_short(
     assert json.loads(first.stdout)["logs"][0]["loglet_id"] == "0_0"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
@@ -418,6 +420,7 @@ def test_an_interrupt_is_none_of_the_errors_that_it_causes() -> None:
         asyncio.run(unless_interrupted(failed()))
 
 
+@pytest.mark.medium
 def test_interrupts_and_closed_pipes() -> None:
     """Goal: 130 after ctrl-c, silence when the reader leaves. How: a signal, a closed stdout."""
     # A shell has its background jobs ignore it, and children inherit that.

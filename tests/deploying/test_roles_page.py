@@ -13,7 +13,7 @@ from tests.ports import free_ports
 from tests.process.node_processes import HOST, NodeProcess, ctl, end, eventually, http
 from tests.tidy.sources import ROOT
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 WITHIN_S = 90
 
 

@@ -18,7 +18,7 @@ from tests.process.node_processes import NodeProcess, eventually, http, run
 from tests.process.sdk_services import serve_here
 from tests.protocol.diagnosis.test_evaluation import TABLE, changed
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 PRIVATE = "private-text"
 

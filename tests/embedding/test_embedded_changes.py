@@ -19,7 +19,7 @@ from tests.process.node_processes import ctl
 from tests.waiting import until
 from tests.workers.test_rollouts import reports
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 NAME = "changing_orders"
 SOURCE = """

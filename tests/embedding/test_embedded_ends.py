@@ -21,7 +21,7 @@ from tests.embedding.embedded_nodes import END_S_MAX, node_has_ended, output_of
 from tests.embedding.tally_app import gates, new_app
 from tests.waiting import until
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 ONE_ATTEMPT = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
 jobs = restate.Service("Jobs", invocation_retry_policy=ONE_ATTEMPT)

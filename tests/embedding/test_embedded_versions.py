@@ -330,6 +330,7 @@ def test_older_code_serves_until_the_return_of_a_release_is_stored(failing) -> N
     run(story)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", ["full", "hung"])
 @pytest.mark.parametrize("begins", ["before", "at the registration"])
 def test_the_registry_has_the_code_that_runs_after_a_disk_fault(monkeypatch, fault, begins) -> None:

@@ -78,6 +78,7 @@ def version(module: str = "priced.jobs") -> SourceVersion:
     return source_version(import_module(module).app, "")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "counts"),
     [

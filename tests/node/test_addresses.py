@@ -139,6 +139,7 @@ def test_a_stored_name_serves_a_single_host_behind_nat() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("hosts", [("a", "b", "c"), ("node-2", "node-3", "node-1")], ids="+".join)
 def test_all_nodes_start_at_other_addresses(hosts: tuple[str, ...]) -> None:
     """Goal: the voters find each other through one configured address. How: as recreated

@@ -348,6 +348,7 @@ async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
     await case.restored(case.new("j1"), RestoreSpec(URL, first_ms), first_ms)
 
 
+@pytest.mark.medium
 @simulated
 async def test_a_trial_restore_leaves_the_backup_to_its_cluster(case: Case) -> None:
     """Goal: while the first cluster runs, no other writes. How: restore by the flag."""

@@ -107,6 +107,7 @@ def run(
         simulate(seed, main)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ends", [("n1", "n2"), ("n2", "n3")])
 def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
     """Goal: all calls succeed, and operators learn of the link. How: cut it, then restore it."""
@@ -154,6 +155,7 @@ def test_a_link_that_works_in_one_direction(monkeypatch: pytest.MonkeyPatch) -> 
     run(story)
 
 
+@pytest.mark.medium
 def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
     """Goal: it joins through the third node. How: restart one end of a cut link."""
 
@@ -188,6 +190,7 @@ def test_nodes_of_an_older_release_get_no_probes(monkeypatch: pytest.MonkeyPatch
 # ---------------------------------------------------------------- health
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("sends", "receives"), [(False, False), (True, False), (False, True)])
 def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> None:
     """Goal: within 5 s, and until it serves again. How: cut one direction, or both."""
@@ -209,6 +212,7 @@ def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> Non
     run(story)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("replication", "is_healthy"), [(1, True), (2, False)])
 def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: bool) -> None:
     """Goal: dead peers alone are no reason to leave a node. How: kill all others."""
@@ -228,6 +232,7 @@ def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: boo
     run(story, replication=replication)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 5, 47))]
 )

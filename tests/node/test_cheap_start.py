@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from restate_node.node.config.sources import merged
 from restate_node.node.serving.control_endpoints import METHODS_MODULE
 
@@ -26,6 +28,7 @@ def test_hiding_rich_is_needed_and_harmless() -> None:
     )
 
 
+@pytest.mark.medium
 def test_a_node_starts_without_its_late_parts() -> None:
     """Goal: no start waits for them, and an embedded node without ports never loads them. How:
     a new interpreter.

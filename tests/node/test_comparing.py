@@ -129,6 +129,7 @@ def test_a_difference_names_keys_and_replicas(page_bytes: int, monkeypatch) -> N
     assert "state S/k3 v" in str(lines) and "secret" not in str(lines)
 
 
+@pytest.mark.medium
 def test_a_missing_answer_is_never_equal() -> None:
     """Goal: unknown, which ends no difference, but two that differ suffice. How: a node is down,
     first a sound one and then the wrong one.
@@ -155,6 +156,7 @@ def test_a_missing_answer_is_never_equal() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 def test_a_difference_holds_until_an_operator_chooses() -> None:
     """Goal: it survives restarts, stops trimming, and makes no replica a source; calls go on.
     How: restart all nodes, then rebuild without a choice and with one.
@@ -210,6 +212,7 @@ def test_a_damaged_replica_waits_for_a_choice_during_a_difference() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("interval_ms", [3000, 0])
 def test_leaders_compare_by_themselves(interval_ms: int) -> None:
     """Goal: no operator is needed, unless the option is 0. How: wait for some intervals."""

@@ -9,6 +9,8 @@ from dataclasses import replace
 from itertools import pairwise
 from math import inf
 
+import pytest
+
 from restate_node.roles.worker.backup import distributed_upload, record_files
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.archive import ClusterArchive
@@ -133,6 +135,7 @@ def on_three_nodes(scenario: Callable[[Cluster], Awaitable[None]]) -> Callable[[
     return simulated(run)
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_only_large_rounds_are_shared(cluster: Cluster) -> None:
     """Goal: all leaders write then, and leave nothing else. A backlog takes several increments."""
@@ -144,6 +147,7 @@ async def test_only_large_rounds_are_shared(cluster: Cluster) -> None:
     assert not cluster.unnamed_files() and not cluster.case.has_logged(TAKES_OVER)
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster) -> None:
     """Goal: the same round has their records. They are asked again only after a pause."""
@@ -159,6 +163,7 @@ async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster
     assert await cluster.round() == {"n1", "n2"}
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_leaders_with_other_destinations(cluster: Cluster) -> None:
     """Goal: no file is named that went elsewhere. How: an empty bucket, which must stay empty,
@@ -174,6 +179,7 @@ async def test_leaders_with_other_destinations(cluster: Cluster) -> None:
     assert cluster.case.has_logged("is not the destination") and not empty.objects
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_slow_leaders(cluster: Cluster) -> None:
     """Goal: the part of one counts, one that hangs is given up, and the next round waits for
@@ -190,6 +196,7 @@ async def test_slow_leaders(cluster: Cluster) -> None:
     assert await cluster.round(*changes) == {"n1"} and cluster.took_s < 3
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_a_leader_dies_during_its_upload(cluster: Cluster) -> None:
     """Goal: the round waits only until the node counts as dead."""
@@ -202,6 +209,7 @@ async def test_a_leader_dies_during_its_upload(cluster: Cluster) -> None:
     assert cluster.took_s < distributed_upload.SHARE_S_MAX and cluster.case.has_logged(TAKES_OVER)
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
     """Goal: they change no named file. How: the puts of a leader arrive after the round."""
@@ -225,6 +233,7 @@ async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
     assert not cluster.unnamed_files()
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_two_uploaders_share_the_same_round(cluster: Cluster) -> None:
     """Goal: one increment wins, with files that all exist. How: a second uploader on n2."""
@@ -238,6 +247,7 @@ async def test_two_uploaders_share_the_same_round(cluster: Cluster) -> None:
     assert "n3" in {cluster.writers[file.name] for file in cluster.increments()[-1].files}
 
 
+@pytest.mark.medium
 @on_three_nodes
 async def test_a_leader_that_sees_other_records_ends_no_series(cluster: Cluster) -> None:
     """Goal: its records are not taken, and the uploader judges the log itself."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import timedelta
 
+import pytest
 import restate
 
 from restate_node import testing
@@ -35,6 +36,7 @@ async def findings_after(seconds: float, cluster: testing.Cluster) -> dict[str, 
     return {finding.code: finding for finding in judge(facts).findings}
 
 
+@pytest.mark.medium
 def test_a_service_that_is_down() -> None:
     """Goal: one finding for all its calls, in a scope or not. How: stop it, and start it."""
 

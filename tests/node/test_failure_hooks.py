@@ -158,6 +158,7 @@ def events_after(act: Callable[[testing.Cluster], Awaitable[object]]) -> list[Ev
     return testing.run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("handler", "argument", "expected"),
     [
@@ -221,6 +222,7 @@ def test_the_fields_and_a_second_pause() -> None:
     testing.run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_exactly_once_although_leaders_die(seed: int) -> None:
     """Goal: no event is lost or doubled. How: each node is killed while calls fail."""

@@ -74,6 +74,7 @@ def proposed(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return counts
 
 
+@pytest.mark.medium
 def test_callees_stay_near_while_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a small fan-out needs no outbox. A large one, delayed calls and those of a busy
     partition are spread. How: the partitions in the ids.

@@ -45,6 +45,7 @@ def blocked(monkeypatch) -> list[str]:
     return calls
 
 
+@pytest.mark.medium
 def test_the_store_of_a_moved_partition_waits_for_the_disk(blocked) -> None:
     """Goal: it is deleted after the hang. How: the disk hangs just after a partition has moved."""
 
@@ -112,6 +113,7 @@ def test_the_mark_of_a_retiring_member_waits_for_the_disk(blocked) -> None:
     assert blocked == []
 
 
+@pytest.mark.medium
 @in_lab
 async def test_a_worker_joins_a_node_whose_disk_hangs(lab, blocked):
     """Goal: a deploy goes on, and the node stores the worker later. How: stall one of three."""
@@ -226,6 +228,7 @@ async def test_a_single_node_starts_no_step_on_a_worker_that_it_has_not_stored(l
     assert worker.life.host in await lab.call()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("peer", ["member", "cut off"])
 @in_lab
 async def test_only_another_host_that_knows_a_worker_replaces_the_file(lab, monkeypatch, peer):

@@ -64,6 +64,7 @@ async def edit_first_node(world: NodeWorld, at: str, **changes: object) -> None:
     await world.run(at, world.nodes[at].client.update(NODES_CONFIGURATION_KEY, edit))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 def test_an_older_copy_forms_no_majority_with_a_node_that_was_away(seed: int) -> None:
     """Goal: what the two others confirmed stays. How: only the copy and the absent node start;
@@ -164,6 +165,7 @@ def test_a_cold_copy_of_all_nodes_starts() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.parametrize("written", range(6))
 def test_a_crash_during_a_start_is_no_rollback(written: int, is_new: bool, monkeypatch) -> None:

@@ -100,6 +100,7 @@ async def reported(world: NodeWorld, name: str) -> str | None:
     return (await world.run(name, call)).log_damage
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_running", [True, False])
 @pytest.mark.parametrize("chosen", [slice(3, 9), slice(-2, None), slice(None)], ids=str)
 @pytest.mark.parametrize("how", ["row", "block"])
@@ -133,6 +134,7 @@ def test_damaged_records_are_restored(
     assert "restores the records" in line["advice"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["row", "block"])
 def test_damage_is_reported_until_a_copy_returns(how: str) -> None:
     """Goal: the node says what to do, keeps its files, and goes on by itself. How: both other
@@ -187,6 +189,7 @@ def test_damaged_seals_leave_the_store_as_it_is() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("renames", [0, 1, 2])
 def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatch) -> None:
     """Goal: the next start finds a whole store. How: a rename fails, and the node is killed."""
@@ -215,6 +218,7 @@ def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatc
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("interval_ms", [2000, 0])
 def test_the_scrubber_finds_damage_in_a_partition_store(interval_ms: int) -> None:
     """Goal: the store is rebuilt without a reader, unless the option is 0. How: a bad block."""

@@ -34,6 +34,7 @@ async def serves_within(cluster: testing.Cluster, seconds: int) -> None:
     assert set(calls.result()) == {1}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("syncs_s", "last_leads"),
     [
@@ -72,6 +73,7 @@ def test_a_start_on_a_slow_disk() -> None:
     testing.run(story, seed=2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("lost", ["n1", "n2", "n3"])
 def test_a_failover_between_busy_nodes(lost: str) -> None:
     """Goal: timeouts grow until answers fit into them. How: each answer takes 1.4 s."""

@@ -76,6 +76,7 @@ async def first_call(node: Node, path: str) -> None:
     assert response.get_nowait()["status"] == 200
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("seed", "partitions", "path"),
     [(1, 1, "/Shop/order"), (2, 4, "/Shop/order"), (3, 4, "/Cart/a/add"), (4, 24, "/Cart/a/add")],

@@ -14,7 +14,7 @@ from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess, eventually
 from tests.replay.orders import Shop
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def check(page: Page, address: str) -> None:

@@ -13,7 +13,7 @@ from tests.page.shop import PEAR, call, faults, limit, schedule
 from tests.page.steps import MARKUP, auth, card, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess, http
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def stored(node: NodeProcess, name: str) -> Any:

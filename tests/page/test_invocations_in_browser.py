@@ -13,7 +13,7 @@ from tests.page.shop import PEAR, call, failing_checkout, faults, send
 from tests.page.steps import MARKUP, auth, card, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def test_values_show_without_a_click(page: Page, node: NodeProcess) -> None:

@@ -22,7 +22,7 @@ from tests.page.shop import register, send
 from tests.page.steps import auth, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 LONG = "a.very.long.name.of.a.user@subdivision.example.com"
 KNOWN = (*ENTRIES, entry(LONG, "read", "invoke", services=("Payment",)))

@@ -9,7 +9,7 @@ from restate_node.runtime.manual import page_files, sections
 from tests.page.steps import auth
 from tests.process.node_processes import NodeProcess
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def test_a_link_leads_to_its_section(page: Page, node: NodeProcess) -> None:

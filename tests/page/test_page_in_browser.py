@@ -30,7 +30,7 @@ from tests.page.steps import MARKUP, auth, card, check_views, confirm, press, se
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def test_first_steps(page: Page, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from tests.page.steps import MARKUP, auth, confirm, press, see
 from tests.process.node_processes import NodeProcess
 from tests.process.sdk_services import serve_here
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def test_a_workflow_continues_under_a_new_key(page: Page, node: NodeProcess) -> None:

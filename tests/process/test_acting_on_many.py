@@ -21,7 +21,7 @@ from tests.process.node_processes import NodeProcess, eventually, guarded, http
 from tests.process.sdk_services import serve_here
 
 assert ctl  # a fixture
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 mail = restate.Service("Mail")
 errors: dict[str, str] = {}

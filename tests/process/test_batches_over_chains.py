@@ -16,7 +16,7 @@ from tests.process.sdk_services import serve_here
 from tests.process.test_acting_on_many import Invocations, invocations
 
 assert ctl and invocations  # fixtures
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 HOUR = timedelta(hours=1)
 done: list[str] = []

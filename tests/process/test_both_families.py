@@ -25,7 +25,7 @@ from tests.process.node_processes import (
 from tests.process.sdk_services import serve_application
 from tests.tidy.sources import ROOT
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 HOSTS = ("127.0.0.1", "[::1]")
 

@@ -30,7 +30,7 @@ from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here
 from tests.waiting import whole_lines
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 VALUE: Final = Random(1).randbytes(30_000_000)
 LIMIT_BYTES: Final = 2 * 1024**3

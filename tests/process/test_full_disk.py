@@ -16,7 +16,7 @@ import pytest
 
 from tests.process.node_processes import NodeProcess, end, eventually, http
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 FILE_BYTES_MAX = 512 * 1024
 VALUE = bytes(32 * 1024)

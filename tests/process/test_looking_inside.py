@@ -19,7 +19,7 @@ from tests.process.node_processes import NodeProcess, eventually, guarded
 from tests.process.sdk_services import serve_here
 
 assert ctl  # a fixture
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 signup = restate.Workflow("Signup")
 

@@ -29,7 +29,7 @@ from tests.process.node_processes import (
 from tests.runtime.authority import Authority
 from tests.waiting import whole_lines
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 KEYS = ("default-num-partitions = 4", "use-random-ports = true")
 

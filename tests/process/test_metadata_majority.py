@@ -10,7 +10,7 @@ import pytest
 
 from tests.process.node_processes import NodeProcess, Outcome, end, eventually
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 PARTITIONS = 2
 

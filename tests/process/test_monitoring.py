@@ -26,7 +26,7 @@ from tests.process.node_processes import HOST, NodeProcess, end, eventually, htt
 from tests.process.sdk_services import serve_here
 from tests.waiting import whole_lines
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 watched = restate.Service("Watched")
 

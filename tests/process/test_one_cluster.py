@@ -11,7 +11,7 @@ from tests.process.node_processes import NodeProcess, end
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import CLUSTER, trio
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 NAMES = {"node-1", "node-2", "node-3"}
 

@@ -10,7 +10,7 @@ import pytest
 from restate_node.runtime.real.host import open_files
 from tests.process.node_processes import NodeProcess, end, eventually, run
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 AS_ON_MACOS = """
 import os, socket, sys, time

@@ -75,6 +75,7 @@ def test_the_sample_backup_is_restored(tmp_path: Path, nodes: list[NodeProcess])
     assert "nothing was changed" in node.ctl("restore", "--from", url).refused()
 
 
+@pytest.mark.medium
 def test_the_backup_of_release_3_is_drilled_and_restored(
     tmp_path: Path, nodes: list[NodeProcess]
 ) -> None:

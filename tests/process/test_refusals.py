@@ -19,7 +19,7 @@ from tests.process.node_processes import (
     run,
 )
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def refused(node: NodeProcess) -> str:

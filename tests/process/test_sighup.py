@@ -28,6 +28,7 @@ from tests.process.node_processes import (
 pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc, and runs members"),
+    pytest.mark.medium,
 ]
 
 TAKES_THE_TERMINAL = (

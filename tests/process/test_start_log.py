@@ -12,7 +12,7 @@ from tests.process.node_processes import NodeProcess, end, eventually, run
 from tests.process.test_three_nodes import trio
 from tests.waiting import whole_lines
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 LINES_MAX = 15
 """Until a node serves."""

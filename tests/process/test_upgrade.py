@@ -11,7 +11,7 @@ from tests.process.node_processes import end, eventually
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from tests.process.node_processes import eventually, guarded
 from tests.promises.operations_cluster import NODES, OperatedCluster
 from tests.promises.page_tables import members, table
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 TWO = "{node: 2}"
 RAISE = "restatectl config set --log-replication 2 --partition-replication 2"

@@ -9,7 +9,7 @@ import pytest
 from tests.promises.operations_cluster import DEAD, OperatedCluster
 from tests.promises.page_tables import table
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 LONG_AGO = re.compile(r"(\d+ \w+, )*(\d+ seconds? and )?\d+ (ms|seconds?|minutes?) ago")
 

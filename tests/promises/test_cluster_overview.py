@@ -13,7 +13,7 @@ from tests.process.node_processes import run
 from tests.promises.operations_cluster import LOGS, NODES, PARTITIONS, SERVERS, OperatedCluster
 from tests.promises.page_tables import members, table
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 ROLES = "admin | http-ingress | log-server | metadata-server | worker"
 EVERYBODY = ["N1", "N2", "N3"]

@@ -13,7 +13,7 @@ from tests.process.node_processes import eventually
 from tests.promises.operations_cluster import OperatedCluster
 from tests.promises.page_tables import members
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 EVERYBODY = {"N1", "N2", "N3"}
 SET = "restatectl replicated-loglet set-storage-state --node {} --storage-state {}"

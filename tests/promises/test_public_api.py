@@ -11,6 +11,7 @@ from tests.promises.public_api import public_api
 RECORDED = sorted(Path(__file__).parent.glob("public_api_*.txt"))
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_the_public_api_of_each_release_is_there() -> None:
     """Goal: a removal fails here. How: compare today's names with the recorded ones."""

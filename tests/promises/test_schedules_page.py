@@ -30,6 +30,7 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
         yield shell, ports
 
 
+@pytest.mark.medium
 def test_the_commands(started: Started) -> None:
     """Goal: what readers paste works, and a mistake gets one line. How: paste all blocks."""
     shell, ports = started
@@ -42,6 +43,7 @@ def test_the_commands(started: Started) -> None:
     assert line.endswith("there is no schedule 'often'")
 
 
+@pytest.mark.medium
 def test_the_routes(started: Started) -> None:
     """Goal: the statuses are those of the page. How: the life of one schedule, with mistakes."""
     shell, ports = started

@@ -123,6 +123,7 @@ def test_impossible_announcements(state: RunState, event: Callable[[Leadership],
         event(reached(state))
 
 
+@pytest.mark.medium
 @given(some.data())
 def test_one_effective_leader_per_epoch(data: some.DataObject) -> None:
     """Goal: P2. How: three nodes claim and announce at random, each reads the log at its pace;

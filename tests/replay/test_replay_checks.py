@@ -192,6 +192,7 @@ def broken(status: int | None, content_type: bytes, body: bytes) -> Any:
 V7 = b"application/vnd.restate.invocation.v7"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("answer", "detail"),
     [
@@ -217,6 +218,7 @@ async def test_nonsense_is_no_pass(restate: Cluster, answer: Any, detail: str) -
     assert detail in group.misfit.detail
 
 
+@pytest.mark.medium
 @pytest.mark.restate(nodes=3)
 async def test_pages_survive_a_leader(restate: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: each invocation is counted once. How: small pages, and a node dies after one."""

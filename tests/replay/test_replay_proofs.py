@@ -137,6 +137,7 @@ CHANGES: dict[str, tuple[Code, Code, tuple[Compatibility, str] | None]] = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", CHANGES)
 async def test_a_move_takes_only_what_is_proven(restate: Cluster, name: str) -> None:
     """Goal: each change gets its answer, and no step runs. How: a table."""

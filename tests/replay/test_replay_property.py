@@ -72,6 +72,7 @@ async def finish(restate: Cluster, made: dict[str, Invocation], answered: set[st
         await restate.time.advance(DAY)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_what_fits_runs_to_its_end(
     restate: Cluster, seed: int, caplog: pytest.LogCaptureFixture

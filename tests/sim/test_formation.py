@@ -82,6 +82,7 @@ CASES = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", CASES)
 def test_one_cluster_comes_of_it(case: str) -> None:
     """Goal: typical setups form one cluster. How: cases that once formed none, or several."""
@@ -91,6 +92,7 @@ def test_one_cluster_comes_of_it(case: str) -> None:
 FURTHER_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 30)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [*range(10), *FURTHER_SEEDS, 72, 200, 259, 331, 397, 491])
 def test_one_cluster_whatever_the_addresses(seed: int) -> None:
     """Goal: nodes find each other and are one cluster. How: the formation of the seed. The last
@@ -108,6 +110,7 @@ def test_a_late_answer_does_not_replace_newer_words(seed: int) -> None:
     assert form(CASES["own address first, auto-provision on all"], seed) == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", [mutant.name for mutant in (name_is_one_node, hasty_founder)])
 def test_planted_bugs_are_found(name: str) -> None:
     """Goal: these checks have teeth. How: seeds until one fails."""

@@ -108,6 +108,7 @@ def test_a_handler_that_breaks_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> 
     assert len(findings) == 3 and "ValueError('unexpected')" in findings[0]
 
 
+@pytest.mark.medium
 def test_a_change_that_nobody_can_satisfy_must_be_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: the operator notices that a node says yes to everything. How: one that does."""
 
@@ -133,6 +134,7 @@ def test_members_are_not_removed() -> None:
     assert tell(story).findings == []
 
 
+@pytest.mark.medium
 def test_order_is_restored_after_everything() -> None:
     """Goal: the operator restores the cluster, as the checks after healing require. How: run
     each command a few times, then restore. Configuration and states are as at the start, and the

@@ -9,6 +9,7 @@ from restate_node.sim.restoring.__main__ import main
 from restate_node.sim.restoring.run import prove_seed, run_seed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [pytest.param(1, marks=pytest.mark.slow), 2, 3])
 def test_a_restored_bank_has_its_money(seed: int) -> None:
     """Goal: B1 to B5 hold. How: whole runs; leaders upload in the second, and the third has
@@ -19,6 +20,7 @@ def test_a_restored_bank_has_its_money(seed: int) -> None:
     assert outcome.transfers > 10
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 4))])
 def test_a_healthy_backup_restores(seed: int) -> None:
     """Goal: B6 and B7 hold. How: whole runs with wrong clocks and a bad bucket."""

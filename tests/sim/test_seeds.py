@@ -12,6 +12,7 @@ from restate_node.sim.simulators import SIMULATORS, SeedResult, Simulator
 SHORT = FaultBudget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 7))]
 )
@@ -22,6 +23,7 @@ def test_short_troubles(seed: int) -> None:
     assert report.acknowledged > 100 and report.patched > 5 and report.swapped > 2
 
 
+@pytest.mark.medium
 def test_a_sunny_day() -> None:
     """Goal: without faults nothing may complain, not even in passing. How: no faults."""
     report = run_seed(RunOptions(1, budget=FaultBudget(3.0, 0, 0, down_seconds_max=1.0)))
@@ -43,6 +45,7 @@ def test_the_command_lists_mutants(capsys: pytest.CaptureFixture[str]) -> None:
     assert "ack-before-fsync" in capsys.readouterr().out
 
 
+@pytest.mark.medium
 def test_the_command_tells_the_story(capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: --verbose is one line per event with a legend. How: a very short quiet run."""
     assert main(["--seed", "3", "--quiet", "--until", "1", "--verbose"]) == 0

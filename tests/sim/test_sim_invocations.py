@@ -36,6 +36,7 @@ def world(load: WorkloadSpec) -> WorldOptions:
     return WorldOptions(scenario=Scenario(load=load))
 
 
+@pytest.mark.medium
 def test_all_kinds_of_invocations_end_on_a_calm_day() -> None:
     """Goal: without faults all is answered, and nothing complains. How: all kinds at once."""
     report = run_seed(
@@ -45,6 +46,7 @@ def test_all_kinds_of_invocations_end_on_a_calm_day() -> None:
     assert report.answered > 30
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_invocations_survive_troubles(seed: int) -> None:
     """Goal: all invariants hold while nodes and services come and go. How: a short run."""
@@ -54,6 +56,7 @@ def test_invocations_survive_troubles(seed: int) -> None:
     assert report.answered > 20
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("versions", [(5, 6), (6, 5), (7, 7)])
 def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) -> None:
     """Goal: each version, negotiated by deployment, with lazy state. How: a short calm run."""
@@ -64,6 +67,7 @@ def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) ->
     assert report.answered > 10
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_lazy", [False, True])
 def test_large_values_survive_troubles(is_lazy: bool) -> None:
     """Goal: all invariants hold when values travel in pieces. How: nearly all count as large."""
@@ -75,6 +79,7 @@ def test_large_values_survive_troubles(is_lazy: bool) -> None:
     assert report.answered > 10
 
 
+@pytest.mark.medium
 def test_operators_may_do_anything_to_invocations() -> None:
     """Goal: cancel, kill, pause, resume and purge have lasting effect, and all other invocations
     end. Ended invocations are restarted. How: operators act at every turn of every client.
@@ -143,6 +148,7 @@ def test_single_results_are_named_by_what_makes_them_single() -> None:
     assert len({single for single, _, _ in singles}) == len(set(singles))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mutant", [None, "schedule-resumes-at-last-run"])
 def test_schedules_survive_troubles(mutant: str | None) -> None:
     """Goal: each moment runs once, and the checker sees the runs. How: also with a bug."""

@@ -72,6 +72,7 @@ def stream_rows(world: WorkerWorld) -> int:
     return sum(1 for store in stores for _ in rows_of(store, STREAM))
 
 
+@pytest.mark.medium
 def test_workers_and_readers_move_to_other_nodes() -> None:
     """Goal: a node that stops costs no text. How: both are at that node, in mid-sentence."""
 

@@ -285,6 +285,7 @@ TEXTS = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("body", TEXTS)
 async def test_all_readers_end_with_the_same_text(restate, body: Any) -> None:
     """Goal: the invariant. How: a live reader, a late one, and one that resumes at each id."""
@@ -321,6 +322,7 @@ async def test_a_reader_sees_a_retry(restate) -> None:
     ]
 
 
+@pytest.mark.medium
 @pytest.mark.restate(nodes=3)
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3", "application"])
 async def test_a_crash_in_the_middle(restate, victim: str) -> None:
@@ -388,6 +390,7 @@ CHUNKS = {
 """What is written, what arrives if that differs, and the warning."""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", CHUNKS)
 async def test_chunks_and_limits(restate, monkeypatch, caplog, case: str) -> None:
     """Goal: a chunk arrives, or both sides learn of its loss. It fails no step. How: a table."""

@@ -12,6 +12,7 @@ from tests.testing.applications import Seen, app, counter, greeter
 from tests.waiting import until
 
 
+@pytest.mark.medium
 @pytest.mark.restate(nodes=3, seeds=range(5))
 async def test_the_leader_is_killed_in_mid_handler(restate: Cluster) -> None:
     """Goal: a handler survives its node. How: kill the leader between two of its steps."""
@@ -29,6 +30,7 @@ async def test_the_leader_is_killed_in_mid_handler(restate: Cluster) -> None:
     assert await restate.call("Counter/ann/add", 1) == 6
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=(7, 8))
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3"])
 async def test_any_one_node_may_be_killed_at_once(restate: Cluster, victim: str) -> None:
@@ -87,6 +89,7 @@ async def test_the_network_is_cut(restate: Cluster) -> None:
     assert await restate.call("Counter/ann/add", 1) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(3))
 async def test_time_stands_still_while_the_network_is_cut(restate: Cluster) -> None:
     """Goal: a timer due in an hour does not overtake calls that a network cut delays. How: when
@@ -116,6 +119,7 @@ async def test_time_stands_still_while_the_network_is_cut(restate: Cluster) -> N
         begin = restate.time.now() + timedelta(hours=1)
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(4))
 async def test_calls_that_lose_their_leader_are_not_overtaken(restate: Cluster) -> None:
     """Goal: waiting calls reach the new leader before virtual time jumps. How: the node that is
@@ -148,6 +152,7 @@ async def test_a_slow_service(restate: Cluster) -> None:
     assert (restate.time.now() - before).total_seconds() >= 600
 
 
+@pytest.mark.medium
 @pytest.mark.restate(nodes=3, partitions=3, seeds=(1,))
 @pytest.mark.parametrize("away_s", [0, 12])
 async def test_nodes_are_killed_in_turn(restate: Cluster, away_s: int) -> None:

@@ -145,6 +145,7 @@ def test_a_failure_tells_its_seed(pytester: pytest.Pytester) -> None:
     pytester.runpytest_inprocess(*again, "2").assert_outcomes(passed=1)
 
 
+@pytest.mark.medium
 def test_the_cluster_of_a_finished_test_is_freed(pytester: pytest.Pytester) -> None:
     """Goal: memory does not grow with the number of tests. How: the next test looks for it."""
     pytester.makepyfile(

@@ -119,6 +119,7 @@ async def test_catch_up(restate: Cluster, catch_up: str, minutes: list[int]) -> 
     assert jobs.moments == [jobs.start + minute * MINUTE for minute in minutes]
 
 
+@pytest.mark.medium
 @pytest.mark.restate(nodes=3)
 async def test_nodes_die_at_the_moments(restate: Cluster) -> None:
     """Goal: no moment is lost or doubled. How: kill each node just after a moment."""
@@ -132,6 +133,7 @@ async def test_nodes_die_at_the_moments(restate: Cluster) -> None:
     assert [event for event in jobs.events if "-" in event] == ["-0", "-1", "-2"]
 
 
+@pytest.mark.medium
 @pytest.mark.restate(nodes=3, partitions=8)
 async def test_a_run_can_be_attached_at_once(restate: Cluster) -> None:
     """Goal: its id is never unknown. How: several runs, so that some go to another partition."""

@@ -143,6 +143,7 @@ async def test_time_waits_for_the_database(restate: Cluster) -> None:
     assert restate.time.leaps == leaps
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("scope", [None, "acme"])
 @pytest.mark.parametrize(
     "target",

@@ -82,6 +82,7 @@ async def test_timers_of_the_test_come_in_order(restate: Cluster) -> None:
     assert order == ["one", "test", "three"]
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(3))
 async def test_what_is_due_soon_after_a_leap_comes_in_order(restate: Cluster) -> None:
     """Goal: a leap to one moment does not oversleep the next. How: delayed calls, sleeps of
@@ -163,6 +164,7 @@ def history(seed: int) -> tuple[str, list[str], str]:
     return run(test, seed=seed)
 
 
+@pytest.mark.medium
 def test_a_seed_decides_everything() -> None:
     """Goal: a failure can be repeated. How: one seed twice, and another one."""
     assert history(1) == history(1)

@@ -69,6 +69,7 @@ MSGPACK = st.recursive(
 GARBAGE = st.binary(max_size=200) | MSGPACK
 
 
+@pytest.mark.medium
 @given(GARBAGE)
 def test_garbage_is_a_malformed_frame_and_nothing_else(raw: bytes) -> None:
     """Goal: no byte string makes the decoders raise anything but MalformedFrame."""

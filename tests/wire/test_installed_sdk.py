@@ -46,6 +46,7 @@ def test_the_newest_versions_are_known() -> None:
     assert max(map(int, offered)) == ours.VERSION_MAX
 
 
+@pytest.mark.medium
 def test_each_command_is_known() -> None:
     """Goal: a new command is noticed. How: the names of messages in the SDK's library."""
     library = Path(_internal.__file__).read_bytes()

@@ -148,6 +148,7 @@ def test_random_bytes_raise_codec_error_only(body: bytes, codec: bytes, sized: b
             continue
 
 
+@pytest.mark.medium
 @settings(max_examples=400)
 @given(st.data())
 def test_mutated_objects_raise_codec_error_only(data: st.DataObject) -> None:

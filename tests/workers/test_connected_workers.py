@@ -38,6 +38,7 @@ def work(caller: WorkerProcess, title: object = "", seconds: float = 0.1) -> asy
     return call(caller, "/Shop/work", [str(title), seconds])
 
 
+@pytest.mark.medium
 def test_one_slot_is_one_across_all_leaders() -> None:
     """Goal: `concurrency=1` holds on three nodes, and callers do not starve their callees. How:
     one worker gets calls and delegations for all partitions, and large values through a relay.
@@ -61,6 +62,7 @@ def test_one_slot_is_one_across_all_leaders() -> None:
     run(story)
 
 
+@pytest.mark.medium
 def test_no_attempt_waits_while_another_node_has_room() -> None:
     """Goal: a long step holds up nothing else, and load spreads. How: two workers with one slot
     at different nodes; then two without a limit.
@@ -84,6 +86,7 @@ def test_no_attempt_waits_while_another_node_has_room() -> None:
     run(story)
 
 
+@pytest.mark.medium
 def test_absence_and_orderly_ends_use_no_retries() -> None:
     """Goal: only a crash is a failure. How: handlers with one attempt wait for a worker, outlast
     its stop, its node's stop, and a step that is longer than its time to stop.
@@ -109,6 +112,7 @@ def test_absence_and_orderly_ends_use_no_retries() -> None:
     run(story)
 
 
+@pytest.mark.medium
 def test_an_open_call_survives_its_node() -> None:
     """Goal: it stays one invocation. How: kill the node of caller and worker during a step."""
 

@@ -60,6 +60,7 @@ async def test_an_orderly_stop_is_no_crash(lab, first):
     assert "attempt failed" not in {line["event"] for line in log}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("with_node", [False, True])
 @in_lab
 async def test_a_job_that_kills_its_worker_is_isolated(lab, with_node):

@@ -156,6 +156,7 @@ def audited(log: list[Any], what: str) -> list[Any]:
     return [one for one in log if one["event"] == "audit" and one["what"] == what]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
     """Goal: a release with the same steps pauses nothing. How: at the end of the old worker,
@@ -196,6 +197,7 @@ def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
     assert [one["target"] for one in audited(log, "remove_version")] == ["connect://shop/v1"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("rescue", ["v1", "v3"])
 def test_misfits_are_paused_once_and_go_on(rescue: str, log: list[Any]) -> None:
     """Goal: each is announced once and then left alone, and an operator's pause stays. How: a
@@ -265,6 +267,7 @@ def test_an_unanswered_replay_is_repeated_by_the_next_controller() -> None:
     run(story)
 
 
+@pytest.mark.medium
 def test_going_back_and_forward(log: list[Any]) -> None:
     """Goal: back and forward at once, or by command. How: the newer worker
     stays away, returns, and is overruled.
@@ -296,6 +299,7 @@ def test_going_back_and_forward(log: list[Any]) -> None:
     assert sum(one["event"] == "release rolled back" for one in log) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_started_again", [True, False])
 def test_an_overruled_release_returns(is_started_again: bool, log: list[Any]) -> None:
     """Goal: at once, and never as a rollback. How: after `workers use`, the

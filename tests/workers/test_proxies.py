@@ -24,7 +24,7 @@ from tests.workers.shop_app import Steps
 from tests.workers.test_real_workers import Site, site
 
 assert site  # a fixture
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 NGINX = """
 daemon off; master_process off; pid nginx.pid; events {{}}

@@ -87,6 +87,7 @@ def test_a_pin_holds_whichever_worker_connects(caplog: pytest.LogCaptureFixture)
     assert "this worker gets no new calls: shop is pinned to v1" in caplog.messages
 
 
+@pytest.mark.medium
 def test_a_crash_loop_stops_no_call() -> None:
     """Goal: new calls fall back at once, and a running one after its lease. How: three kills."""
 
@@ -108,6 +109,7 @@ def test_a_crash_loop_stops_no_call() -> None:
     run(story)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("reported_s", "wait_s"), [(0.2, 1), (1.1, 1.5), (None, LEASE_S + 0.5)])
 def test_what_a_failed_rollout_adds(reported_s: float | None, wait_s: float) -> None:
     """Goal: only the calls of the killed worker wait, side by side, until it is known to be dead.
@@ -365,6 +367,7 @@ def test_a_release_does_not_undo_an_operator_s_pause_of_a_run() -> None:
     run(story)
 
 
+@pytest.mark.medium
 def test_calls_fall_back_if_the_new_workers_die_with_their_node() -> None:
     """Goal: the last report of that node does not count for good. How: kill both at once."""
 

@@ -44,6 +44,7 @@ async def test_a_failing_step_spares_its_neighbour(lab):
     assert lab.events == ["ask ended", "charge ended", "closed"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", ["reset", "stop", "kill", "cut"])
 @in_lab
 async def test_steps_outlive_links_and_leaders(lab, fault):
@@ -92,6 +93,7 @@ async def test_a_step_outlives_the_restart_of_a_proxy(lab, away_s):
     assert await call == "long" and lab.starts == {"long": 1}
 
 
+@pytest.mark.medium
 @in_lab
 async def test_reports_of_a_reconnection_may_overtake_each_other(lab):
     """Goal: the lease has no gap. How: a worker moves from the third node to the first, and the
@@ -119,6 +121,7 @@ async def test_reports_of_a_reconnection_may_overtake_each_other(lab):
     assert set(lab.starts.values()) == {1}
 
 
+@pytest.mark.medium
 @in_lab
 async def test_a_lease_outlasts_an_outage_from_which_its_node_does_not_return(lab):
     """Goal: the others wait for its worker. How: kill three nodes, start two, and delay it."""
@@ -240,6 +243,7 @@ async def test_a_result_waits_within_a_bound(lab, monkeypatch, bytes_max, starts
     assert lab.starts == {"short": starts}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("attempts", [1, 9], ids=["paused", "backing off"])
 @in_lab
 async def test_a_result_is_stored_without_an_attempt(lab, attempts):
@@ -263,6 +267,7 @@ async def test_a_result_is_stored_without_an_attempt(lab, attempts):
     assert lab.starts == {"charge": 1, "ask": 2}
 
 
+@pytest.mark.medium
 @in_lab
 async def test_silent_addresses_cost_no_lease(lab):
     """Goal: the worker is back in time. How: its link drops, and only its last node answers."""

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+import pytest
 from typer.main import get_command
 
 from restate_node.ctl.app import build_app
@@ -33,6 +34,7 @@ def remedy_commands() -> list[str]:
     return sorted(text for text in texts if text.startswith("restatectl "))
 
 
+@pytest.mark.medium
 def test_each_remedy_is_a_command_of_this_installation() -> None:
     """Goal: also for a node without a port. How: parse those of all kinds of finding."""
     diagnoses = [for_directory(judge(changed(changes)), "my data") for changes, *_ in TABLE]

@@ -110,6 +110,7 @@ def small_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ingest, "CHUNK_CALLS_MAX", 4)
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=APP, nodes=3)
 @pytest.mark.parametrize("after_s", [0.0005, 0.002, 0.01])
 async def test_two_streams_while_the_leader_dies(restate: Cluster, after_s: float) -> None:
@@ -132,6 +133,7 @@ async def test_two_streams_while_the_leader_dies(restate: Cluster, after_s: floa
     await check_once_and_in_order(restate, 40)
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=APP, nodes=3)
 @pytest.mark.parametrize("after_s", [0.001, 0.003])
 async def test_a_leader_is_cut_off(restate: Cluster, after_s: float) -> None:

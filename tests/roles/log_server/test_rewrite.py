@@ -72,6 +72,7 @@ def flip(directory: Path, value: bytes, files: str = "*.sst") -> None:
     table.write_bytes(table.read_bytes().replace(value, b"?" + value[1:]))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("victim", [8, RUNS_PER_FILE - 1, RUNS_PER_FILE])
 @pytest.mark.parametrize(
     ("finder", "is_gapless"), [("scrubber", False), ("scrubber", True), ("compaction", False)]

@@ -275,6 +275,7 @@ def test_large_entries_do_not_pile_up() -> None:
     simulate(9, main)
 
 
+@pytest.mark.medium
 @simulated(2)
 async def test_the_last_of_several_large_schemas_reaches_each_cache(loop: SimLoop) -> None:
     """Goal: an install in steps ends with the newest value. How: five writes, and a restart."""
@@ -290,6 +291,7 @@ async def test_the_last_of_several_large_schemas_reaches_each_cache(loop: SimLoo
         await until(lambda one=machine: one.cache.schema.value.origin == blob)
 
 
+@pytest.mark.medium
 @simulated()
 async def test_a_snapshot_arrives_while_a_follower_wants_to_trim(loop: SimLoop) -> None:
     """Goal: a follower does not trim a log that a snapshot of the leader has replaced. How: its

@@ -124,6 +124,7 @@ class Trouble:
         volume.faults = DiskFaults()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 def test_compare_and_swap_is_linearizable(seed: int) -> None:
     """Goal: whatever happens, the clients' history is that of plain variables, and the store comes

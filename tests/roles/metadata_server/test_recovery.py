@@ -102,6 +102,7 @@ async def test_the_survivor_goes_on_with_what_it_has(loop: SimLoop) -> None:
     assert await world.run(n2, n2.client.get("key")) == value(2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(20))
 @simulated()
 async def test_a_crash_leaves_one_group_or_the_other(loop: SimLoop, seed: int) -> None:

@@ -51,6 +51,7 @@ async def objects(client: Client, service: HabitService) -> AsyncIterator[Object
         yield bucket.objects
 
 
+@pytest.mark.medium
 @ALL
 async def test_lasting_refusals(
     objects: ObjectStore, service: HabitService, client: Client

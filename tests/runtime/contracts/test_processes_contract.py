@@ -40,6 +40,7 @@ async def stop(running, inbox) -> None:
     assert await inbox.get() is None
 
 
+@pytest.mark.medium
 async def test_children_end_alone_and_have_successors() -> None:
     """Goal: the whole life of a child. How: kill one of two, replace it, and stop both."""
     transport = DataPlane()

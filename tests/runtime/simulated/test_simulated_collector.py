@@ -6,6 +6,8 @@ import gc
 import sys
 import weakref
 
+import pytest
+
 from restate_node.runtime.simulated.garbage_collection import GcController
 
 
@@ -17,6 +19,7 @@ class Cycle:
         self.content = [object() for _ in range(blocks)]
 
 
+@pytest.mark.medium
 def test_former_simulations_are_freed_when_the_heap_has_grown() -> None:
     """Goal: memory does not grow with each simulation. How: one leaves much garbage."""
     collector = GcController()

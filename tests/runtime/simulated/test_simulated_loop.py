@@ -170,6 +170,7 @@ def test_seeds_differ() -> None:
     assert len({simulate(seed, race).trace_hash for seed in range(10)}) == 10
 
 
+@pytest.mark.medium
 def test_fresh_processes_agree() -> None:
     """Goal: no address or string hash leaks in. How: processes with other hash seeds."""
     hashes = {run_in_process(hash_seed) for hash_seed in ("0", "1", "random")}

@@ -269,6 +269,7 @@ async def test_a_new_controller_knows_since_when_a_node_is_down(loop: SimLoop) -
     assert cluster.controllers[2].awaited() == pytest.approx({4: 240, 1: 300}, abs=3)
 
 
+@pytest.mark.medium
 @simulated(2)
 async def test_leaders_move_while_all_epochs_are_read(loop: SimLoop) -> None:
     """Goal: a slow store delays no failover. How: kill a node during a regular round of reads,

@@ -48,6 +48,7 @@ class Tour:
             connection.close()
 
 
+@pytest.mark.medium
 async def test_every_operation_answers_as_described() -> None:
     """Goal: a generated client can use all of the API. How: one success of each operation."""
     services = app(greeter(), counter(Seen()), signup(print))

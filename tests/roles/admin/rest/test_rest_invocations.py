@@ -123,6 +123,7 @@ async def two_deployments(bench: Bench) -> dict[str, str]:
     }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("query", "pinned", "expected"),
     [

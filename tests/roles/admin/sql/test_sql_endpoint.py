@@ -61,6 +61,7 @@ def query(sql: str) -> bytes:
     return json.dumps({"query": sql}).encode()
 
 
+@pytest.mark.medium
 async def test_a_client_that_leaves_before_the_answer_ends_its_query() -> None:
     """Goal: clients that leave do not occupy the places. How: leave during a join that takes days;
     the only place is free again.

@@ -168,6 +168,7 @@ class Stalled(Portions):
             self.cancelled.set()
 
 
+@pytest.mark.medium
 async def test_time_is_bounded() -> None:
     """Goal: a query over rows that never come ends. How: a short deadline; the scan is cancelled
     and the place is free for the next query.
@@ -196,6 +197,7 @@ async def test_a_client_that_leaves_ends_its_query() -> None:
     assert await rows_of(engine, "select 1 as one") == [{"one": 1}]
 
 
+@pytest.mark.medium
 async def test_a_join_without_end_ends_with_its_client() -> None:
     """Goal: a query that computes and never looks up is ended, too. How: a join that takes days;
     its place is free again.
@@ -285,6 +287,7 @@ async def test_the_loop_is_free_while_a_query_computes() -> None:
     assert turns > 3
 
 
+@pytest.mark.medium
 def test_nothing_is_loaded_before_the_first_query() -> None:
     """Goal: a node without queries pays nothing. How: import a node, inspect the loaded modules."""
     program = (

@@ -125,6 +125,7 @@ def fired_timers(world: World) -> int:
     return sum(type(command) is FireTimer for command in commands(world))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("is_busy", "limit"), [(True, PORTION_CALLS), (False, ROWS_MAX)])
 def test_few_timers_are_on_their_way(
     is_busy: bool, limit: int, monkeypatch: pytest.MonkeyPatch
@@ -153,6 +154,7 @@ def test_few_timers_are_on_their_way(
     run(main)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("argument", [b"", bytes(3000)], ids=["small", "large"])
 def test_a_large_fan_out_goes_in_portions(argument: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a new call finds few calls before it, and the handler gets all results. How: after

@@ -101,6 +101,7 @@ def test_a_value_above_the_limit_ends_the_invocation() -> None:
     run(main, 1)
 
 
+@pytest.mark.medium
 def test_a_result_above_32_mib() -> None:
     """Goal: a raised limit counts; while a node of an older release is present, the handler is
     tried again. How: a result of 33 MiB in a mixed cluster, which is then upgraded.

@@ -96,6 +96,7 @@ JOINS = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sql", LISTS + COUNTS)
 async def test_a_query_answers_the_same_with_an_index(sql: str) -> None:
     """Goal: the index does not change results, and these queries cost the same with any history.
@@ -109,6 +110,7 @@ async def test_a_query_answers_the_same_with_an_index(sql: str) -> None:
         assert sql in FREE or (sources[0].by_key == 0) == (sql not in SCANS)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sql", LISTS + COUNTS + JOINS)
 async def test_a_new_cluster_has_no_invocations(sql: str) -> None:
     """Goal: queries also answer when no row matches. How: the same ones, without invocations."""

@@ -57,6 +57,7 @@ def search(store: PartitionStore, request: ReadRows) -> list[str]:
     return sorted(str(row) for row in rows if row[1].startswith(request.key_prefix))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(8))
 def test_a_search_finds_what_a_scan_finds(seed: int) -> None:
     """Goal: the index has exactly the objects with state. How: random changes, crashes, steps of

@@ -38,6 +38,7 @@ async def plain_context(leaders: Leaders) -> Any:
     return context
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 3))])
 async def test_generated_queries_answer_as_without_shortcuts(seed: int) -> None:
     """Goal: no shortcut changes an answer, or fails a query. How: random queries over random
@@ -51,6 +52,7 @@ async def test_generated_queries_answer_as_without_shortcuts(seed: int) -> None:
         assert await answer_of(engine, sql) == plain.sql(sql).to_pylist(), sql
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "sql",
     [

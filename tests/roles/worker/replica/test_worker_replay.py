@@ -29,6 +29,7 @@ def record(key: str, value: int) -> bytes:
     return encode_record(Envelope(None, 1, patch))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(8))
 def test_crashes_and_doubles_leave_no_trace(seed: int) -> None:
     """Goal: P1 and P3. How: patches through changing leaders while every batch is written twice

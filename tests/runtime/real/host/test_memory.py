@@ -55,6 +55,7 @@ def test_threads_share_heaps() -> None:
     assert address_space_mib(shared=True) < address_space_mib(shared=False) - 256
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries are not asked")
 def test_large_blocks_are_cleared_once() -> None:
     """Goal: Linux does not clear the pages of each large value anew. How: count page faults of

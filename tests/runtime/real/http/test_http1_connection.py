@@ -59,6 +59,7 @@ class Wire(asyncio.Transport):
         asyncio.get_running_loop().call_soon(self.connection.connection_lost, None)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("sent", "closed_s"),
     [

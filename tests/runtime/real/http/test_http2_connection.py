@@ -85,6 +85,7 @@ async def serves(client: Http2Client) -> bool:
     return (await client.answer("/?on")).body == b"2 0 on"
 
 
+@pytest.mark.medium
 async def test_all_announced_streams_are_served() -> None:
     """Goal: a client may use the number that it was given. How: 1,000 requests that wait."""
     async with connected() as (service, _, client):

@@ -51,6 +51,7 @@ def _racer(directory: str, racer: int) -> None:
     asyncio.run(_count_up(directory, racer))
 
 
+@pytest.mark.medium
 def test_processes_that_race(tmp_path: Path) -> None:
     """Goal: no update is lost among processes. How: three append to one list by CAS."""
     spawned = multiprocessing.get_context("spawn")

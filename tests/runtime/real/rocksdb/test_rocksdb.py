@@ -207,6 +207,7 @@ ENDS: list[tuple[str, Callable[[bytes, int], bytes], int, bool]] = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("damage", "kept", "lost"), [end[1:] for end in ENDS], ids=[end[0] for end in ENDS]
 )

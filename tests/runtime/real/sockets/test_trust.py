@@ -90,6 +90,7 @@ def export(protocol: OtlpProtocol, url: str) -> None:
         raise OSError(result)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("variable", "call"),
     [
