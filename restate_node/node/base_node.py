@@ -33,7 +33,6 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.cluster.cluster_secret import secret_of
-from restate_node.types.data_format import Feature
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -114,13 +113,7 @@ class BaseNode:
         self._plan_stop()
 
     def _build_workers(self) -> WorkerPool:
-        return WorkerPool(
-            self.ports.services,
-            self.cache.schema,
-            self.tasks,
-            self._may_overflow,
-            lambda: self.cluster_format.has(Feature.TRIAL_ATTEMPTS),
-        )
+        return WorkerPool(self.ports.services, self.cache.schema, self.tasks, self._may_overflow)
 
     def _may_overflow(self) -> bool:
         return self.live.options.workers.overflow

@@ -95,8 +95,6 @@ class DispatchInfo(msgspec.Struct, frozen=True):
     """It has had its turn once, so it goes to the front of the queue."""
     is_cancelled: bool = False
     """It probably needs no thread, so it does not wait behind its handler's backlog."""
-    skips_trial: bool = False
-    """It has had its trial, or must have none. See `workers.wait_queue`."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):
@@ -152,8 +150,6 @@ class FailureCause(Enum):
     """The worker has left in order. The attempt may begin again at once, and it is no failure."""
     DECLINED = "declined"
     """The worker runs no step of the invocation, and any worker may get the next attempt."""
-    NEEDS_THREAD = "needs a thread"
-    """The same, after a trial."""
     DISCONNECTED = "disconnected"
     """The link of a worker with leases is lost. It has crashed, unless it reconnects in time."""
     DISCONNECTED_SHARED = "disconnected with several suspects"

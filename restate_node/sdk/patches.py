@@ -202,8 +202,6 @@ async def _wait(context: Any, target: Any) -> None:
                 pass
         if attempt.waits is None:
             attempt.waits = OrderedWaits(_SdkPoller(context, attempt))
-        if attempt.host and not attempt.steps.keys() >= set(_handles(target)):
-            attempt.host.note_other_wait()
         await attempt.waits.wait(target)
     except asyncio.CancelledError:
         attempt.abandoned += tuple(_handles(target))

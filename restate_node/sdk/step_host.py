@@ -54,10 +54,6 @@ class StepHost(Protocol):
         """The invocation is cancelled. Stop the running steps, and wait for their ends."""
         ...
 
-    def note_other_wait(self) -> None:
-        """The handler waits for several things, and not only for steps."""
-        ...
-
     async def outlast_steps(self) -> None:
         """Wait for the steps that this attempt has started, for as long as they are needed."""
         ...

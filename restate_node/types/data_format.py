@@ -99,7 +99,7 @@ class Feature(Enum):
     DETACHED_RUNS = Format.SIXTH, "a schedule stops waiting for a run (`schedules.Detach`)"
     STREAM_AMENDMENTS = Format.SIXTH, "retracted, incomplete and session text (`wal.AmendStream`)"
     STEP_STARTS = Format.SEVENTH, "a step has the time of its start (`ProposedEntry.held_ms`)"
-    TRIAL_ATTEMPTS = Format.SEVENTH, "nodes relay claims for trials (`workers.wait_queue`)"
+    TRIAL_ATTEMPTS = Format.SEVENTH, "claims for trials, which only 0.7.0 makes (`workers.relay`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -22,17 +22,18 @@ from restate_node.runtime.services import (
 )
 from restate_node.types.workers.link import (
     BUSY,
+    CANCELLED_HEADER,
     INVOCATION_HEADER,
     LEASE,
     LEASE_HEADER,
     LEFT,
     RELEASED,
-    TRIALS,
     ServeRequest,
 )
 
 _HAS_LEFT: Final = "the worker or its node has left"
 _LEASED: Final = ((LEASE_HEADER, "1"),)
+_CANCELLED: Final = ((CANCELLED_HEADER, "1"),)
 _ENDED: Final = "the application's process has ended, or has broken off its response"
 _LOSSES: Final = (FailureCause.DISCONNECTED, FailureCause.DISCONNECTED_SHARED)
 
@@ -76,14 +77,15 @@ class LinkedProcess:
 
     def limit(self, path: str) -> float:
         """How many attempts of this handler the process takes."""
-        return self.limits.get(path, 0 if path.endswith(TRIALS) else self._first_limit)
+        return self.limits.get(path, self._first_limit)
 
     def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
         headers = head.headers + self._signer.headers(head.path, head.key)
         if self.id is None or head.dispatch is None:
             stream = self.link.open(head.method, head.path, headers)
             return LinkExchange(address, stream, self._cause_of_end)
-        stream = self.link.open(head.method, head.path, headers + _LEASED)
+        headers += _LEASED + _CANCELLED if head.dispatch.is_cancelled else _LEASED
+        stream = self.link.open(head.method, head.path, headers)
         stream.ends_by_itself = False
         stream.is_answered = bool(head.dispatch.holder)  # No other worker could take it.
         stream.on_end = partial(self._attempt_ended, stream)

@@ -65,9 +65,7 @@ class WorkerPool:
         schema: Watch[Schema],
         tasks: TaskCenter,
         may_overflow: Callable[[], bool] = bool,
-        has_trials: Callable[[], bool] = bool,
     ) -> None:
-        self._has_trials = has_trials
         self._others = others
         self._schema = schema
         self._tasks = tasks
@@ -203,7 +201,7 @@ class WorkerPool:
         queue = self._queues.get(wanted)
         if queue is None:
             loads = self._loads.setdefault(wanted.uri, Counter())
-            queue = WaitQueue(wanted, self.local, loads, self._has_trials)
+            queue = WaitQueue(wanted, self.local, loads)
             queue.use(self._holders(wanted))
         if not queue.has_workers and (cause := _cause_without_workers(wanted)):
             raise ServiceUnreachable(address, cause, NO_WORKER)

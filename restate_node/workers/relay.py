@@ -23,7 +23,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.services import EndpointAddress, RequestHead, ServiceError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.workers.link import RELEASED, TIMED_OUT
+from restate_node.types.workers.link import RELEASED, TIMED_OUT, TRIALS
 from restate_node.workers.claims import ClaimState, OnChange, SlotClaim, SlotProvider, SlotRequest
 from restate_node.workers.link_exchange import (
     LinkExchange,
@@ -108,6 +108,10 @@ class RelayedRequest:
         self._pumps: list[asyncio.Task[None]] = []
         given: dict[str, str] = dict(headers)
         service, path, holder, isolated = (given.get(name, "") for name in _HEADERS)
+        if path.endswith(TRIALS):  # The leader waits, as for a worker that takes no trials.
+            stream.ends_by_itself = False
+            stream.note(_NOTES[ClaimState.QUEUED])
+            return
         needs_slot = method == CLAIM_SLOT
         wanted = SlotRequest(self._uri, service or None, needs_slot, path, holder, bool(isolated))
         self._claim = workers.claim(wanted, self._report)

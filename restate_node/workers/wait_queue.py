@@ -4,8 +4,7 @@ Invariant: while a request waits, each node that has a worker for it either has 
 needed yet because other claims are still unanswered.
 
 A request that overflows also waits in a second queue, for the previous version. It takes the first
-slot that either queue gets. In the same way, each request waits once for a *trial*: a worker whose
-threads are busy runs the handler up to its first `def` step, so a call without one does not wait.
+slot that either queue gets.
 
 Drives `protocol.workers.load_balancing`.
 """
@@ -20,8 +19,6 @@ from functools import partial
 from math import inf
 from typing import NamedTuple, TypeAlias
 
-from msgspec.structs import replace
-
 from restate_node.protocol.workers.load_balancing import next_source
 from restate_node.protocol.workers.rollout import OVERFLOW_S
 from restate_node.runtime.services import (
@@ -30,7 +27,6 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceUnreachable,
 )
-from restate_node.types.workers.link import TRIAL_HEADER, TRIALS
 from restate_node.workers.claims import ClaimState, SlotClaim, SlotProvider, SlotRequest
 from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.worker import SlottedExchange
@@ -80,11 +76,7 @@ class WaitQueue:
     """The first slot that arrives goes to the oldest request."""
 
     def __init__(
-        self,
-        wanted: SlotRequest,
-        local: SlotProvider,
-        loads: Counter[SlotProvider],
-        has_trials: Callable[[], bool] = bool,
+        self, wanted: SlotRequest, local: SlotProvider, loads: Counter[SlotProvider]
     ) -> None:
         """`loads` counts the open exchanges at each holder, for all services of the deployment."""
         self._wanted = wanted
@@ -96,9 +88,6 @@ class WaitQueue:
         self._overflow: WaitQueue | None = None
         self._unshared = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
         """The requests that may overflow, and are not in that queue yet."""
-        self._has_trials = has_trials
-        self._is_for_trials = wanted.is_trial
-        self._trials: WaitQueue | None = None
         self._returned = OrderedDict[asyncio.Future[SlottedExchange], None]()
         """The requests that a worker has handed back. They are older than the others."""
 
@@ -146,8 +135,6 @@ class WaitQueue:
         for holder, count in holders.items():
             new = _CandidateNode(holder, count, holder is self._local, self._loads)
             self._sources.setdefault(holder, new).workers = count
-        if self._trials is not None:
-            self._trials.use({})
         self._claim_enough()
 
     async def open(
@@ -160,12 +147,10 @@ class WaitQueue:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         opened: asyncio.Future[SlottedExchange] = self._loop.create_future()
         self._waiters[opened] = _Waiter(address, head, since_s or self._loop.time(), redirect)
-        if head.dispatch is not None and (head.dispatch.has_waited or head.dispatch.skips_trial):
+        if head.dispatch is not None and head.dispatch.has_waited:
             self._returned[opened] = None
-            self._returned.move_to_end(opened, last=not head.dispatch.has_waited)
+            self._returned.move_to_end(opened, last=False)
         self._claim_enough()
-        if not opened.done() and head.dispatch is not None and opened not in self._returned:
-            self._wait_for_trial(opened)
         if redirect is not None and not opened.done():
             self._unshared[opened] = self._waiters[opened]
             if head.dispatch is not None and head.dispatch.has_waited:  # It has, for a thread.
@@ -182,30 +167,8 @@ class WaitQueue:
         finally:
             self._forget(opened)
 
-    def _wait_for_trial(self, opened: asyncio.Future[SlottedExchange]) -> None:
-        if self._trials is None:
-            wanted = self._wanted
-            if wanted.holder or wanted.is_isolated or not (wanted.path and self._has_trials()):
-                return
-            trial = wanted._replace(path=wanted.path + TRIALS)
-            self._trials = WaitQueue(trial, self._local, self._loads)
-        self._trials._waiters[opened] = self._waiters[opened]
-        self._claim_trials(self._trials)
-
-    def _claim_trials(self, trials: WaitQueue) -> None:
-        """Only from when all nodes are full, until no request is left for a trial."""
-        if not trials._waiters:
-            if trials._sources:
-                trials.use({})
-        elif trials._sources:
-            trials._claim_enough()
-        elif all(source.is_full for source in self._sources.values()):
-            trials.use({holder: source.workers for holder, source in self._sources.items()})
-
     def _forget(self, opened: asyncio.Future[SlottedExchange]) -> None:
         self._returned.pop(opened, None)
-        if self._trials is not None and self._trials._waiters.pop(opened, None):
-            self._claim_trials(self._trials)
         self._unshared.pop(opened, None)
         if self._waiters.pop(opened, None) is not None:
             self._claim_enough()
@@ -227,8 +190,6 @@ class WaitQueue:
             for source in self._sources.values():
                 if source.claims:
                     source.cancel_claims()
-        if self._trials is not None:
-            self._claim_trials(self._trials)
 
     def _changed(self, source: _CandidateNode, claim: SlotClaim) -> None:
         self._follow(source, claim)
@@ -252,10 +213,7 @@ class WaitQueue:
             return
         opened, waiter = first
         request = waiter.address, waiter.head
-        if self._is_for_trials:
-            headers = (*waiter.head.headers, (TRIAL_HEADER, "1"))
-            request = waiter.address, replace(waiter.head, headers=headers)
-        elif waiter.redirect is not None and waiter.address.uri != self._wanted.uri:
+        if waiter.redirect is not None and waiter.address.uri != self._wanted.uri:
             request = waiter.redirect(self._wanted.uri)
         try:
             if request is None:
@@ -267,7 +225,6 @@ class WaitQueue:
         except ServiceUnreachable as error:
             opened.set_exception(error)
             return
-        exchange.is_trial = self._is_for_trials
         self._loads[source.holder] += 1
         exchange.at_end.append(source.ended)
         opened.set_result(exchange)

@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.runtime.waiters import Waiters
 from restate_node.types.messages.workers import WorkerState
-from restate_node.types.workers.link import TIMED_OUT, TRIALS
+from restate_node.types.workers.link import TIMED_OUT
 from restate_node.workers.link_exchange import LinkedProcess, LinkExchange, ProcessId
 
 
@@ -28,10 +28,6 @@ class SlotRequest(NamedTuple):
     holder: str = ""
     is_isolated: bool = False
     """See `DispatchInfo` for both."""
-
-    @property
-    def is_trial(self) -> bool:
-        return self.path.endswith(TRIALS)
 
 
 class PreemptionReason(StrEnum):
@@ -63,8 +59,6 @@ class WorkerConnection(Protocol):
 
 class SlottedExchange:
     """An `Exchange` that holds a slot until it is released or aborted."""
-
-    is_trial = False
 
     def __init__(self, inner: Exchange, process: ProcessId | None = None) -> None:
         self._inner = inner
@@ -157,13 +151,13 @@ class Worker:
         if wanted.service not in self.services or (wanted.is_isolated and self._has_isolated):
             return False
         if self.process is None:
-            return not wanted.is_trial
+            return True
         return self._by_handler[wanted.path] < self.process.limit(wanted.path)
 
     def competes(self, running: SlotRequest, waiting: SlotRequest) -> bool:
         """Whether an attempt here holds what a waiting claim needs."""
         is_limited = self.slots is not None or (running.is_isolated and waiting.is_isolated)
-        return is_limited and waiting.service in self.services and not waiting.is_trial
+        return is_limited and waiting.service in self.services
 
     def occupy(self, wanted: SlotRequest) -> None:
         self.taken += 1

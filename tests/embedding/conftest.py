@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
@@ -26,3 +27,10 @@ async def club(tmp_path: Path) -> AsyncIterator[Club]:
     await made.manage(made.install(0), "migrate")
     yield made
     await end_node(made.data)
+
+
+@pytest.fixture
+def gate() -> Iterator[threading.Event]:
+    """Steps wait for it, at most until the end of the test."""
+    yield (event := threading.Event())
+    event.set()

@@ -27,13 +27,6 @@ WAIT_S = 60
 SECOND = timedelta(seconds=1)
 
 
-@pytest.fixture
-def gate():
-    """Steps wait for it, at most until the end of the test."""
-    yield (event := threading.Event())
-    event.set()
-
-
 @pytest.mark.parametrize(
     "offload", [None, pytest.param(anyio.to_thread.run_sync, marks=pytest.mark.slow)]
 )
@@ -148,8 +141,8 @@ async def test_the_retry_joins_a_thread_that_has_timed_out(directory, gate, is_a
 
 @pytest.mark.slow
 async def test_calls_end_while_all_threads_are_busy(directory, gate):
-    """Goal: by a timeout, a cancellation, and a kill whose `finally` stops the thread. How: fill
-    the threads with steps that wait.
+    """Goal: by a cancellation, and a kill whose `finally` stops the thread. How: fill the
+    threads with steps that wait.
     """
     jobs, events = restate.Service("Jobs"), Counter()
 
@@ -160,20 +153,17 @@ async def test_calls_end_while_all_threads_are_busy(directory, gate):
         events["stopped"] += 1
 
     @jobs.handler()
-    async def run(ctx, has_timeout: bool):
+    async def run(ctx):
         step = ctx.run_typed("work", work, stop=(stop := threading.Event()))
         try:
-            return await (
-                restate.select(done=step, late=ctx.sleep(2 * SECOND)) if has_timeout else step
-            )
+            return await step
         finally:
             stop.set()
 
     async with restate_node.embedded(restate.app([jobs]), directory, version="1") as node:
-        sent = [await node.client.service_send(run, False) for _ in range(THREADS_MIN)]
+        sent = [await node.client.service_send(run, None) for _ in range(THREADS_MIN)]
         await until(lambda: events["begun"] == THREADS_MIN)
-        assert await asyncio.wait_for(node.client.service_call(run, True), WAIT_S) == ["late", None]
-        queued = await node.client.service_send(run, False)
+        queued = await node.client.service_send(run, None)
         await until(partial(node.invocations, status="ready"))
         await node.cancel(queued.invocation_id)
         await until(partial(node.invocations, status="stopped"))
@@ -200,38 +190,6 @@ async def test_a_loop_within_a_step_keeps_no_slot(directory):
     ) as node:
         for _ in range(2):
             assert await asyncio.wait_for(node.client.service_call(run, None), WAIT_S) == "done"
-
-
-async def test_a_call_without_a_step_passes_the_backlog(directory):
-    """Goal: and the backlog keeps its order and stays on the node, tied to no version. How: hits
-    of a cache, beside misses that wait for one thread.
-    """
-    cache, rendered, turns = restate.VirtualObject("Cache"), [], threading.Semaphore(0)
-
-    def render(key: str) -> None:
-        rendered.append(key)
-        turns.acquire(timeout=WAIT_S)
-
-    @cache.handler()
-    async def get(ctx):
-        if await ctx.get("image") is None and ctx.key() != "hit":
-            await ctx.run_typed("render", render, key=ctx.key())
-
-    async def are_waiting(count: int) -> bool:
-        return len(await node.invocations(status="ready")) == count
-
-    keys = [str(number) for number in range(20)]
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-    async with restate_node.embedded(restate.app([cache]), directory, version="1") as node:
-        for count, key in enumerate(keys):
-            sent = await node.client.object_send(get, key, None)
-            await asyncio.wait_for(node.client.object_call(get, "hit", None), WAIT_S / 2)
-            await until(partial(are_waiting, count))
-        query = f"select journal_size from sys_invocation where id = '{sent.invocation_id}'"
-        rows = (await node.admin("POST", "/query", {"query": query}))["rows"]
-        turns.release(len(keys))
-        await node.idle()
-    assert rendered == keys and rows == [{"journal_size": 1}]
 
 
 @pytest.mark.parametrize(

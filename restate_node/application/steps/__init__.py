@@ -11,6 +11,7 @@
     output          what a step has written to the stream, for the attempt that joins it
     threads         the threads of `def` steps, shared fairly between handlers
     abandoned_threads   those that outlive their invocations
+    admission       starts a handler only while none of its steps waits for a thread
     backpressure    keeps the work for which there is no thread on the node
 
 ARCHITECTURE.md has the design, under "Steps and leases".

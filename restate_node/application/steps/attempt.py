@@ -35,8 +35,6 @@ class AttemptOwner(Protocol):
 
     is_ending: bool
     cancel_timeout_s: float | None
-    mixed_handlers: set[str]
-    """Those in which a `def` step has followed an async one."""
 
     def abandon_threads(self, execution: Execution) -> None:
         """Nothing waits for its threads any more."""
@@ -52,7 +50,7 @@ class AttemptOwner(Protocol):
         """Whether a process that gunicorn replaces should begin none of its steps now."""
         ...
 
-    def submit(self, handler: str, job: Job) -> None: ...
+    def submit(self, execution: Execution, job: Job) -> None: ...
 
 
 class Attempt:
@@ -60,7 +58,6 @@ class Attempt:
 
     has_task = True
     _cancellations = 0
-    _has_async_step = False
 
     def __init__(self, stream: LinkStream, execution: Execution, owner: AttemptOwner) -> None:
         self.stream = stream
@@ -82,7 +79,7 @@ class Attempt:
         execution = self.execution
         job = Job(work, execution.job_ended)
         if executor is None:
-            self._owner.submit(execution.handler, job)
+            self._owner.submit(execution, job)
         else:
             job.run_in(executor)
             job.result.add_done_callback(job.withdraw)
@@ -111,10 +108,6 @@ class Attempt:
 
     async def run_step(self, call: StepCall) -> bytes:
         execution, stream = self.execution, self.stream
-        if call.is_async:
-            self._has_async_step = True
-        elif self._has_async_step:
-            self._owner.mixed_handlers.add(execution.handler)
         while not stream.is_over:
             if call.position in execution.steps:
                 await self._join(step := execution.steps[call.position], call)
@@ -126,9 +119,6 @@ class Attempt:
                     self._hand_back_soon() if self._owner.is_ending else asyncio.sleep(STOP_POLL_S)
                 )
                 continue
-            elif execution.is_trial and self._ends_trial(call):
-                execution.hand_back()
-                break
             else:
                 began_s = self._now_s()
                 self._started[step := execution.start(call, self._cancellations)] = None
@@ -181,9 +171,6 @@ class Attempt:
     async def outlast_steps(self) -> None:
         await self._outlast(list(self._started))
 
-    def note_other_wait(self) -> None:
-        self.execution.note_other_wait()
-
     async def outlast_threads(self) -> None:
         for step in list(self._started):
             if self.stream.is_over and step.has_thread and not step.is_unwanted:
@@ -198,15 +185,6 @@ class Attempt:
         return self.execution.is_released if step is None else step.is_unwanted
 
     # ------------------------------------------------------------ inside
-
-    def _ends_trial(self, call: StepCall) -> bool:
-        """So does an async step that may lead to a `def` step. Its result would tie each call of
-        the backlog to this version.
-        """
-        execution = self.execution
-        if execution.steps or execution.jobs:
-            return False
-        return not call.is_async or execution.handler in self._owner.mixed_handlers
 
     async def _outlast(self, steps: list[StepTask]) -> None:
         """After a kill the handler goes on at once: its `finally` may be what ends a thread."""

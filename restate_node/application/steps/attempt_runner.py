@@ -96,7 +96,6 @@ class AttemptRunner:
         self._threads = StepThreadPool(self._limit)
         self.abandoned = AbandonedThreads(self._threads, on_slots)
         self.cancel_timeout_s = handlers.cancel_timeout_s
-        self.mixed_handlers: set[str] = set()
         self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
         self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}
@@ -151,11 +150,11 @@ class AttemptRunner:
         running = self._run(attempt, application, headers, is_attempt=invocation is not None)
         self._tasks.spawn(running, context)
 
-    def submit(self, handler: str, job: Job) -> None:
+    def submit(self, execution: Execution, job: Job) -> None:
         """See `AttemptOwner`."""
-        self._threads.submit(handler, job)
-        if job.thread is None and self._backpressure is not None:
-            self._backpressure.check_soon(handler)
+        self._threads.submit(execution.handler, job)
+        if self._backpressure is not None:
+            self._backpressure.note_job(execution, job)
 
     def abandon_threads(self, execution: Execution) -> None:
         """See `AttemptOwner`."""
@@ -219,7 +218,8 @@ class AttemptRunner:
     def drain(self) -> None:
         """Take no further invocation, and begin no step. Running ones go on until `end`."""
         if not self.is_ending:
-            self.is_ending = self._is_draining = True
+            self._is_draining = True
+            self._begin_to_end()
 
     async def end(self) -> None:
         """Take no further invocation, and give the running ones the stop timeout. Afterwards only
@@ -228,9 +228,14 @@ class AttemptRunner:
         async with self._ending:
             if self._is_draining or not self.is_ending:
                 self._is_draining = False
-                self.is_ending = True
+                self._begin_to_end()
                 self._end_s = self._now_s() + self._handlers.offer.stop_timeout_s
                 await self._end_steps()
+
+    def _begin_to_end(self) -> None:
+        self.is_ending = True
+        if self._backpressure is not None:
+            self._backpressure.hand_back_held()
 
     async def _end_steps(self) -> None:
         await wait_at_most(self._end_s - self._now_s(), self._until_empty())
@@ -326,6 +331,8 @@ class AttemptRunner:
         False if the attempt has ended meanwhile.
         """
         stream, execution = attempt.stream, attempt.execution
+        if self._backpressure is not None and not self.is_ending:
+            await self._backpressure.admit(execution, stream)
         while not stream.is_over:
             is_full = self._limit and len(self._in_slots) >= self._limit
             if is_full and execution not in self._in_slots:

@@ -17,7 +17,7 @@ from restate_node.runtime.link.stream import LinkStream
 from restate_node.sdk.python_sdk import terminal_failure
 from restate_node.sdk.step_host import StepCall
 from restate_node.types.execution.streams import STREAM_HEADER
-from restate_node.types.workers.link import BUSY, LEASE_HEADER, LEFT, TRIAL_HEADER
+from restate_node.types.workers.link import BUSY, CANCELLED_HEADER, LEASE_HEADER, LEFT
 
 
 class ExecutionState(IntEnum):
@@ -77,10 +77,8 @@ class Execution:
     """See `StepHost.begin` for both."""
     is_leased = False
     """The node sends the next attempt here."""
-    has_other_waits = False
-    """Its handler waits for a timer or a call beside steps."""
-    is_trial = False
-    """See `TRIAL_HEADER`."""
+    is_cancelled = False
+    """See `CANCELLED_HEADER`."""
 
     def __init__(
         self, invocation: str, handler: str, on_change: Callable[[Execution], None]
@@ -112,7 +110,7 @@ class Execution:
         self.stream = stream
         self.stream_address = headers.get(STREAM_HEADER, "")
         self.is_leased = LEASE_HEADER in headers
-        self.is_trial = TRIAL_HEADER in headers
+        self.is_cancelled = CANCELLED_HEADER in headers
         stream.ends_by_itself = not self.is_leased
 
     def detach(self) -> None:
@@ -140,9 +138,6 @@ class Execution:
             self.is_cancellable = is_cancellable
             if self.steps:
                 self.drop_steps()
-
-    def note_other_wait(self) -> None:
-        self.has_other_waits = True
 
     def successor(self, on_change: Callable[[Execution], None]) -> Execution:
         """The same invocation for another loop, without an attempt or steps."""

@@ -99,10 +99,11 @@ class StepThreadPool:
         self._in_executor: set[Job] = set()
         self._pool = _ShutdownSafePool(sys.maxsize, NAME)
         self.busy = Counter[str]()
-        self.ended = Counter[str]()
         self._running: dict[Job, str] = {}
         self._queues: dict[str, OrderedDict[Job, None]] = {}
         """All by handler. No queue is empty."""
+        self.on_free: Callable[[], None] = lambda: None
+        """Runs when a thread may have become free, or a queue empty."""
 
     def submit(self, handler: str, job: Job) -> None:
         if not self._has_concurrency and (executor := _executor_of_program(self._loop)):
@@ -113,7 +114,7 @@ class StepThreadPool:
             return
         job.queued_s = asyncio.get_running_loop().time()
         self._queues.setdefault(handler, OrderedDict())[job] = None
-        job.at_end.append(partial(self._dequeue, handler))
+        job.at_end.append(partial(self._withdrawn, handler))
         job.result.add_done_callback(job.withdraw)
 
     def has_queue(self, handler: str) -> bool:
@@ -160,7 +161,6 @@ class StepThreadPool:
         if (handler := self._running.pop(job, None)) is not None:
             self._in_executor.discard(job)
             self.busy[handler] -= 1
-            self.ended[handler] += 1
             self._start_queued()
 
     def _start_queued(self) -> None:
@@ -171,6 +171,12 @@ class StepThreadPool:
             if not job.result.cancelled():
                 job.waited_s = asyncio.get_running_loop().time() - job.queued_s
                 self._start(handler, job)
+        self.on_free()
+
+    def _withdrawn(self, handler: str, job: Job) -> None:
+        if job.thread is None:
+            self._dequeue(handler, job)
+            self.on_free()
 
     def _dequeue(self, handler: str, job: Job) -> None:
         if (queue := self._queues.get(handler)) is not None:

@@ -5,8 +5,9 @@ window: it doubles while threads are free, and falls to what can run when steps 
 attempts that wait for the world raise it above `FIRST_LIMIT`: more of those that wait for the
 CPU or for the node would cost memory, and gain nothing.
 
-Driven by `application.steps.backpressure` and `application.steps.threads`. Applications import
-this module, so it MUST need only the standard library.
+Driven by `application.steps.backpressure`, `application.steps.admission` and
+`application.steps.threads`. Applications import this module, so it MUST need only the standard
+library.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 FIRST_LIMIT: Final = 128
-TRIALS_MIN: Final = 8
 
 
 class HandlerLoad(NamedTuple):
@@ -36,6 +36,15 @@ def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
     return max(size - busy, max(1, size // handlers) - own, 0)
 
 
+def starts_allowed(own: int, free: int, without_thread: int) -> int:
+    """How many attempts of a handler may be on their way to their first step, if none of its steps
+    waits for a thread. It has `own` threads, and its last `without_thread` starts have needed none.
+
+    The threads of other handlers never stop it: it may need none.
+    """
+    return 0 if own and not free else max(free, 1) + without_thread
+
+
 def next_limit(limit: int, load: HandlerLoad) -> int:
     """The limit after one more interval."""
     if load.delayed:
@@ -45,10 +54,3 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     # A power of two seldom changes, and so seldom needs a message.
     ceiling = 2 << load.waiting.bit_length()
     return min(grown, max(FIRST_LIMIT, ceiling))
-
-
-def trial_limit(limit: int, load: HandlerLoad, waiting_trials: int) -> int:
-    """How many trials the worker takes beside that limit: none, unless it lacks threads."""
-    if load.free_threads and limit >= FIRST_LIMIT:
-        return 0
-    return min(TRIALS_MIN + waiting_trials, FIRST_LIMIT)

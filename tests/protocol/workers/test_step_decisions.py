@@ -9,7 +9,7 @@ from restate_node.protocol.workers.backpressure import (
     HandlerLoad,
     free_threads,
     next_limit,
-    trial_limit,
+    starts_allowed,
 )
 from restate_node.protocol.workers.leases import LeaseTable
 from restate_node.types.messages.workers import HolderState, LeaseHolder
@@ -88,9 +88,9 @@ def test_what_a_crash_costs(suspicion, is_shared, uses_retry, wait_s):
 
 
 @pytest.mark.parametrize(
-    ("limit", "free", "waiting", "expected"),
-    [(128, 1, 0, 0), (128, 0, 0, 8), (7, 1, 0, 8), (6, 0, 8, 16), (6, 0, 128, 128)],
+    ("own", "free", "without_thread", "expected"),
+    [(0, 6, 0, 6), (5, 1, 0, 1), (6, 0, 0, 0), (6, 0, 50, 0), (0, 0, 0, 1), (0, 6, 12, 18)],
 )
-def test_the_limit_of_trials(limit, free, waiting, expected):
-    """Goal: some while threads are short, and more if those wait for the world. How: a table."""
-    assert trial_limit(limit, HandlerLoad(6, 0, 6, free, 6), waiting) == expected
+def test_how_many_handlers_may_start(own, free, without_thread, expected):
+    """Goal: one for each free thread, and more while they need none. How: a table."""
+    assert starts_allowed(own, free, without_thread) == expected

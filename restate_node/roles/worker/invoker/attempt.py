@@ -31,7 +31,6 @@ from restate_node.protocol.partition.rows.value_table import ValueDeleted
 from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import (
     HELD,
-    HELD_IN_TRIAL,
     WITH_TARGET,
     CommandRefused,
     check,
@@ -145,7 +144,6 @@ class Attempt:
     worker: ProcessId | None = None
     """Its worker, if that keeps steps beyond the attempt."""
     _is_dispatched = False
-    _is_trial = False
     _is_completed = False
     _is_notified = False
     """The SDK has got a notification since it has reported `awaiting`."""
@@ -212,7 +210,6 @@ class Attempt:
             destination = self._destination
             if head.dispatch is not None and isinstance(exchange, SlottedExchange):
                 self.worker = exchange.process
-                self._is_trial = exchange.is_trial
             self._sender = sender = FrameSender(self._context, exchange)
             session = await self._open(sender)
             if not destination.is_bidirectional:
@@ -235,8 +232,6 @@ class Attempt:
         except ServiceError as error:
             if error.cause is not FailureCause.DECLINED:
                 self.report_held()
-            elif self._is_trial:
-                return ServiceError(error.address, FailureCause.NEEDS_THREAD, error.detail)
             return self._why(error)
         except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
             self.report_held()
@@ -422,8 +417,6 @@ class Attempt:
                 self.awaiting = event.point
                 self._is_notified = False
             elif isinstance(event, said.AttemptSuspended):
-                if self._is_trial and self._only_holds_call(entries):
-                    raise ServiceError(self._destination.address, FailureCause.DECLINED, "a call")
                 end = Suspended(event.point, self._entries_read_at_suspension())
             elif self._deadlines.is_asked and obeys_request_to_suspend(event.failure):
                 failure = Interrupted(event.failure, self._deadlines.was_inactive)
@@ -442,26 +435,14 @@ class Attempt:
         """Hold them back if they only begin steps."""
         if self._acknowledge or len(self._held) + len(entries) >= REPORT_ENTRIES_MAX:
             return False
-        if self._is_trial:
-            kinds = HELD_IN_TRIAL
-            if self._only_holds_call(entries):
-                self.suspend()  # After an abort, the worker could still begin a step.
-        else:
-            kinds = HELD
         for entry in entries:
-            if entry.kind not in kinds or len(entry.payload) > PARSED_BYTES_MAX:
+            if entry.kind not in HELD or len(entry.payload) > PARSED_BYTES_MAX:
                 return False
         if entries and not self._held:
             self._context.timeouts.set(HELD_S, self.report_held)
         for entry in entries:
             self._held.append((entry, self._last_activity))
         return True
-
-    def _only_holds_call(self, entries: list[ProposedEntry]) -> bool:
-        """Whether a call is not stored yet, and no step would be lost with it."""
-        kinds = {entry.kind for entry in entries} | {entry.kind for entry, _ in self._held}
-        has_steps = self._session is None or self._session.has_open_steps
-        return MessageType.CALL_COMMAND in kinds and kinds <= {*HELD_IN_TRIAL} and not has_steps
 
     def _take_held(self) -> list[ProposedEntry]:
         self._context.timeouts.cancel(self.report_held)

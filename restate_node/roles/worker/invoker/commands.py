@@ -32,19 +32,6 @@ from restate_node.types.partitions import KeyRange
 
 HELD: Final = (MessageType.RUN_COMMAND,)
 """An attempt holds these back, so that they share a record with later entries."""
-HELD_IN_TRIAL: Final = (
-    *HELD,
-    MessageType.GET_EAGER_STATE_COMMAND,
-    MessageType.GET_EAGER_STATE_KEYS_COMMAND,
-    MessageType.SET_STATE_COMMAND,
-    MessageType.CLEAR_STATE_COMMAND,
-    MessageType.SLEEP_COMMAND,
-    MessageType.CALL_COMMAND,
-    MessageType.ONE_WAY_CALL_COMMAND,
-)
-"""A trial that is handed back drops them. Stored, they would tie the whole backlog to this version,
-and start its timers.
-"""
 
 
 class CommandRefused(Exception):

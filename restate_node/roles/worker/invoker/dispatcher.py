@@ -66,8 +66,8 @@ class Dispatcher:
         self._context = context
         self._is_inherited = is_inherited
         self._has_timed_out = False
-        self._declined: FailureCause | None = None
-        """How a worker has handed the last attempt back."""
+        self._was_declined = False
+        """A worker has handed the last attempt back."""
         self.follows_unseen_crash = False
         """If so, the log must show that an attempt has begun, before that can end this node."""
         self.dispatch: DispatchInfo = leases.dispatch
@@ -85,15 +85,15 @@ class Dispatcher:
         except TimeoutError:
             self._has_timed_out = True
             return _blocked(usual)
-        declined, self._declined = self._declined, None
-        has_waited = declined is FailureCause.DECLINED
+        has_waited, self._was_declined = self._was_declined, False
+        # Workers before 0.8.0 hand a cancelled one back, too, if it needs a thread.
+        needs_thread = has_waited and self.dispatch.is_cancelled
         self.dispatch = replace(
             self._leases.dispatch,
             holder=holder,
             is_suspect=suspicion > 0,
             has_waited=has_waited,
-            is_cancelled=not has_waited and self._leases.is_cancelled(self._invocation),
-            skips_trial=declined is not None or self.follows_unseen_crash,
+            is_cancelled=not needs_thread and self._leases.is_cancelled(self._invocation),
         )
         return destination
 
@@ -125,10 +125,10 @@ class Dispatcher:
         """See `TermLeases`. The attempt MUST read its journal next."""
         await self._leases.results_stored(self._invocation)
 
-    async def declined(self, cause: FailureCause) -> None:
+    async def declined(self) -> None:
         """The worker has handed the attempt back."""
         self._leases.unreleased.pop(self._invocation, None)
-        self._declined = cause
+        self._was_declined = True
         await asyncio.sleep(DECLINED_PAUSE_S)
 
     async def disconnected(

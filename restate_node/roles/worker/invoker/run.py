@@ -383,8 +383,8 @@ class InvocationRun:
             return result
         dispatcher = self._dispatcher_for(leases)
         await self.all_stored()
-        if result.cause in (FailureCause.DECLINED, FailureCause.NEEDS_THREAD):
-            return await dispatcher.declined(result.cause)
+        if result.cause is FailureCause.DECLINED:
+            return await dispatcher.declined()
         assert self._worker is not None, "the attempt had a worker"
         return await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
 

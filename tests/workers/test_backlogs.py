@@ -1,0 +1,63 @@
+"""Calls for which no worker has room wait on the nodes. In virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+
+from restate_node.roles.worker.invoker.attempt import Attempt
+from restate_node.types.workers.link import LIMITS, TRIALS
+from restate_node.workers.claims import ClaimState, SlotRequest
+from tests.workers.step_lab import ONCE, in_lab
+
+PATH = "/invoke/Job/run"
+
+
+async def set_limits(lab, limits: dict[str, int]) -> None:
+    for worker in lab.workers.values():
+        await worker.run(worker.link.ask("POST", LIMITS, (), json.dumps(limits).encode()))
+
+
+@in_lab
+async def test_an_earlier_release_gets_no_trials(lab):
+    """Goal: no handler starts before its turn. How: the limits of a worker of 0.7.0, and the claim
+    of such a leader at the worker's node.
+    """
+    started = []
+
+    async def handler(ctx):
+        started.append(ctx.key())
+
+    async def claim():
+        pool = lab.world.nodes["node-2"].workers
+        wanted = SlotRequest("connect://shop/v1", "Job", True, PATH + TRIALS)
+        (relay,) = pool._holders(wanted)
+        return relay.claim(wanted, lambda _: None)
+
+    await lab.open(handler, ("node-1",), size=3, invocation_retry_policy=ONCE)
+    await set_limits(lab, {PATH: 0, PATH + TRIALS: 2})
+    calls = asyncio.gather(*map(lab.call, "abcdef"))
+    trial = await lab.world.run("node-2", claim())
+    await asyncio.sleep(5)
+    assert not started and trial.state is ClaimState.QUEUED
+    await set_limits(lab, {PATH: 1})
+    await calls
+    assert sorted(started) == list("abcdef")
+
+
+@in_lab
+async def test_an_ended_attempt_needs_no_garbage_collection(lab):
+    """Goal: those of a backlog are old, so a cycle would keep them for long. How: count them."""
+
+    async def handler(ctx):
+        await ctx.run_typed("render", lambda: None)
+
+    def attempts() -> int:
+        return sum(type(one) is Attempt for one in gc.get_objects())
+
+    await lab.open(handler, ("node-1",))
+    before = attempts()
+    await asyncio.gather(*(lab.call(f"key{number}") for number in range(5)))
+    await asyncio.sleep(5)
+    assert attempts() <= before
