@@ -5,6 +5,8 @@ crashes are no fault of any invocation, so the first one costs nothing. After it
 is *isolated*: a worker takes one of these at a time, beside any other work. A further crash uses up
 a retry if it has only one suspect.
 
+A handler whose retry policy allows one attempt gets no free crash: its steps must not run twice.
+
 A long step must not hold up the other suspects. So they wait only for a time, which grows with
 their suspicion, and then run side by side.
 
@@ -29,6 +31,10 @@ class Crash(msgspec.Struct, frozen=True):
 
     failure: AttemptFailure
     uses_retry: bool
+
+    def is_free(self, attempts_max: int | None) -> bool:
+        """Whether it uses up none of the attempts that the handler's policy allows."""
+        return not self.uses_retry and attempts_max != 1
 
 
 def crash_of(reason: str, suspicion: int, *, is_shared: bool) -> Crash:

@@ -99,7 +99,10 @@ from restate_node.wire.journal_codec import signal
 
 logger = structlog.get_logger(__name__)
 
-REGISTER_AGAIN: Final = 'If it is new at a registered address, register that with "force": true.'
+REGISTER_AGAIN: Final = (
+    "Start a worker that has this handler. If it is new at the registered address of an HTTP "
+    'deployment, register that with "force": true.'
+)
 
 NOT_YET: Final = "the invocation exists but has not completed yet"
 REJECTED_CODE: Final = 500

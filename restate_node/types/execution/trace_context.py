@@ -43,6 +43,11 @@ class InvocationTrace(msgspec.Struct, frozen=True, array_like=True):
     cause: SpanContext | None = None
     """The span that made the call."""
 
+    @property
+    def parent(self) -> SpanContext | None:
+        """That span, unless the call has begun a new trace."""
+        return self.cause if self.cause and self.cause.trace_id == self.start.trace_id else None
+
 
 def hex_id(bits: int, digits: int) -> str:
     """An id from the lowest bits. It is never zero, which the standard forbids."""

@@ -46,6 +46,6 @@ class LocalJoinRequest(JoinRequest):
     """How a process introduces itself to an embedded node."""
 
     options: EmbeddedOptions | None = None
-    """None for a process that only calls."""
+    """None leaves them as they are, or as they were in the last run."""
     lock_inode: int = 0
     """Of the start lock, which tells a directory from its copy."""

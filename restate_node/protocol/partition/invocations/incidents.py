@@ -173,8 +173,17 @@ def _call_of(
         Caller(invocation, record.target),
         retention=hook.retention,
         created_at_ms=context.now_ms,
-        random_seed=int.from_bytes(hook.invocation[-8:], "big"),
+        random_seed=_seed_of_event(hook.invocation),
     )
+
+
+def is_event(invocation: RawInvocationId, record: InvocationRecord) -> bool:
+    """Whether its input is an event. The callees of a hook have its origin, but other seeds."""
+    return record.origin is Origin.HOOK and record.random_seed == _seed_of_event(invocation)
+
+
+def _seed_of_event(invocation: RawInvocationId) -> int:
+    return int.from_bytes(invocation[-8:], "big")
 
 
 def _receiver_of_failure(record: InvocationRecord) -> Caller | Waiter | None:

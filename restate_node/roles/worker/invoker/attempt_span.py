@@ -22,7 +22,7 @@ from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import AttemptFailure, MalformedMessage
 from restate_node.types.execution.journal import CompletionId, Entry, MessageType, is_command
 from restate_node.types.execution.progress import Completed, ProposedEntry, Suspended
-from restate_node.types.execution.trace_context import InvocationTrace, hex_id
+from restate_node.types.execution.trace_context import InvocationTrace, SpanContext, hex_id
 from restate_node.types.wal import AttemptProgress
 from restate_node.wire.journal_rendering import command_type
 from restate_node.wire.service_commands import command_name
@@ -33,6 +33,22 @@ PARSED_BYTES_MAX: Final = 64 * 1024
 """Events of larger entries have no name or id, because parsing copies the value."""
 _LIFECYCLE: Final = "restate.invocation.lifecycle."
 _SECRETS: Final = re.compile(r"(?<=://)[^/\s]*@")
+
+
+def with_trace(progress: AttemptProgress, own: SpanContext, rng: Random) -> AttemptProgress:
+    """The report, with its callees below this span. A one-way call begins a new trace. Otherwise a
+    handler that sends to itself would make an endless one.
+    """
+
+    def traced(entry: ProposedEntry) -> ProposedEntry:
+        if entry.callee is None:
+            return entry
+        start = own.child(rng.getrandbits(64))
+        if entry.kind == MessageType.ONE_WAY_CALL_COMMAND:
+            start = replace(start, trace_id=hex_id(rng.getrandbits(128), 32), state="")
+        return replace(entry, callee=replace(entry.callee, trace=InvocationTrace(start, own)))
+
+    return replace(progress, entries=tuple(map(traced, progress.entries)))
 
 
 class AttemptSpan:
@@ -66,7 +82,7 @@ class AttemptSpan:
         self._span.is_ok = isinstance(progress.end, Completed)
         if not self._services.cluster_format.has(Feature.TRACES):
             return progress
-        return replace(progress, entries=tuple(map(self._traced, progress.entries)))
+        return with_trace(progress, self._span.context, self._rng)
 
     def end(self, failure: AttemptFailure | None) -> None:
         """Export the span."""
@@ -79,18 +95,6 @@ class AttemptSpan:
             self._note("exception", attributes)
         span.ended_ms, span.events = self._clock.unix_ms(), self._events
         tracer.export(span)
-
-    def _traced(self, entry: ProposedEntry) -> ProposedEntry:
-        """A one-way call begins a new trace. Otherwise a handler that sends to itself would make an
-        endless one.
-        """
-        if entry.callee is None:
-            return entry
-        own = self._span.context
-        start = own.child(self._rng.getrandbits(64))
-        if entry.kind == MessageType.ONE_WAY_CALL_COMMAND:
-            start = replace(start, trace_id=hex_id(self._rng.getrandbits(128), 32), state="")
-        return replace(entry, callee=replace(entry.callee, trace=InvocationTrace(start, own)))
 
     def _note_entry(self, proposed: ProposedEntry) -> None:
         entry, attributes = Entry(proposed.kind, proposed.payload), dict[str, str]()

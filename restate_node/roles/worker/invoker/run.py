@@ -39,10 +39,11 @@ from restate_node.protocol.invocation.retry import (
     next_step,
 )
 from restate_node.protocol.partition.effects import EntriesStored
+from restate_node.protocol.partition.invocations.incidents import is_event
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
-from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
+from restate_node.roles.worker.invoker.attempt_span import AttemptSpan, with_trace
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
@@ -89,6 +90,7 @@ from restate_node.types.execution.progress import (
 )
 from restate_node.types.execution.streams import SECRET_PREFIX, STREAM_HEADER
 from restate_node.types.execution.targets import Target
+from restate_node.types.execution.trace_context import SpanContext, parse_span_context
 from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import (
     AnnounceTimeout,
@@ -96,6 +98,7 @@ from restate_node.types.wal import (
     AttemptProgressWithHook,
     DiscardUncommitted,
 )
+from restate_node.types.workers.link import HOOK_HEADER
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.wait_queue import Redirect
 
@@ -126,6 +129,8 @@ class InvocationRun:
     _worker: ProcessId | None = None
     """That of the last attempt, if it can hold leases."""
     _announced: AttemptFailure | None = None
+    _parent: SpanContext | None = None
+    """Without a tracer: the caller's span, which the handler's callees get, too."""
     is_inherited = False
     """An earlier leader may have made attempts of it."""
 
@@ -205,7 +210,7 @@ class InvocationRun:
                 elif isinstance(result, AttemptFailure):
                     await self._wait_after_failure(result)
                 elif isinstance(result, Crash):
-                    is_free = not result.uses_retry
+                    is_free = result.is_free(self._policy(self._journal.read_record()).attempts_max)
                     await self._wait_after_failure(result.failure, is_interruption=is_free)
                 if self._end is not None:
                     return
@@ -256,6 +261,8 @@ class InvocationRun:
     def _write(self, progress: AttemptProgress) -> None:
         if self._span is not None:
             progress = self._span.reported(progress)
+        elif self._parent is not None:
+            progress = with_trace(progress, self._parent, self._context.rng)
         if type(progress.end) in _MAY_FAIL:
             assert self._target is not None, "an attempt precedes each report"
             progress = with_hook(progress, self._target, self._context)
@@ -407,6 +414,8 @@ class InvocationRun:
         secret = self._secret = SECRET_PREFIX + services.secret_bytes(SECRET_BYTES).hex()
         address = f"{services.stream_addresses()}{id_text(self.invocation)}/{secret}"
         headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
+        if is_event(self.invocation, record):
+            headers += ((HOOK_HEADER, "1"),)
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
         self.last_start_ms, self.next_retry_ms = self._context.clock.unix_ms(), None
@@ -443,7 +452,10 @@ class InvocationRun:
     def _trace_headers(self, destination: Destination) -> Headers:
         if self._span is not None:
             return self._span.aimed_at(destination)
-        return self._journal.trace_headers()
+        headers = self._journal.trace_headers()
+        if headers and self._context.services.cluster_format.has(Feature.TRACES):
+            self._parent = parse_span_context(dict(headers))
+        return headers
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """See `Run`."""

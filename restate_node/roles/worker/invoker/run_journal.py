@@ -88,10 +88,14 @@ class RunJournal:
         self._known_record = None
 
     def trace_headers(self) -> Headers:
-        """The trace headers that the caller sent with the input."""
+        """For a node without a tracer: those that the caller sent with the input, or else those of
+        the handler that waits for this call.
+        """
         if self._trace is None:
             beginning = peek_entry(self._context.store, self._invocation, 0, HEADERS_SEARCHED_BYTES)
             self._trace = trace_headers(beginning)
+            if not self._trace and (trace := self._record().trace) is not None:
+                self._trace = () if trace.parent is None else trace.parent.headers()
             if 0 < len(beginning) < HEADERS_SEARCHED_BYTES:
                 self._input = Entry(MessageType.INPUT_COMMAND, beginning)
         return self._trace
