@@ -24,6 +24,7 @@ from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
 from restate_node.sdk import python_sdk, step_function
+from restate_node.sdk.handler_checks import why_never_succeeds
 
 
 def load(target: str) -> AsgiApplication:
@@ -79,6 +80,8 @@ def main(target: str, descriptor: str) -> None:
         lambda error: say(*tracebacks.lines("".join(traceback.format_exception(error))))
     )
     application = load(target)
+    if (reason := why_never_succeeds(application)) is not None:
+        sys.exit(reason)
     if (warning := python_sdk.prepare()) is not None:
         print(warning, file=sys.stderr)
     asyncio.run(serve(application, listening))

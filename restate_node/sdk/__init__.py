@@ -9,7 +9,8 @@ In each process that imports `restate_node` and the SDK. These change no behavio
 Under `embedded`, `connect`, `restate-node dev` and the fixture:
 
     create_run_coroutine              passes a step to the step runner, so it outlives its attempt
-    invoke_handler                    connects the attempt with that runner
+    invoke_handler                    connects the attempt with that runner, and encodes the event
+                                      of a hook for a codec
     must_take_notification            lets the runner forget a result that the journal has
     create_poll_or_cancel_coroutine   delays a cancellation, or the end of `with` blocks, until the
                                       handler's steps have ended
@@ -18,7 +19,8 @@ Under `embedded`, `connect`, `restate-node dev` and the fixture:
     do_progress, of such an attempt   ends a poll that no longer covers all their waits
     sleep, do_raw_call                a negative delay would fail each attempt
     VMWrapper.take_output             before SDK 1.0, a cancelled attempt would spin
-    post, of our own client           keeps a slot and a thread for the callee of a step
+    post, of our own client           keeps a slot and a thread for the callee of a step; takes
+                                      numbers as keys, and a negative delay as none
     a filter on the SDK's logger      a failed step is logged once, with the user's traceback
 
 Only in the fixture, which applies and undoes what `python_sdk` names:
@@ -31,6 +33,7 @@ The modules:
     patches         the replacements
     compatibility   which of them fit the loaded SDK
     python_sdk      reads handlers, serdes and contexts, and builds the client
+    handler_checks  finds the handlers that can never succeed
     endpoint        finds the services behind ASGI middleware
     step_context    the attempt and the step in which code runs
     step_function   calls the user's function

@@ -37,6 +37,7 @@ from restate_node.sdk.step_function import (
     step_result,
 )
 from restate_node.sdk.step_host import STEP_HOST
+from restate_node.types.workers.link import HOOK_HEADER
 
 MODULE: Final = "restate.server_context"
 START_TURNS: Final = 4
@@ -162,12 +163,11 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
     attempt: HookedAttempt = ctx.vm.hooked
     attempt.task = asyncio.current_task()
     attempt.context = ctx
+    if (codec := named.get("journal_codec")) is not None and HOOK_HEADER in ctx.attempt_headers:
+        named["in_buffer"] = codec.encode(named["in_buffer"])
     if attempt.has_positions and (host := STEP_HOST.get()) is not None:
         attempt.host = host
-        codec, is_explicit = (
-            named.get("journal_codec"),
-            getattr(ctx.vm, "explicit_cancellation", False),
-        )
+        is_explicit = getattr(ctx.vm, "explicit_cancellation", False)
         host.begin(ctx.invocation.random_seed, codec, is_cancellable=not is_explicit)
     try:
         return await _plain.invoke_handler(*arguments, ctx=ctx, **named)

@@ -19,6 +19,7 @@ from functools import partial, wraps
 from importlib import import_module
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
+from uuid import UUID
 
 from restate_node.sdk import patches, step_context
 from restate_node.sdk.endpoint import endpoint_of, is_codec_defined
@@ -124,14 +125,30 @@ async def new_client(
         made = client(_EscapingClient(http), journal_codec=codec)
     plain_post = made.post
 
-    async def post(*arguments: object, **named: object) -> Any:
+    async def post(*arguments: object, **named: Any) -> Any:
         if endpoint is None and application is not None and is_codec_defined():
             raise refusal(HIDDEN_CODEC)
+        for name in ("key", "limit_key", "scope"):
+            if isinstance(
+                named.get(name), int | UUID
+            ):  # A primary key, but the SDK takes only text.
+                named[name] = str(named[name])
+        if named.get("delay"):
+            named["delay"] = max(0, named["delay"])
         async with nullcontext() if named.get("send", True) else calling():
             return await plain_post(*arguments, **named)
 
     made.post = post
     return made
+
+
+def lacks_services(application: object) -> bool:
+    """Whether it is an application of this SDK, and has none."""
+    return getattr(endpoint_of(application), "services", None) == {}
+
+
+def has_codec(application: object) -> bool:
+    return getattr(endpoint_of(application), "journal_value_codec", None) is not None
 
 
 def handler_functions(application: object) -> list[Function]:
@@ -156,11 +173,15 @@ def serdes_of(application: object, service: str, handler: str) -> Serdes | None:
     return None if formats is None else Serdes(formats.input_serde, formats.output_serde)
 
 
+def is_terminal(error: object) -> bool:
+    """Whether it is a `TerminalError`."""
+    return isinstance(error, getattr(sys.modules.get("restate"), "TerminalError", ()))
+
+
 def terminal_failure(error: Any) -> tuple[int, str] | None:
     """Status and message, if that is all of a `TerminalError`."""
-    is_terminal = isinstance(error, getattr(sys.modules.get("restate"), "TerminalError", ()))
     has_more = getattr(error, "metadata", None)
-    return (error.status_code, str(error.message)) if is_terminal and not has_more else None
+    return (error.status_code, str(error.message)) if is_terminal(error) and not has_more else None
 
 
 def terminal_error(message: str, status: int) -> Exception:

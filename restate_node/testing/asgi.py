@@ -20,6 +20,7 @@ from restate_node.runtime.asgi import Message
 from restate_node.runtime.asgi_calls import request_scope, response_headers, why_no_application
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
+from restate_node.sdk.handler_checks import why_never_succeeds
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import ProcessRunner
 from restate_node.testing.sdk_clock import TimestampRewriter, begin_attempt
@@ -33,7 +34,7 @@ INVOCATION: Final = "application/vnd.restate.invocation"
 
 def check_application(given: object) -> None:
     """Raise NotPossible if the object cannot be called as an ASGI application."""
-    if (reason := why_no_application(given)) is not None:
+    if (reason := why_no_application(given) or why_never_succeeds(given)) is not None:
         raise NotPossible(reason)
 
 

@@ -219,8 +219,47 @@ def test_steps_use_the_executor_of_the_program(directory, new_loop):
         assert runner.run(names(concurrency=2)) == {"restate_node step"}
 
 
-@pytest.mark.parametrize("concurrency", [None, pytest.param(THREADS_MIN, marks=pytest.mark.slow)])
-async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog, concurrency):
+async def test_steps_leave_a_thread_of_the_executor_free(directory, gate):
+    """Goal: the program's own work does not wait. How: more steps than its three threads."""
+    jobs, begun = restate.Service("Jobs"), []
+
+    @jobs.handler()
+    async def run(ctx):
+        await ctx.run_typed("work", lambda: begun.append(1) or gate.wait(WAIT_S))
+
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(3))
+    async with restate_node.embedded(restate.app([jobs]), directory, version="1") as node:
+        for _ in range(4):
+            await node.client.service_send(run, None)
+        await until(lambda: len(begun) >= 2)
+        await until(partial(node.invocations, status="ready"))
+        assert await asyncio.to_thread(len, begun) == 2
+        gate.set()
+
+
+async def test_hung_threads_count_against_concurrency(directory, gate, monkeypatch, caplog):
+    """Goal: it is a hard limit. How: a step loses its race against a timer, and goes on."""
+    monkeypatch.setattr(attempt_runner, "GRACE_S", 0)
+    jobs, begun = restate.Service("Jobs"), []
+
+    @jobs.handler()
+    async def run(ctx):
+        step = ctx.run_typed("work", lambda: begun.append(1) or gate.wait(WAIT_S))
+        await restate.select(done=step, late=ctx.sleep(SECOND / 10))
+
+    app = restate.app([jobs])
+    async with restate_node.embedded(app, directory, version="1", concurrency=1) as node:
+        await node.client.service_call(run, None)
+        await until(lambda: "no longer needs it" in caplog.text)
+        await node.client.service_send(run, None)
+        (worker,) = (await node.admin("GET", "/workers"))["workers"]
+        assert (worker["slots"], len(begun)) == (0, 1)
+        gate.set()
+        await node.idle()
+    assert len(begun) == 2
+
+
+async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog):
     """Goal: within a bound, and `doctor` names their handler. How: kill two rounds of hung jobs."""
     monkeypatch.setattr(attempt_runner, "GRACE_S", 0)
     monkeypatch.setattr(abandoned_threads, "ABANDONED_MAX", THREADS_MIN)
@@ -233,8 +272,7 @@ async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog, c
     async def doctor() -> str:
         return (await asyncio.to_thread(ctl, ["--data-dir", str(directory), "doctor"])).out
 
-    app = restate.app([hooks])
-    async with restate_node.embedded(app, directory, version="1", concurrency=concurrency) as node:
+    async with restate_node.embedded(restate.app([hooks]), directory, version="1") as node:
         for count in (THREADS_MIN, 2 * THREADS_MIN):
             sent = [await node.client.service_send(post, None) for _ in range(THREADS_MIN)]
             await until(lambda count=count: len(begun) == count)
@@ -340,6 +378,7 @@ class Printer(sentry_sdk.transport.Transport):
         if event := envelope.get_event():
             error = event["exception"]["values"][-1]
             print(error["type"], error["stacktrace"]["frames"][-1]["function"], event.get("user"))
+            print(event["tags"]["restate.handler"], event["tags"]["restate.invocation"][:4])
 
 sentry_sdk.init("http://key@127.0.0.1/1", transport=Printer)
 mail = restate.Service("Mail")
@@ -364,4 +403,5 @@ with restate_node.embedded(restate.app([mail]), sys.argv[1]) as node:
 def test_sentry_gets_each_failure_once(directory):
     """Goal: with the user's line, and no other job's user. How: two jobs with two attempts."""
     expected = ["KeyError render {'id': 'ada'}"] * 2 + ["KeyError render None"] * 2
-    assert output_of(SENTRY, directory) == expected
+    printed = output_of(SENTRY, directory)
+    assert printed[::2] == expected and printed[1::2] == ["Mail/send inv_"] * 4

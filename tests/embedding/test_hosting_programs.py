@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from restate_node.application.host import recycling
+from restate_node.application.steps.attempt_runner import CANCELLED_S_MAX
 from tests.embedding.embedded_nodes import END_S_MAX, fetch, output_of, running
 from tests.ports import HOST, free_ports
 from tests.waiting import until
@@ -18,6 +21,7 @@ slow = pytest.mark.slow
 CHILDREN = """
 import asyncio, multiprocessing, os, signal, subprocess, sys, uvloop, restate, restate_node
 jobs = restate.Service("Jobs")
+signal.signal(signal.SIGALRM, print)
 
 @jobs.handler()
 async def pid(ctx):
@@ -26,6 +30,7 @@ async def pid(ctx):
 def check(parent):
     assert {node.client.service_call(pid, None) for _ in range(6)} == {parent}
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    assert signal.getsignal(signal.SIGALRM) is print
 
 async def start_on_loop():
     return await (await asyncio.create_subprocess_exec(sys.executable, __file__, "child")).wait()
@@ -143,6 +148,9 @@ asyncio.run(main())
     "uvicorn": f"{ASGI}import uvicorn; uvicorn.run(application, port=0)",
 }
 ENDS = """
+restate_node.application.api.entry_points.BLOCK_TIMEOUT_S = 600
+block = restate_node.embedded(restate.app([jobs]), "data")
+
 async def main():
     HANDLER
     with contextlib.suppress(asyncio.CancelledError):
@@ -154,6 +162,47 @@ async def main():
 
 import uvloop
 (uvloop if sys.argv[1] == "uvloop" else asyncio).run(main())
+"""
+DETACHED = """
+import os, subprocess, sys, restate, restate_node
+jobs = restate.Service("Jobs")
+
+def start_children():
+    child = [sys.executable, __file__, "child"]
+    ways = {"start_new_session": True}, {"preexec_fn": os.setsid}, {"stderr": subprocess.DEVNULL}
+    outputs = [subprocess.check_output(child, text=True, **way).strip() for way in ways]
+    return [*outputs, subprocess.check_output(["/usr/bin/env"], env={}, text=True)]
+
+@jobs.handler()
+async def run(ctx):
+    return await ctx.run_typed("start", start_children, restate.RunOptions(max_attempts=1))
+
+with restate_node.embedded(restate.app([jobs]), "data") as node:
+    if sys.argv[1:]:
+        print(len(node.admin("GET", "/workers")["workers"]))
+    else:
+        print(node.client.service_call(run, None))
+"""
+FIRST_INTERRUPT = """
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+async def main():
+    try:
+        async with block as node:
+            await node.client.service_send(run, None, idempotency_key="k")
+            await asyncio.to_thread(until, "begun")
+    finally:
+        print("cleaned up", flush=True)
+
+if sys.argv[1] == "async":
+    asyncio.run(main())
+try:
+    with block as node:
+        way = node.client.service_call if sys.argv[1] == "result" else node.client.service_send
+        way(run, None, idempotency_key="k")
+        until("begun")
+finally:
+    print("cleaned up", flush=True)
 """
 OWN_HANDLERS = "signal.signal(2, lambda *_: None); signal.signal(15, lambda *_: None)"
 ON_LOOP = "asyncio.get_running_loop().add_signal_handler(15, (stop := asyncio.Event()).set)"
@@ -176,6 +225,30 @@ async def test_a_child_of_a_step_only_calls(directory: Path, method: str) -> Non
     """Goal: it takes no job, and SIGTERM ends it. How: it imports or inherits a started node."""
     code, printed = await output_of("main.py", method, cwd=program(directory, CHILDREN))
     assert code == 0 and "exit code 0" in printed, printed
+    opens = {"fork": 0, "subprocess": 1, "uvloop": 1}.get(method)
+    assert opens in (None, printed.count("so it only makes calls"))
+
+
+@slow
+async def test_a_child_with_its_own_session_serves(directory: Path) -> None:
+    """Goal: and an empty environment stays empty. How: the child counts the node's workers."""
+    code, printed = await output_of("main.py", cwd=program(directory, DETACHED))
+    assert (code, printed) == (0, "['2', '2', '1', '']\n")
+
+
+@slow
+@pytest.mark.parametrize("form", ["blocking", "async"])
+async def test_the_first_interrupt_raises(directory: Path, form: str) -> None:
+    """Goal: clean-up runs, and the result is stored. How: Ctrl-C while the block's end waits."""
+    home = program(directory, JOB + FIRST_INTERRUPT, "stop_timeout_s=600")
+    async with running("main.py", form, cwd=home) as process, asyncio.timeout(END_S_MAX):
+        await process.stdout.readuntil(b"delays the end")
+        process.send_signal(signal.SIGINT)
+        await process.stdout.readuntil(b"cleaned up")
+        (home / "go").touch()
+        await process.wait()
+    assert (await output_of("main.py", "result", cwd=home))[0] == 0
+    assert (home / "begun").read_text() == "."
 
 
 @slow
@@ -184,14 +257,17 @@ async def test_a_child_of_a_step_only_calls(directory: Path, method: str) -> Non
 async def test_two_interrupts_end_a_program(
     directory: Path, form: str, stop_timeout_s: int
 ) -> None:
-    """Goal: during a step without end. How: the second comes after the stop timeout, or in it."""
+    """Goal: during a step without end. How: the second comes after the stop timeout, or in it. A
+    first one that the program handles itself does not count.
+    """
     usual = "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
     home = program(directory, JOB + usual + FORMS[form], f"stop_timeout_s={stop_timeout_s}")
     async with running("main.py", cwd=home) as process, asyncio.timeout(END_S_MAX):
         await until((home / "begun").exists, END_S_MAX)
-        for pause_s in (0.5, 3):
+        for pause_s in (0.5, 3, 1) if form in ("caught", "uvicorn") else (0.5, 3):
             await asyncio.sleep(pause_s)
-            process.send_signal(signal.SIGINT)
+            with suppress(ProcessLookupError):
+                process.send_signal(signal.SIGINT)
         assert await process.wait() == 128 + signal.SIGINT
 
 
@@ -202,22 +278,25 @@ async def test_two_interrupts_end_a_program(
         ("asyncio", "", "pass", True),
         ("asyncio", "", "raise asyncio.CancelledError", False),
         ("asyncio", "", OWN_HANDLERS, False),
-        ("asyncio", OWN_HANDLERS, "pass", True),
+        ("asyncio", OWN_HANDLERS, "pass", False),
         ("asyncio", OWN_HANDLERS, "signal.raise_signal(15)", False),
         ("asyncio", OWN_HANDLERS, "signal.raise_signal(2)", False),
         ("asyncio", ON_LOOP, "signal.raise_signal(15); await stop.wait()", False),
         ("uvloop", ON_LOOP, "signal.raise_signal(15); await stop.wait()", False),
-        ("uvloop", ON_LOOP, "pass", True),
+        ("uvloop", "", "pass", True),
     ],
 )
 async def test_a_block_waits_longer_without_a_signal(
     directory: Path, loop: str, handler: str, ending: str, waits: bool
 ) -> None:
-    """Goal: the code after it follows the step. How: end the step when the block logs its wait."""
+    """Goal: the code after it follows the step, unless a signal may have come. How: end the step
+    after the stop timeout.
+    """
     home = program(directory, JOB + ENDS.replace("ENDING", ending).replace("HANDLER", handler))
     async with running("main.py", loop, cwd=home) as process, asyncio.timeout(END_S_MAX):
         while b"after the block" not in (line := await process.stdout.readuntil()):
-            if b"waits up to 30 s" in line:
+            if waits and b"outlasts stop_timeout_s" in line:
+                await asyncio.sleep(2 * CANCELLED_S_MAX)  # Any block waits for so long.
                 (home / "go").touch()
         assert line.split()[-1].decode() == str(waits)
 
@@ -254,10 +333,11 @@ async def test_the_site_comes_first(directory: Path) -> None:
     """Goal: the next page waits only for the stop timeout. How: the last request begins a step."""
     (port,), home = free_ports(1), program(directory, JOB + WSGI, "stop_timeout_s=0")
     command = "-m", "gunicorn", f"--bind={HOST}:{port}", "--max-requests=2", "main"
-    async with running(*command, cwd=home):
+    async with running(*command, cwd=home) as server, asyncio.timeout(2 * END_S_MAX):
         await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
         first = await pid_at(port, "/send")
         assert await pid_at(port) not in (None, first)
+        await server.stdout.readuntil(b"will run again: run long steps in a process of their own")
 
 
 @slow
@@ -284,3 +364,11 @@ async def test_the_last_request_begins_only_what_it_waits_for(directory: Path) -
         await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
         assert await fetch(port, "GET", "/last") == {"has_begun": False}
         await until((home / "begun").exists, END_S_MAX)
+
+
+def test_a_long_delay_of_recycling_is_logged(monkeypatch, caplog) -> None:
+    """Goal: once, with the way out. How: requests beyond the limit find a running step."""
+    monkeypatch.setattr(recycling, "LONG_S", -1)
+    limit = recycling.RequestLimit(2, lambda: True)
+    assert not any(requests >= limit for requests in range(5))
+    assert caplog.text.count("`restate-node worker`") == 1

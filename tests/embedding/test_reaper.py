@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,7 +16,8 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-KINDS = {"shell", "stubborn", "on_loop", "process", "pool", "early_pool", "executor", "daemon"}
+STAYING = {"daemon", "detached", "setsid"}
+KINDS = {"shell", "stubborn", "on_loop", "process", "pool", "early_pool", "executor", *STAYING}
 JOBS = f"""
 import asyncio, concurrent.futures, contextlib, multiprocessing, os, pathlib, subprocess, threading
 import restate, restate_node
@@ -54,6 +56,12 @@ def early_pool():
 async def executor():
     await asyncio.wrap_future(shared.submit(stay, "executor"))
 
+def detached():
+    subprocess.run("exec >&- 2>&-;" + command("detached"), shell=True, start_new_session=True)
+
+def setsid():
+    subprocess.run("exec >&- 2>&-;" + command("setsid"), shell=True, preexec_fn=os.setsid)
+
 def daemon():
     subprocess.Popen(command("daemon"), shell=True)
 
@@ -64,7 +72,7 @@ async def run(ctx, kind: str):
 @contextlib.asynccontextmanager
 async def working(_=None):
     app = restate.app([jobs])
-    async with restate_node.embedded(app, "data", stop_timeout_s=0, concurrency=9) as node:
+    async with restate_node.embedded(app, "data", stop_timeout_s=0, concurrency=11) as node:
         await node.client.service_call(run, "daemon")
         for kind in {sorted(KINDS - {"daemon"})}:
             await node.client.service_send(run, kind)
@@ -99,9 +107,13 @@ def alive(home: Path) -> set[str]:
 
 
 @pytest.fixture
-def home(directory: Path) -> Path:
+def home(directory: Path) -> Iterator[Path]:
     directory.with_name("main.py").write_text(JOBS)
-    return directory.parent
+    yield directory.parent
+    for kind in alive(directory.parent):
+        (file,) = directory.parent.glob(f"{kind}.*.pid")
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(int(file.name.split(".")[1])).kill()
 
 
 async def until_ready(home: Path) -> None:
@@ -119,11 +131,13 @@ async def until_ready(home: Path) -> None:
     ids=["script", "killed", "uvicorn", "gunicorn"],
 )
 async def test_children_end_with_their_worker(home: Path, command: str, number: int) -> None:
-    """Goal: but for a finished step's, and no step sees that. How: only the worker is signalled."""
+    """Goal: but for a finished step's and those with their own session, and no step sees that.
+    How: only the worker is signalled.
+    """
     async with running(*command.split(), cwd=home) as process:
         await until_ready(home)
         process.send_signal(number)
-        await until(lambda: alive(home) == {"daemon"}, END_S_MAX)
+        await until(lambda: alive(home) == STAYING, END_S_MAX)
         assert not (home / "went_on").exists()
 
 

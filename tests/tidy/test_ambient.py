@@ -85,6 +85,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/steps/threads.py": "the SDK runs plain steps in threads",
     "restate_node/application/host/child_processes.py": "it marks the processes of steps",
     "restate_node/application/host/reaper_client.py": "it starts the reaper",
+    "restate_node/application/host/helper_processes.py": "it starts all helper processes",
     "restate_node/application/connection/liveness.py": "it starts the watchdog",
     "restate_node/application/steps/attempt.py": "a handler may bring its own executor",
     "restate_node/application/host/loop_thread.py": "an application without a loop gets one",

@@ -14,31 +14,70 @@ from tests.waiting import until
 from tests.workers.step_lab import ONCE, in_lab
 
 KEYS = list("abcdef")
+TWICE = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
 
 
-async def start_jobs(lab):
+async def start_jobs(lab, policy=ONCE, failures=0):
     async def handler(ctx):
-        return await lab.step(ctx, ctx.key(), 20)
+        return await lab.step(ctx, ctx.key(), 20, failures=failures)
 
-    await lab.open(handler, (), invocation_retry_policy=ONCE)
-    calls = asyncio.gather(*map(lab.call, KEYS))
+    await lab.open(handler, (), invocation_retry_policy=policy)
+    calls = asyncio.gather(*map(lab.call, KEYS), return_exceptions=True)
     await lab.begun(len(KEYS))
     await asyncio.sleep(2)
     return calls, lab.workers[lab.worker_of["a"]]
 
 
-@pytest.mark.parametrize("with_node", [False, True])
-@in_lab
-async def test_a_first_crash_is_free(lab, with_node):
-    """Goal: all jobs begin again side by side, with their only attempt. How: one kill."""
-    calls, worker = await start_jobs(lab)
+async def replace_worker(lab, worker, with_node: bool) -> None:
     worker.kill()
     if with_node:
         lab.world.kill("node-1")
         await lab.world.cluster(1)
     await lab.add_worker()
+
+
+@pytest.mark.parametrize("with_node", [False, True])
+@in_lab
+async def test_a_first_crash_is_free(lab, with_node):
+    """Goal: all jobs begin again side by side, with both their attempts. How: a kill, a failure."""
+    calls, worker = await start_jobs(lab, TWICE, failures=2)
+    await replace_worker(lab, worker, with_node)
     await until(lambda: set(lab.starts.values()) == {2}, LEASE_S + 2)
     assert await calls == KEYS
+
+
+@pytest.mark.parametrize("with_node", [False, True])
+@in_lab
+async def test_a_single_attempt_has_no_free_crash(lab, with_node):
+    """Goal: no step runs twice. How: one kill."""
+    calls, worker = await start_jobs(lab)
+    await replace_worker(lab, worker, with_node)
+    assert all("process has ended" in error.body for error in await calls)
+    assert set(lab.starts.values()) == {1}
+
+
+@pytest.mark.parametrize("error", [OSError("killed"), restate.TerminalError("refused")], ids=repr)
+@in_lab
+async def test_a_step_that_fails_during_a_stop_uses_no_attempt(lab, error):
+    """Goal: unless its failure is terminal. How: its only attempt fails as the worker leaves."""
+
+    async def work() -> None:
+        lab.starts["work"] += 1
+        await asyncio.sleep(1)
+        if lab.starts["work"] == 1:
+            raise error
+
+    async def handler(ctx):
+        await ctx.run_typed("work", work, restate.RunOptions(max_attempts=1))
+
+    await lab.open(handler, (), invocation_retry_policy=ONCE)
+    (worker,) = lab.workers.values()
+    call = asyncio.gather(lab.call(), return_exceptions=True)
+    await lab.begun()
+    await worker.stop()
+    await lab.add_worker()
+    is_retried = isinstance(error, OSError)
+    assert (await call == [None], lab.starts["work"]) == (is_retried, 1 + is_retried)
 
 
 @pytest.mark.parametrize("first", ["worker", "node"])
@@ -79,8 +118,7 @@ async def test_a_job_that_kills_its_worker_is_isolated(lab, with_node):
             await ctx.run_typed("crash", crash)
         return await lab.step(ctx, ctx.key(), 3 if with_node else 17)
 
-    policy = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
-    await lab.open(handler, (), invocation_retry_policy=policy)
+    await lab.open(handler, (), invocation_retry_policy=TWICE)
     calls = asyncio.gather(*map(lab.call, ["poison", *"abc"]), return_exceptions=True)
     while not calls.done():
         await asyncio.sleep(0.1)

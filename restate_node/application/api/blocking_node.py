@@ -29,7 +29,7 @@ from restate_node.application.connection.reconnecting_client import CLOSED
 from restate_node.application.errors import (
     ConfigurationError,
 )
-from restate_node.application.host.graceful_shutdown import interruptible
+from restate_node.application.host.graceful_shutdown import Interrupts, interruptible
 from restate_node.application.host.loop_thread import LoopThread
 from restate_node.application.steps.attempt import CURRENT
 from restate_node.application.streams.relay import StreamRelay
@@ -138,6 +138,9 @@ class BlockingNode:
         time_zone: str | tzinfo | None = None,
         overlap: Overlap | None = None,
         catch_up: CatchUp = "last",
+        jitter: timedelta | None = None,
+        scope: str | None = None,
+        limit_key: str | None = None,
     ) -> None:
         """See `EmbeddedNode`."""
         self._run(
@@ -151,6 +154,9 @@ class BlockingNode:
                 time_zone=time_zone,
                 overlap=overlap,
                 catch_up=catch_up,
+                jitter=jitter,
+                scope=scope,
+                limit_key=limit_key,
             )
         )
 
@@ -184,6 +190,7 @@ class BlockingNode:
 
     def _note_end(self, error: object) -> None:
         """See `ReconnectingClient.note_end`."""
+        Interrupts.note_end(error)
         with suppress(KeyError):
             self._threads[os.getpid()].link.note_end(error)
 

@@ -13,8 +13,7 @@ from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.connection.dialer import Dialer
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.host.child_processes import is_child_of_step, mark_children
-from restate_node.application.host.graceful_shutdown import SignalWatch, known_to_signals
-from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.graceful_shutdown import GracefulShutdown, known_to_signals
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.steps.attempt_runner import END_POLL_S, HandlerConfig
 from restate_node.application.steps.loop_hooks import LoopHooks
@@ -22,9 +21,6 @@ from restate_node.application.versions.code_version import CodeVersion
 from restate_node.runtime.waiters import wait_at_most
 
 PROCESS_ID_BYTES: Final = 16
-BLOCK_WAITS: Final = (
-    "the end of the block waits up to %g s for a step of %s: stop_timeout_s= sets that"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,19 +83,19 @@ class ClientConfig:
         keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
     ) -> None:
         """The code after a block may close what its steps use, so it waits longer than a signal
-        allows.
+        allows. A program with its own handler of SIGTERM may have got that signal.
         """
         wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
         end_s = link.loop.time() + wait_s
 
         def may_wait() -> bool:
             is_urgent = link.is_interrupted or RequestLimit.is_reached
-            return link.loop.time() < end_s and not (is_urgent or SignalWatch.may_have_fired())
+            return link.loop.time() < end_s and not (
+                is_urgent or GracefulShutdown.is_left_to_program()
+            )
 
-        await link.leave()
         try:
-            if link.in_threads and may_wait():
-                logger.warning(BLOCK_WAITS, wait_s, link.in_threads[0].invocation)
+            await link.leave()
             while link.in_threads and may_wait():
                 await wait_at_most(END_POLL_S, link.outlast_threads())
         finally:

@@ -15,9 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from string import punctuation
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
-from uuid import UUID
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import ConfigurationError
@@ -141,19 +140,8 @@ def _check_head(path: str, fields: Mapping[str, str]) -> None:
 async def sdk_client(ingress: IngressClient, application: object) -> RestateClient:
     """The client, with the application's codec for values. Raises EmbeddingError."""
     try:
-        client = await python_sdk.new_client(
+        return await python_sdk.new_client(
             ingress, application, ingress.calling, ConfigurationError
         )
     except python_sdk.UnsupportedSdkError as error:
         raise ConfigurationError(str(error)) from error
-    sdk_post = client.post
-
-    def post(
-        *arguments: object, key: object = None, delay: int | None = None, **named: object
-    ) -> Any:
-        if isinstance(key, int | UUID):  # A row's primary key, but the SDK takes only text.
-            key = str(key)
-        return sdk_post(*arguments, key=key, delay=delay and max(0, delay), **named)
-
-    client.post = post
-    return client

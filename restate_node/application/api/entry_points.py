@@ -7,12 +7,12 @@ import json
 import math
 import os
 import sys
-from collections.abc import Iterable, Mapping
-from contextlib import AsyncExitStack, ExitStack, closing
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 from restate_node.application.api.blocking_node import BlockingNode, StartedNode
 from restate_node.application.api.bootstrap import ClientConfig
@@ -23,10 +23,14 @@ from restate_node.application.connection.liveness import with_lock, with_watchdo
 from restate_node.application.connection.local_dialer import LocalDialer
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import ConfigurationError
-from restate_node.application.host.child_processes import is_child_of_step, is_fork_server
+from restate_node.application.host.child_processes import (
+    is_child_of_step,
+    is_fork_server,
+    warn_of_no_handlers,
+)
 from restate_node.application.host.graceful_shutdown import (
     GracefulShutdown,
-    SignalWatch,
+    Interrupts,
     before_pools_close,
     has_running_steps,
     interruptible,
@@ -43,8 +47,13 @@ from restate_node.application.steps.attempt_runner import HandlerConfig
 from restate_node.application.versions.code_version import CodeVersion, read_versions
 from restate_node.installation import Extra
 from restate_node.runtime.asgi_calls import why_no_application
+from restate_node.sdk import python_sdk
+from restate_node.sdk.handler_checks import why_never_succeeds
 from restate_node.types.workers.embedding import EmbeddedOptions
 from restate_node.types.workers.link import ServeRequest, why_no_name, why_no_version
+
+Application: TypeAlias = Callable[[Any, Any, Any], Awaitable[Any]]
+"""An ASGI application. The SDK and each middleware have their own types for its arguments."""
 
 PORTS: Final = range(1, 65536)
 STOP_TIMEOUT_S: Final = 5.0
@@ -55,7 +64,7 @@ OUTDATED_WORKER: Final = "this process runs no handlers: restart the program, or
 
 
 def embedded(
-    app: Any,
+    app: Application | None,
     directory: str | os.PathLike[str] = "restate-data",
     *,
     page: int | None = None,
@@ -74,7 +83,8 @@ def embedded(
     The first process that needs the node starts it, and it ends after the last one.
 
     Args:
-        app: What `restate.app` returns, or `None` for a process that only makes calls.
+        app: What `restate.app` returns, or `None` for a process that only makes calls. Such a
+            process passes `restate.app([])` if it has options for the node, or a codec.
         directory: Where the node keeps its data.
         page: A loopback port for the web UI and the admin API.
         ingress: A loopback port for calls over HTTP.
@@ -82,7 +92,8 @@ def embedded(
         version: The name of this code, such as its commit. By default, a digest of the source tree.
         concurrency: The most attempts that this process runs at once.
         stop_timeout_s: The grace period of running steps when the process ends. By default 5 s,
-            and 30 s for a `def` step if the block ends without a signal.
+            and 30 s for a `def` step if the block ends by itself in a program that does not handle
+            SIGTERM.
         cancel_timeout_s: How long a cancelled handler waits for its running steps, before it gets
             its `TerminalError`. By default, until they have ended.
 
@@ -101,26 +112,39 @@ def embedded(
                 f"{name}={port!r} is not a port: give a number from 1 to 65535"
             )
     options, path = EmbeddedOptions(page, ingress, _portable(config)), _directory(directory)
-    if app is None:
-        if options != EmbeddedOptions():
-            raise ConfigurationError(
-                "a process that only calls has no options: leave out page=, ingress= and config="
-            )
-        return Embedding(ClientConfig(partial(LocalDialer, path, None), None, None, path))
+    if app is None and options != EmbeddedOptions():
+        raise ConfigurationError(
+            "a process that only calls has no options: leave out page=, ingress= and config=, or "
+            "pass restate.app([]) in place of None"
+        )
+    new_dialer = partial(LocalDialer, path, None if options == EmbeddedOptions() else options)
+    if app is None or python_sdk.lacks_services(app):
+        return Embedding(ClientConfig(new_dialer, app, None, path))
+    return _serving(path, options, handlers, _code_version(handlers.offer, app, lists_sources=True))
+
+
+def embedded_worker(app: Application, directory: str, **arguments: Any) -> Embedding:
+    """`embedded` for `restate-node worker`, which leaves the node's options as they are."""
+    if (reason := Extra.NODE.why_missing("an embedded node")) is not None:
+        raise ConfigurationError(reason)
+    handlers = _handlers(app, **arguments)
+    version = _code_version(handlers.offer, app, lists_sources=True)
+    return _serving(_directory(directory), None, handlers, version)
+
+
+def _serving(
+    path: Path, options: EmbeddedOptions | None, handlers: HandlerConfig, version: CodeVersion
+) -> Embedding:
+    new_dialer, liveness = partial(LocalDialer, path, options), partial(with_lock, path)
     return Embedding(
         ClientConfig(
-            partial(LocalDialer, path, options),
-            app,
-            handlers,
-            path,
-            liveness=partial(with_lock, path),
-            version=_code_version(handlers.offer, app, lists_sources=True),
+            new_dialer, handlers.application, handlers, path, liveness=liveness, version=version
         )
     )
 
 
 def connect(
-    app: Any,
+    app: Application | None,
     address: str | Iterable[str],
     *,
     name: str | None = None,
@@ -140,7 +164,8 @@ def connect(
             await node.client.workflow_send(run, "4711", order)
 
     Args:
-        app: What `restate.app` returns, or `None` for a process that only makes calls.
+        app: What `restate.app` returns, or `None` for a process that only makes calls. With a
+            codec, such a process passes `restate.app([], journal_value_codec=…)`.
         address: The workers' port of any node. It may be a list, or a name with several addresses.
         name: The application that owns the services. Required with an `app`.
         version: As for `embedded`.
@@ -166,15 +191,16 @@ def connect(
             f"request_timeout_s={request_timeout_s!r} is not a time: give seconds above 0"
         )
     given = _handlers(app, version, concurrency, stop_timeout_s, cancel_timeout_s)
-    if app is not None and name is None:
+    serves = app is not None and not (python_sdk.lacks_services(app) and python_sdk.has_codec(app))
+    if serves and name is None:
         raise ConfigurationError("a worker needs the name of its application: add name='shop'")
     if name is not None and (reason := why_no_name(name)) is not None:
         raise ConfigurationError(reason)
     access = ConnectOptions.of(address, token, token_file, ca_file)
     handlers, offer = None, given.offer
-    if app is not None and (offer := _code_version(offer, app).added_to(offer)).is_outdated:
+    if serves and (offer := _code_version(offer, app).added_to(offer)).is_outdated:
         logger.error(OUTDATED_WORKER)
-    elif app is not None:
+    elif serves:
         handlers = replace(given, offer=offer)
     new_dialer = partial(ClusterDialer, access, name or "")
     destination = access.addresses, name
@@ -190,7 +216,9 @@ def _handlers(
     app: Any, version: object, concurrency: Any, stop_timeout_s: Any, cancel_timeout_s: Any
 ) -> HandlerConfig:
     """Check the arguments that both functions have."""
-    if cast(object, app) is not None and (reason := why_no_application(app)) is not None:
+    if cast(object, app) is not None and (
+        reason := why_no_application(app) or why_never_succeeds(app)
+    ):
         raise ConfigurationError(reason)
     if version is not None and (reason := why_no_version(version)) is not None:
         raise ConfigurationError(reason)
@@ -209,7 +237,7 @@ def _handlers(
 
 
 def _code_version(offer: ServeRequest, app: object, *, lists_sources: bool = False) -> CodeVersion:
-    """Only `embedded` and `connect` may call this."""
+    """Only the function that the program has called may call this."""
     caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
     return CodeVersion(app, offer.version, caller, lists_sources=lists_sources)
 
@@ -246,8 +274,8 @@ class Embedding:
 
     def __init__(self, config: ClientConfig) -> None:
         self._config = config
-        self._blocks: list[tuple[ReconnectingClient, AsyncExitStack, SignalWatch]] = []
-        self._blocking_blocks: list[tuple[BlockingNode, ExitStack, SignalWatch]] = []
+        self._blocks: list[tuple[ReconnectingClient, AsyncExitStack]] = []
+        self._blocking_blocks: list[tuple[BlockingNode, ExitStack]] = []
 
     @property
     def runs_handlers(self) -> bool:
@@ -255,6 +283,7 @@ class Embedding:
         return self._config.handlers is not None
 
     async def __aenter__(self) -> EmbeddedNode:
+        self._warn_if_child_of_step()
         delay_recycling(has_running_steps)
         async with AsyncExitStack() as block:
             end = GracefulShutdown()
@@ -266,25 +295,26 @@ class Embedding:
             end.opened()
             if config.is_lazy:
                 link.spawn(end.follow_sdk(link))
-            self._blocks.append((link, block.pop_all(), SignalWatch()))
+            self._blocks.append((link, block.pop_all()))
         return node
 
     async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
-        link, block, signals = self._blocks.pop()
+        link, block = self._blocks.pop()
         link.note_end(error)
-        with closing(signals), interruptible():
+        Interrupts.note_end(error)
+        with interruptible():
             await block.aclose()
 
     def __enter__(self) -> BlockingNode:
+        self._warn_if_child_of_step()
         node = BlockingNode(self._config)
-        self._blocking_blocks.append((node, _opened(node), SignalWatch()))
+        self._blocking_blocks.append((node, _opened(node)))
         return node
 
     def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
-        node, block, signals = self._blocking_blocks.pop()
+        node, block = self._blocking_blocks.pop()
         node._note_end(error)  # pyright: ignore[reportPrivateUsage]
-        with closing(signals):
-            block.close()
+        block.close()
 
     def start(self) -> BlockingNode:
         """Enter the blocking form until the program ends, or until `close` of the result. Its
@@ -296,6 +326,7 @@ class Embedding:
         Raises:
             EmbeddingError: As on entering the block.
         """
+        self._warn_if_child_of_step()
         if is_child_of_step(self._config.destination) or is_fork_server():
             atexit.register((caller := BlockingNode(self._config)).close)
             return caller  # It links at its first call.
@@ -316,6 +347,10 @@ class Embedding:
             atexit.register(node.close)  # Other children link at their first call.
         before_pools_close(node.wind_down)
         return node
+
+    def _warn_if_child_of_step(self) -> None:
+        if self.runs_handlers and is_child_of_step(self._config.destination):
+            warn_of_no_handlers(os.getpid())
 
 
 def _opened(node: BlockingNode) -> ExitStack:

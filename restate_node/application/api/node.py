@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import secrets
 from collections.abc import AsyncGenerator, Mapping
 from datetime import timedelta, tzinfo
@@ -17,7 +18,7 @@ from restate_node.application.api.schedules import (
     Handler,
     Overlap,
     call_of,
-    interval_of,
+    duration_of,
     zone_of,
 )
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
@@ -37,6 +38,7 @@ APPLY_BATCH: Final = "/internal/batches/apply"
 BATCH_BITS: Final = 53
 """Both as in `types.execution.batches`. A batch acts once, however often it is sent."""
 NOT_READY: Final = 470
+RESOLVES: Final = re.compile("/?restate/(a|awakeables)/[^/]+/resolve")
 REPEATABLE: Final = ("GET", "HEAD", "PUT")
 """Other requests to the admin API are not repeated when the link is lost: they could act twice."""
 
@@ -110,12 +112,15 @@ class EmbeddedNode:
         Args:
             method: The HTTP method.
             path: Such as `/restate/awakeables/ID/resolve`.
-            document: A JSON value, or `None` for no body.
+            document: A JSON value, or `None` for no body. The application's codec applies only to
+                the value of an awakeable.
 
         Returns:
             The decoded JSON, or `None` for an empty response.
         """
-        body = _json(document)
+        body, codec = _json(document), getattr(self.client, "journal_codec", None)
+        if codec is not None and RESOLVES.fullmatch(path):
+            body = codec.encode(body)
         headers = {"content-type": JSON} if body else {}
         return _document(await self._ingress.request(method, path, headers, body))
 
@@ -228,6 +233,9 @@ class EmbeddedNode:
         time_zone: str | tzinfo | None = None,
         overlap: Overlap | None = None,
         catch_up: CatchUp = "last",
+        jitter: timedelta | None = None,
+        scope: str | None = None,
+        limit_key: str | None = None,
     ) -> None:
         """Create or update the schedule with this name, so each start of a program may do it. One
         that an operator has paused stays paused.
@@ -242,13 +250,17 @@ class EmbeddedNode:
             time_zone: That of `cron`, as a name or a `ZoneInfo`. By default UTC.
             overlap: If the previous run has not ended: `skip`, `queue`, `allow` or `cancel`.
             catch_up: Which missed runs are made up for: `none`, `last` or `all`.
+            jitter: The longest random delay of a run.
+            scope: The scope whose limits apply to the runs.
+            limit_key: Their limit key within that scope.
         """
         if arg is not None and getattr(self.client, "journal_codec", None) is not None:
             raise ConfigurationError(
                 "the codec of the application cannot encode arg=: leave it out"
             )
-        rule = {"cron": cron, "every": interval_of(every), "time_zone": zone_of(time_zone)}
+        rule = {"cron": cron, "every": duration_of("every", every), "time_zone": zone_of(time_zone)}
         given = {"name": name, **rule, "overlap": overlap, "catch_up": catch_up}
+        given |= {"jitter": duration_of("jitter", jitter), "scope": scope, "limit_key": limit_key}
         definition = {field: value for field, value in given.items() if value is not None}
         definition |= call_of(handler, key, arg)
         answer = await self._admin("POST", "/schedules", definition)

@@ -38,13 +38,13 @@ def call_of(handler: Handler, key: str | None, arg: object) -> dict[str, object]
         raise ConfigurationError(f"arg= cannot be sent as JSON ({error}): change it") from None
 
 
-def interval_of(every: object) -> str | None:
-    """The field `every`. Raises EmbeddingError."""
-    if every is None or isinstance(every, str):
-        return every
-    if not isinstance(every, timedelta):
-        raise ConfigurationError(f"every={every!r} is not a duration: give a timedelta")
-    return f"{every // timedelta(milliseconds=1)}ms"
+def duration_of(name: str, given: object) -> str | None:
+    """The field with this name. Raises EmbeddingError."""
+    if given is None or isinstance(given, str):
+        return given
+    if not isinstance(given, timedelta):
+        raise ConfigurationError(f"{name}={given!r} is not a duration: give a timedelta")
+    return f"{given // timedelta(milliseconds=1)}ms"
 
 
 def zone_of(time_zone: object) -> object:

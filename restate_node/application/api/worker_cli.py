@@ -25,6 +25,7 @@ from restate_node.application.api.entry_points import (
     STOP_TIMEOUT_S,
     Embedding,
     connect,
+    embedded_worker,
 )
 from restate_node.application.connection.cluster_dialer import ClusterDialer
 from restate_node.application.connection.reconnecting_client import STORED_S_MAX
@@ -34,6 +35,7 @@ from restate_node.application.errors import (
 )
 from restate_node.application.host import child_processes
 from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.long_steps import LongSteps
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.real.host.applications import (
     AppImportError,
@@ -42,6 +44,7 @@ from restate_node.runtime.real.host.applications import (
     parse_target,
 )
 from restate_node.runtime.terminal import print_any_text, visible
+from restate_node.sdk import python_sdk
 from restate_node.types.texts.durations import parse_duration_ms
 
 PROGRAM: Final = "restate-node worker"
@@ -61,7 +64,7 @@ _ARGUMENTS: Final = {
 def main(arguments: Sequence[str]) -> int:
     """Run until a signal arrives. Takes the arguments after `worker`, and returns the exit code."""
     print_any_text()
-    given = _parser().parse_args(arguments)
+    given = _parse(arguments)
     try:
         block = _block(given)
         if not block.runs_handlers:
@@ -84,7 +87,11 @@ class _EscapingFormatter(logging.Formatter):
 
 
 def _configure_log() -> None:
-    """An application that has set up its logging keeps that."""
+    """An application that has set up its logging keeps that. But by default, `dictConfig` disables
+    all loggers that exist already.
+    """
+    for name in (logger.name, *python_sdk.LOGGERS):
+        logging.getLogger(name).disabled = False
     if not logging.root.handlers:
         writer = LogWriter(sys.stderr, lambda lines, _: logger.error("%d log lines dropped", lines))
         atexit.register(writer.drain)
@@ -98,18 +105,27 @@ def _block(given: argparse.Namespace) -> Embedding:
     target: ImportTarget = given.application
     os.environ.pop(child_processes.VARIABLE, None)  # A step that starts this program means it.
     application = load_application(target)
-    ClusterDialer.connect_timeout_s = math.inf  # This program has nothing else to do.
+    if python_sdk.lacks_services(application):
+        raise ConfigurationError(f"{target} has no services: give them to restate.app([…])")
+    # This program has nothing else to do than to wait for its node.
+    ClusterDialer.connect_timeout_s = math.inf
+    LongSteps.remedy = "--stop-timeout sets how long a step may go on"
+    arguments = {
+        "version": given.version,
+        "concurrency": given.concurrency,
+        "stop_timeout_s": given.stop_timeout,
+        "cancel_timeout_s": given.cancel_timeout,
+    }
+    if given.data_dir is not None:
+        return embedded_worker(application, given.data_dir, **arguments)
     return connect(
         application,
         ",".join(given.connect),
         name=given.name or (Path(target.module).stem if target.file else target.module),
-        version=given.version,
         token=None if given.token_file else os.environ.get(TOKEN_VARIABLE) or None,
         token_file=given.token_file,
         ca_file=given.ca_file,
-        concurrency=given.concurrency,
-        stop_timeout_s=given.stop_timeout,
-        cancel_timeout_s=given.cancel_timeout,
+        **arguments,
     )
 
 
@@ -155,11 +171,18 @@ class _WorkerParser(argparse.ArgumentParser):
         self.exit(EXIT_USAGE, f"{self.prog}: {visible(message)}; see {self.prog} --help\n")
 
 
+def _parse(arguments: Sequence[str]) -> argparse.Namespace:
+    given = (parser := _parser()).parse_args(arguments)
+    if given.data_dir is not None and (given.name or given.token_file or given.ca_file):
+        parser.error("--name, --token-file and --ca-file are for --connect, not for --data-dir")
+    return given
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = _WorkerParser(
         prog=PROGRAM,
-        description="Runs the handlers of an application for a cluster. It dials a node, and waits "
-        "until one answers. It needs no port and no registration.",
+        description="Runs the handlers of an application, for a cluster or for an embedded node. "
+        "It needs no port and no registration.",
         allow_abbrev=False,
     )
     add = parser.add_argument
@@ -169,12 +192,17 @@ def _parser() -> argparse.ArgumentParser:
         metavar="MODULE:APP",
         help="A restate.app([...]). MODULE can be the path of a file.",
     )
-    add(
+    node = parser.add_mutually_exclusive_group(required=True)
+    node.add_argument(
         "--connect",
         action="append",
-        required=True,
         metavar="URL",
-        help="The workers' port of a node; can be repeated.",
+        help="The workers' port of a node; can be repeated. The worker waits until one answers.",
+    )
+    node.add_argument(
+        "--data-dir",
+        metavar="DIRECTORY",
+        help="That of an embedded node. The worker joins that node, or starts it.",
     )
     add("--name", help="The name of the application. [that of MODULE]")
     add("--version", help="Names the code, such as a commit. [a digest of its files]")

@@ -18,8 +18,8 @@ from typing import Any, Final
 from restate_node.application.connection import watchdog
 from restate_node.application.connection.data_directory import prepare_home
 from restate_node.application.connection.dialer import Dialer
-from restate_node.application.connection.local_dialer import interpreter, library_path
 from restate_node.application.errors import EmbeddingError, TransientConnectError
+from restate_node.application.host.helper_processes import isolated, library_path, start_helper
 from restate_node.application.host.log_forwarding import logger
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
@@ -59,11 +59,9 @@ def _start_watchdog(settings: bytes, block: ExitStack) -> None:
     block.callback(os.close, reader)  # It stays open here, so no write causes SIGPIPE.
     block.callback(os.close, writer)
     path = library_path().split(os.pathsep)
-    command = [interpreter(), "-I", "-S", watchdog.__file__, str(parent), str(len(settings)), *path]
+    command = [*isolated(watchdog.__file__), str(parent), str(len(settings)), *path]
     nothing = subprocess.DEVNULL
-    child = subprocess.Popen(
-        command, stdin=reader, stdout=nothing, stderr=nothing, start_new_session=True
-    )
+    child = start_helper(command, stdin=reader, stdout=nothing, stderr=nothing)
     os.write(writer, settings)
     os.set_blocking(writer, False)
 

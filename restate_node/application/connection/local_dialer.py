@@ -13,8 +13,6 @@ import fcntl
 import os
 import socket
 import subprocess
-import sys
-import sysconfig
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -23,6 +21,7 @@ from restate_node.application.connection.data_directory import prepare_home
 from restate_node.application.connection.dialer import DialerCallbacks, accepted, encoded
 from restate_node.application.connection.socket_pipe import SocketPipe
 from restate_node.application.errors import ConfigurationError, NotSentError, TransientConnectError
+from restate_node.application.host.helper_processes import library_path, start_helper
 from restate_node.application.host.log_forwarding import logger, relay_log
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
@@ -145,42 +144,14 @@ def _connect(path: Path) -> socket.socket | None:
 
 
 def _start_node(home: Path, lock: int) -> tuple[socket.socket, subprocess.Popen[bytes]]:
-    """The node gets a session of its own, so that Ctrl-C and reloaders do not reach it."""
-    command = [interpreter(), "-P", "-m", NODE_PROGRAM, str(home), str(lock)]
     near, far = socket.socketpair()
     with near, far, open(home / LOG_FILE, "ab") as log:
-        launcher = subprocess.Popen(
-            command,
+        launcher = start_helper(
+            ["-P", "-m", NODE_PROGRAM, str(home), str(lock)],
             stdin=far.fileno(),
             stdout=log,
             stderr=log,
             pass_fds=[lock],
             env={**os.environ, "PYTHONPATH": library_path()},
-            start_new_session=True,
         )
         return near.dup(), launcher
-
-
-def interpreter() -> str:
-    """A Python of this version. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
-    if os.path.basename(sys.executable).lower().startswith("python"):
-        return sys.executable
-    name = f"python{sysconfig.get_python_version()}"
-    folders = Path(sys.prefix, "bin"), Path(sys.executable).parent, Path(sys.base_prefix, "bin")
-    for folder in () if getattr(sys, "frozen", False) else folders:
-        if os.access(folder / name, os.X_OK):
-            return str(folder / name)
-    raise ConfigurationError(
-        f"the node needs {name}, but sys.executable is {sys.executable!r}: set it to that Python, "
-        "as with py-sys-executable of uWSGI, or use restate_node.connect"
-    )
-
-
-def library_path() -> str:
-    """This interpreter's path. The application's own directories come last or not at all: a module
-    such as `email.py` there must not hide a library from the node.
-    """
-    program = os.path.dirname(os.path.realpath(sys.argv[0])) if sys.argv else ""
-    own = {os.getcwd(), program}
-    paths = [os.path.abspath(path) for path in sys.path if os.path.realpath(path) not in own]
-    return os.pathsep.join([*paths, str(Path(__file__).parents[3])])

@@ -1,4 +1,4 @@
-"""A process that a step starts only makes calls, and has default signal handlers.
+"""A process that a step starts only makes calls, and SIGTERM and SIGINT end it.
 
 It may import the program's main module again, or use its node. As a worker it would take other
 jobs, and end in the middle of them. So it inherits `VARIABLE`, which names what its parent serves:
@@ -8,6 +8,9 @@ jobs, and end in the middle of them. So it inherits `VARIABLE`, which names what
     subprocess, uvloop      put it into the environment
 
 The parent's own environment cannot carry it: the children of a reloader or a web server must serve.
+
+A child with a session of its own belongs to the user. The variable names the parent's session, so
+it has no effect in a child that calls `setsid` itself. An empty environment stays empty.
 
 The `reaper` learns of each such process, unless it comes from a plain `os.fork`.
 """
@@ -27,6 +30,7 @@ from functools import cache, wraps
 from typing import Any, Final
 from zlib import crc32
 
+from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.reaper_client import ReaperClient
 from restate_node.application.steps.attempt import CURRENT
 from restate_node.import_hook import after_import
@@ -52,6 +56,15 @@ def is_child_of_step(destination: object) -> bool:
     return _name_of(destination) in os.environ.get(VARIABLE, "").split()
 
 
+@cache
+def warn_of_no_handlers(_pid: int) -> None:
+    """Log once in each process that the child of a step has opened a node with an application."""
+    logger.warning(
+        "a step has started this process, so it only makes calls. To run handlers, start it with "
+        "start_new_session=True, or use `restate-node worker`"
+    )
+
+
 def is_fork_server() -> bool:
     """It imports the main module before it knows whose children it will fork."""
     frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
@@ -61,7 +74,8 @@ def is_fork_server() -> bool:
 
 
 def reset_in_forks(applies: Callable[[], bool], then: Callable[[], None] = lambda: None) -> None:
-    """From now on, a child gets default signal handlers, if `applies` holds at its fork.
+    """From now on, a child gets the default handlers of SIGTERM and SIGINT, if `applies` holds at
+    its fork. Its parent's would keep it alive.
 
     The signals are blocked meanwhile: Python drops one that reaches a child before its first line.
     """
@@ -91,11 +105,11 @@ def reset_in_forks(applies: Callable[[], bool], then: Callable[[], None] = lambd
 
 
 def _handled() -> set[int]:
-    return {number for number in signal.valid_signals() if callable(signal.getsignal(number))}
+    return {one for one in (signal.SIGTERM, signal.SIGINT) if callable(signal.getsignal(one))}
 
 
 def _name_of(destination: object) -> str:
-    return f"{crc32(ascii(destination).encode()):08x}"
+    return f"{crc32(ascii(destination).encode()):08x}@{os.getsid(0)}"
 
 
 def _marks() -> str:
@@ -187,7 +201,7 @@ def _wrap_uvloop() -> None:
 
 
 def _marked(named: dict[str, Any]) -> dict[str, Any]:
-    if CURRENT.get() is None:
-        return named
     given = named.get("env")
+    if CURRENT.get() is None or named.get("start_new_session") or given == {}:
+        return named
     return named | {"env": {**(os.environ if given is None else given), VARIABLE: _marks()}}

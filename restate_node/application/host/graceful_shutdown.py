@@ -2,7 +2,7 @@
 
     SIGTERM, if the program has no handler    running steps get their time, then the signal acts
     the main thread ends                      attempts end before Python closes its thread pools
-    Ctrl-C, while an end waits for threads    the process exits at once
+    a second Ctrl-C, while threads remain     the process exits at once
 
 At its first request, the SDK adds itself to the handler of SIGTERM. If there is none, it takes the
 signal for itself, and the program would no longer end. A program with a handler keeps it.
@@ -19,12 +19,11 @@ import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
-from functools import wraps
 from types import FrameType
 from typing import ClassVar, NoReturn, TypeAlias
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.long_steps import Conflict, LongSteps
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.steps import threads
 
@@ -60,12 +59,17 @@ class GracefulShutdown:
 
     def __init__(self) -> None:
         self._installed: object = None
+        self._former: SignalHandler | signal.Handlers = signal.SIG_DFL
         self._is_open = False
 
     @contextmanager
     def handling(self) -> Generator[None]:
         """Handle the signal within the block, unless the program does."""
-        if not _is_main_thread() or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        Interrupts.has_come = False
+        former = signal.getsignal(signal.SIGTERM)
+        if callable(former) and getattr(former, "__module__", "") == "coverage.control":
+            self._former = former  # It saves its data, and then ends the process, too.
+        if not _is_main_thread() or former is not self._former:
             yield
             return
         signal.signal(signal.SIGTERM, self._handle)
@@ -74,7 +78,7 @@ class GracefulShutdown:
             yield
         finally:
             if _is_main_thread() and self._is_installed():
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+                signal.signal(signal.SIGTERM, self._former)
 
     def opened(self) -> None:
         """Note the handler as ours. The SDK may have put its own around it."""
@@ -98,7 +102,7 @@ class GracefulShutdown:
     def _handle(self, number: int, frame: FrameType | None) -> None:
         if self._is_open and not self._is_installed():
             return  # A later handler of the program has passed the signal on, and decides.
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.signal(signal.SIGTERM, self._former)
         leaves = [
             asyncio.run_coroutine_threadsafe(link.leave(), link.loop)
             for link in _own_links()
@@ -108,57 +112,28 @@ class GracefulShutdown:
         def end_after_last(_: object = None) -> None:
             if all(leave.done() for leave in leaves):
                 os.kill(os.getpid(), signal.SIGTERM)
-                os._exit(128 + signal.SIGTERM)  # A container's first process ignores the signal.
+                if not callable(self._former):  # A container's first process ignores the signal.
+                    os._exit(128 + signal.SIGTERM)
 
         end_after_last()
         for leave in leaves:
             leave.add_done_callback(end_after_last)
 
 
-class SignalWatch:
-    """Records whether a signal has reached the handlers of a program that handles SIGTERM."""
+class Interrupts:
+    """Only a Ctrl-C that is known to be the second may skip the program's clean-up."""
 
-    _open: ClassVar[list[SignalWatch]] = []
-    _chained: ClassVar[dict[int, tuple[object, SignalHandler]]] = {}
-    """Our handler of each signal, and the program's. Blocks that overlap share them."""
-
-    def __init__(self) -> None:
-        self._has_fired = False
-        if _is_main_thread() and GracefulShutdown.is_left_to_program():
-            for number in () if self._open else (signal.SIGTERM, signal.SIGINT):
-                former = signal.getsignal(number)
-                if callable(former) and former is not signal.default_int_handler:
-                    self._chain(number, former)
-            self._open.append(self)
-
-    def close(self) -> None:
-        with suppress(ValueError):
-            self._open.remove(self)
-        while _is_main_thread() and self._chained and not self._open:
-            number, (own, former) = self._chained.popitem()
-            if signal.getsignal(number) is own:
-                signal.signal(number, former)
+    has_come: ClassVar[bool] = False
+    """Since the newest block has begun."""
 
     @classmethod
-    def may_have_fired(cls) -> bool:
-        """Also if that is unknown, as when the program has set its handler within the block."""
-        watches = list(cls._open)
-        if any(watch._has_fired for watch in watches):
-            return True
-        own, _ = cls._chained.get(signal.SIGTERM, (None, None))
-        is_known = watches and (signal.getsignal(signal.SIGTERM) is own or _has_sdk_handler())
-        return GracefulShutdown.is_left_to_program() and not is_known
-
-    @classmethod
-    def _chain(cls, number: int, former: SignalHandler) -> None:
-        @wraps(former)
-        def handle(number: int, frame: FrameType | None) -> None:
-            for watch in cls._open:
-                watch._has_fired = True
-            former(number, frame)
-
-        cls._chained[number] = handle, former
-        signal.signal(number, handle)
+    def note_end(cls, error: object) -> None:
+        """A block ends with this exception. `asyncio.run` turns the first Ctrl-C into a
+        cancellation, and counts it.
+        """
+        on_interrupt = getattr(signal.getsignal(signal.SIGINT), "func", None)
+        is_counted = getattr(getattr(on_interrupt, "__self__", None), "_interrupt_count", 0)
+        cls.has_come |= isinstance(error, KeyboardInterrupt) or bool(is_counted)
 
 
 def _has_sdk_handler() -> bool:
@@ -167,7 +142,7 @@ def _has_sdk_handler() -> bool:
 
 @contextmanager
 def interruptible() -> Generator[None]:
-    """Within the block, Ctrl-C ends a process that has threads of steps."""
+    """Within the block, a second Ctrl-C ends a process that has threads of steps."""
     former = _exit_at_interrupt() if threads.unfinished or has_running_steps() else None
     try:
         yield
@@ -181,7 +156,7 @@ def before_last_wait() -> None:
     if not threads.unfinished:
         return
     if RequestLimit.is_reached:
-        logger.warning("gunicorn replaces this worker, so its unfinished steps will run again")
+        LongSteps.warn(Conflict.RECYCLED)
         _exit(0)
     _exit_at_interrupt()
 
@@ -193,8 +168,9 @@ def _exit_at_interrupt() -> SignalHandler | None:
         return None
 
     def handle(number: int, frame: FrameType | None) -> None:
-        if threads.unfinished:
+        if threads.unfinished and Interrupts.has_come:
             _exit(128 + number)
+        Interrupts.has_come = True
         former(number, frame)
 
     signal.signal(signal.SIGINT, handle)

@@ -85,10 +85,15 @@ class LoopThread:
     def close(self) -> None:
         """Leave the node, and wait for that. The thread stays while a `def` step runs."""
         self._closing.cancel()
-        with interruptible():
-            self._left.wait()
-            if self._thread not in _outlasting:
-                self._thread.join()
+        try:
+            with interruptible():
+                self._left.wait()
+        except KeyboardInterrupt:
+            self.link.is_interrupted = True
+            _outlasting.add(self._thread)
+            raise
+        if self._thread not in _outlasting:
+            self._thread.join()
 
     def _run_loop(self, config: ClientConfig) -> None:
         """Only `close` ends the loop: no callback of a handler can take it from the others."""
@@ -115,7 +120,7 @@ class LoopThread:
             self._left.set()
 
     async def _keep_threads(self, link: ReconnectingClient) -> None:
-        _outlast(self._thread, link)
+        _outlasting.add(self._thread)
         self._left.set()
         await link.outlast_threads()
 
@@ -138,7 +143,7 @@ async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) ->
             logger.error("the results of the last steps are not stored: %s", error)
 
     thread = threading.Thread(target=lambda: asyncio.run(serve()), name="restate_node", daemon=True)
-    _outlast(thread, former)
+    _outlasting.add(thread)
     thread.start()
     adopted.wait(HAND_OVER_S_MAX)
     await wait_at_most(HAND_OVER_S_MAX, asyncio.wrap_future(opened))
@@ -155,15 +160,6 @@ async def _notice_end_of_loop(thread: threading.Thread) -> None:
     except asyncio.CancelledError:
         before_last_wait()
         raise
-
-
-def _outlast(thread: threading.Thread, link: ReconnectingClient) -> None:
-    _outlasting.add(thread)
-    for execution in link.in_threads:
-        logger.warning(
-            "a step of %s outlasts stop_timeout_s: it runs again if this process ends before it",
-            execution.invocation,
-        )
 
 
 def wait_for_last_steps(timeout_s: float | None = None) -> None:

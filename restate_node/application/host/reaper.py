@@ -7,7 +7,8 @@ report that as its outcome. So it writes lines to this program's input, which cl
     spare OWNER        the step has finished
     end OWNER          the worker has given the step up
 
-It imports only the standard library.
+A process with a session of its own belongs to the user, and stays. The argument of this program is
+the worker's session. It imports only the standard library.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 import os
 import select
 import signal
+import sys
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -28,7 +30,8 @@ KILL_AFTER_S: Final = 5.0
 class Reaper:
     """Each process gets SIGTERM with its descendants, and SIGKILL if it stays."""
 
-    def __init__(self) -> None:
+    def __init__(self, session: int) -> None:
+        self._session = session
         self._owners: dict[int, str] = {}
         self._kill_at_s: dict[int, float] = {}
 
@@ -59,9 +62,11 @@ class Reaper:
         """Parents come first, so that a shell does not go on to its next command."""
         children, tree = _children_by_parent(), list(pids)
         for pid in tree:
-            tree += children.pop(pid, ())
-            if _send(pid, signal.SIGTERM):
-                self._kill_at_s[pid] = time.monotonic() + KILL_AFTER_S
+            with suppress(OSError):
+                if os.getsid(pid) == self._session:
+                    tree += children.pop(pid, ())
+                    os.kill(pid, signal.SIGTERM)
+                    self._kill_at_s[pid] = time.monotonic() + KILL_AFTER_S
 
     def _poll(self) -> None:
         self._owners = {pid: owner for pid, owner in self._owners.items() if _send(pid, 0)}
@@ -90,4 +95,4 @@ def _send(pid: int, number: int) -> bool:
 
 
 if __name__ == "__main__" and not os.fork():  # The worker's `os.wait()` must not wait for it.
-    Reaper().run(0)
+    Reaper(int(sys.argv[1])).run(0)

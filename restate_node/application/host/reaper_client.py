@@ -6,11 +6,10 @@ import os
 import subprocess
 import threading
 from contextlib import suppress
-from contextvars import Context
 from typing import Final
 
-from restate_node.application.connection.local_dialer import interpreter
 from restate_node.application.errors import ConfigurationError
+from restate_node.application.host.helper_processes import isolated, start_helper
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt import CURRENT, Attempt
 from restate_node.application.steps.step import CURRENT_STEP, StepTask
@@ -64,7 +63,7 @@ class ReaperClient:
                 source, sink = os.pipe()
                 os.set_blocking(sink, False)
                 self._pipe = (sink,)  # gevent starts it with a fork, which calls `reset`.
-                Context().run(_start, source)  # It is no child of the step.
+                _start(source)
                 self._pipe = source, sink
         with suppress(OSError):
             os.write(self._pipe[-1], f"{line}\n".encode())
@@ -73,9 +72,8 @@ class ReaperClient:
 def _start(source: int) -> None:
     nothing = subprocess.DEVNULL
     try:
-        command = [interpreter(), "-I", "-S", PROGRAM]
-        subprocess.check_call(
-            command, stdin=source, stdout=nothing, stderr=nothing, start_new_session=True
-        )
-    except (OSError, subprocess.CalledProcessError, ConfigurationError) as error:
+        command = [*isolated(PROGRAM), str(os.getsid(0))]
+        if code := start_helper(command, stdin=source, stdout=nothing, stderr=nothing).wait():
+            raise OSError(f"the reaper has ended with the exit code {code}")
+    except (OSError, ConfigurationError) as error:
         logger.warning("the child processes of steps may outlive this process: %s", error)

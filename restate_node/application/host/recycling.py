@@ -15,6 +15,8 @@ import traceback
 from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
+from restate_node.application.host.long_steps import LONG_S, Conflict, LongSteps
+
 DELAY_S_MAX: Final = 3600.0
 """The default timeout of a step. A worker that is never idle must still be replaced."""
 LAST_REQUESTS_S: Final = 5.0
@@ -49,12 +51,17 @@ class RequestLimit(int):
     def __init__(self, requests: int, is_busy: Callable[[], bool]) -> None:
         self._is_busy = is_busy
         self._due_s: float | None = None
+        self._has_warned = False
 
     def __le__(self, requests: int) -> bool:
         if requests < int(self):
             return False
         self._due_s = self._due_s or time.monotonic()
-        if not self._is_busy() or time.monotonic() - self._due_s > DELAY_S_MAX:
+        delay_s = time.monotonic() - self._due_s
+        if delay_s > LONG_S and not self._has_warned:
+            self._has_warned = True
+            LongSteps.warn(Conflict.DELAYS_RECYCLING)
+        if not self._is_busy() or delay_s > DELAY_S_MAX:
             RequestLimit.is_reached = True
             RequestLimit._reached_s = RequestLimit._reached_s or time.monotonic()
         return RequestLimit.is_reached

@@ -60,7 +60,7 @@ def _abandon_imports() -> None:
 
 def _supervise(serve: Serve, master: socket.socket, master_pid: int) -> None:
     for number in signal.valid_signals():
-        if callable(signal.getsignal(number)):
+        if str(getattr(signal.getsignal(number), "__module__", "")).startswith("gunicorn."):
             signal.signal(number, signal.SIG_DFL)
     for number in (signal.SIGINT, signal.SIGTERM):  # In a hook, the master goes on waiting.
         signal.signal(number, signal.SIG_IGN)

@@ -6,10 +6,10 @@ caller ─ traceparent ─▶ node ─ traceparent of the attempt ─▶ the cur
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Generator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
-from typing import Final
+from typing import Any, Final
 
 _LOADED: Final = "opentelemetry.context"
 
@@ -28,6 +28,19 @@ def continue_trace(headers: Mapping[str, str]) -> None:
         sys.modules[_LOADED].attach(import_module("opentelemetry.propagate").extract(headers))
 
 
-def own_error_scope() -> AbstractContextManager[object]:
-    """Within the block, the user and the tags that a handler gives to Sentry stay its own."""
-    return getattr(sys.modules.get("sentry_sdk"), "isolation_scope", nullcontext)()
+def own_error_scope(path: str, invocation: str) -> AbstractContextManager[object]:
+    """Within the block, Sentry's events name the handler at this path and its invocation. The user
+    and the tags that a handler gives to Sentry stay its own.
+    """
+    sentry = sys.modules.get("sentry_sdk")
+    return (
+        _tagged(sentry, path, invocation) if hasattr(sentry, "isolation_scope") else nullcontext()
+    )
+
+
+@contextmanager
+def _tagged(sentry: Any, path: str, invocation: str) -> Generator[None]:
+    with sentry.isolation_scope() as scope:
+        scope.set_tag("restate.handler", path.removeprefix("/invoke/"))
+        scope.set_tag("restate.invocation", invocation)
+        yield

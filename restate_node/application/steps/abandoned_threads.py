@@ -1,7 +1,8 @@
 """The threads for which nothing waits any more, because their invocations have ended.
 
-Python cannot stop a thread, and one that calls a silent server may never end. So these take no
-slot, up to a bound, and the log and `doctor` name their handlers.
+Python cannot stop a thread, and one that calls a silent server may never end. So the log and
+`doctor` name their handlers. Other threads replace them, up to a bound, unless `concurrency=`
+limits the process: a slow server must not get more load.
 """
 
 from __future__ import annotations
@@ -18,35 +19,36 @@ GRACE_S: Final = 2.0
 """For a step to notice `should_stop`, before the next one runs beside it."""
 ABANDONED_MAX: Final = 256
 ABANDONED: Final = "a thread of %s still runs, although %s no longer needs it: %s"
-_REMEDIES: Final = {
-    True: "give its blocking calls a timeout, or let it ask restate_node.should_stop()",
-    False: "there are too many, so it keeps its slot: restart this process",
-}
+_REMEDY: Final = "give its blocking calls a timeout, or let it ask restate_node.should_stop()"
+_TOO_MANY: Final = "there are too many, so it keeps its slot: restart this process"
 
 
 class AbandonedThreads:
     """Those of one process."""
 
-    def __init__(self, threads: StepThreadPool, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, threads: StepThreadPool, on_change: Callable[[], None], *, may_replace: bool
+    ) -> None:
+        self._may_replace = may_replace
         self._threads = threads
         self._on_change = on_change
         self._handlers: dict[Job, str] = {}
         self.counts: dict[str, int] = {}
         """See `link.ABANDONED`. Each change replaces it."""
 
-    def add(self, execution: Execution) -> bool:
-        """Add its running threads. False if they must keep their slots. Idempotent."""
+    def add(self, execution: Execution) -> None:
+        """Add its running threads. Idempotent."""
         jobs = [job for job in execution.jobs if job.thread and job not in self._handlers]
         has_room = len(self._handlers) + len(jobs) <= ABANDONED_MAX
+        remedy = _TOO_MANY if self._may_replace and not has_room else _REMEDY
         handler = execution.handler.removeprefix("/invoke/")
         for job in jobs:
-            logger.warning(ABANDONED, handler, execution.invocation, _REMEDIES[has_room])
+            logger.warning(ABANDONED, handler, execution.invocation, remedy)
             self._handlers[job] = handler
             job.at_end.append(self._ended)
-            if has_room:
+            if self._may_replace and has_room:
                 self._threads.replace_thread(job)
         self._count()
-        return has_room
 
     def _ended(self, job: Job) -> None:
         del self._handlers[job]

@@ -135,7 +135,11 @@ class Attempt:
             if step.is_unwanted:
                 raise python_sdk.terminal_error("cancelled", 409)
             if step.error is not None:
-                raise step.error
+                if not self._owner.is_ending or python_sdk.is_terminal(step.error):
+                    raise step.error
+                execution.forget(step)  # The stop may have caused it, so it uses up no attempt.
+                while not stream.is_over:
+                    await self._hand_back_soon()
         raise asyncio.CancelledError
 
     def forget_step(self, position: int) -> None:

@@ -20,6 +20,7 @@ from restate_node.application.errors import (
     OutcomeUnknownError,
 )
 from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.long_steps import LONG_S, Conflict, LongSteps
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.host.tracing import continue_trace, own_error_scope
 from restate_node.application.steps.abandoned_threads import GRACE_S, AbandonedThreads
@@ -94,7 +95,7 @@ class AttemptRunner:
         self._now_s = asyncio.get_running_loop().time
         self._limit = handlers.offer.slots
         self._threads = StepThreadPool(self._limit)
-        self.abandoned = AbandonedThreads(self._threads, on_slots)
+        self.abandoned = AbandonedThreads(self._threads, on_slots, may_replace=not self._limit)
         self.cancel_timeout_s = handlers.cancel_timeout_s
         self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
         self.runner = StepRunner(tasks, self._follow)
@@ -158,10 +159,7 @@ class AttemptRunner:
 
     def abandon_threads(self, execution: Execution) -> None:
         """See `AttemptOwner`."""
-        if self.abandoned.add(execution) and execution.is_released:
-            self._in_slots.pop(execution, None)
-            self._changes.wake()
-            self._on_slots()
+        self.abandoned.add(execution)
 
     def note_step(self, handler: str, took_s: float) -> None:
         """See `AttemptOwner`."""
@@ -238,12 +236,21 @@ class AttemptRunner:
             self._backpressure.hand_back_held()
 
     async def _end_steps(self) -> None:
-        await wait_at_most(self._end_s - self._now_s(), self._until_empty())
+        await wait_at_most(min(self._end_s - self._now_s(), LONG_S), self._until_empty())
+        if (left_s := self._end_s - self._now_s()) > END_POLL_S:
+            self._warn(Conflict.DELAYS_END)
+            await wait_at_most(left_s, self._until_empty())
+        had_threads = self.in_threads
+        self._warn(Conflict.OUTLASTS if had_threads else Conflict.CANCELLED)
         for execution in self.runner.executions.values():
             execution.cancel_steps()
-        had_threads = self.in_threads
         await wait_at_most(CANCELLED_S_MAX, self._until_cancelled(had_threads))
         self._give_up(except_for=had_threads)
+
+    def _warn(self, conflict: Conflict) -> None:
+        working = (one for one in self.runner.executions.values() if one.is_working)
+        if (execution := next(iter(self.in_threads or working), None)) is not None:
+            LongSteps.warn(conflict, execution.invocation)
 
     async def outlast_threads(self, stored_s_max: float) -> None:
         """Wait for the threads that `end` has left, and then for their results to be stored."""
@@ -313,7 +320,7 @@ class AttemptRunner:
                 return
             continue_trace(headers)
             own = [(JOINS_THREAD_HEADER, "1")] if execution.jobs else ()
-            with own_error_scope():
+            with own_error_scope(execution.handler, execution.invocation):
                 await answer_with(application, request_scope(*stream.head), stream, own)
         except Exception:
             logger.exception("the application has failed to answer %s", stream.head[1])

@@ -1,7 +1,8 @@
 """The threads of `def` steps, and of all else that handlers give to the default executor.
 
 Each handler has its own queue, and a fair share of the threads. Only the loop uses this state.
-If the program has given its loop a default executor, the threads are those of that executor.
+If the program has given its loop a default executor, the threads are those of that executor. One of
+them stays free for the program, unless it is the only one.
 
 Invariant: a step that waits for a call does not count as running. The steps of its callee may be in
 the queue, and would otherwise wait for it forever.
@@ -108,7 +109,7 @@ class StepThreadPool:
     def submit(self, handler: str, job: Job) -> None:
         if not self._has_concurrency and (executor := _executor_of_program(self._loop)):
             self._executor = executor
-            self._size = executor._max_workers
+            self._size = max(executor._max_workers - 1, 1)
         if handler not in self._queues and (len(self._running) < self._size or self.free(handler)):
             self._start(handler, job)
             return

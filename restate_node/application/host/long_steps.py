@@ -1,0 +1,31 @@
+"""The one line for a long step that conflicts with the program around it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import ClassVar, Final
+
+from restate_node.application.host.log_forwarding import logger
+
+LONG_S: Final = 5.0
+"""A longer wait for a step is logged."""
+
+
+class Conflict(StrEnum):
+    """What has happened."""
+
+    DELAYS_END = "a step delays the end of this process"
+    OUTLASTS = "a step outlasts stop_timeout_s, and runs again if this process ends before it"
+    CANCELLED = "a step is cancelled after stop_timeout_s, and will run again"
+    DELAYS_RECYCLING = "a step delays the restart of this gunicorn worker"
+    RECYCLED = "gunicorn replaces this worker, so its unfinished steps will run again"
+
+
+class LongSteps:
+    """Those of this process."""
+
+    remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
+
+    @classmethod
+    def warn(cls, conflict: Conflict, invocation: str = "") -> None:
+        logger.warning("%s%s: %s", conflict, invocation and f" ({invocation})", cls.remedy)

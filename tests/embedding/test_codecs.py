@@ -1,0 +1,66 @@
+"""An application's journal codec covers callers, hooks and awakeables."""
+
+from __future__ import annotations
+
+import pytest
+import restate
+
+import restate_node
+from tests.waiting import until
+
+pytestmark = pytest.mark.process
+
+
+class Masking(restate.JournalValueCodec):
+    """It also "decodes" plain text, into garbage."""
+
+    def encode(self, buf: bytes) -> bytes:
+        return bytes(byte ^ 0xA5 for byte in buf)
+
+    async def decode(self, buf: bytes) -> bytes:
+        return self.encode(buf)
+
+
+def with_codec(*services):
+    return restate.app(services, journal_value_codec=Masking())
+
+
+async def test_a_codec_covers_each_path(directory):
+    """Goal: no argument is stored as plain text, and the hook and its callee run. How: a process
+    without services sends a job, which fails with the value of its awakeable.
+    """
+    bills, waits, pages = restate.Service("Bills", metadata={"on-failure": "Pager/page"}), [], []
+    pager = restate.Service("Pager")
+
+    @bills.handler()
+    async def collect(ctx, customer: str):
+        name, answer = ctx.awakeable()
+        waits.append(name)
+        raise restate.TerminalError(f"{len(customer)} {await answer}", 402)
+
+    @pager.handler()
+    async def page(ctx, event: dict):
+        await ctx.service_call(ring, event["status"])
+
+    @pager.handler()
+    async def ring(ctx, status: str):
+        pages.append(status)
+
+    async with (
+        restate_node.embedded(with_codec(bills, pager), directory, version="1"),
+        restate_node.embedded(with_codec(), directory) as web,
+    ):
+        sent = await web.client.service_send(collect, "a-private-diagnosis")
+        await until(lambda: waits)
+        await web.request("POST", f"/restate/awakeables/{waits[0]}/resolve", "declined")
+        with pytest.raises(restate.HttpError, match="19 declined"):
+            await web.result(sent.invocation_id)
+        await until(lambda: pages == ["failed"])
+        files = (one for one in directory.rglob("*") if one.suffix == ".log")
+        assert not any(b"a-private-diagnosis" in file.read_bytes() for file in files)
+
+
+def test_a_connected_caller_can_have_a_codec():
+    """Goal: it needs no name. Without a codec, no services are a mistake. How: build both."""
+    assert not restate_node.connect(with_codec(), "http://127.0.0.1:1").runs_handlers
+    assert restate_node.connect(restate.app([]), "http://127.0.0.1:1", name="a").runs_handlers

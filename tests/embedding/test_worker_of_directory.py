@@ -1,0 +1,126 @@
+"""`restate-node worker --data-dir` runs the handlers of an embedded node."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+from functools import partial
+from pathlib import Path
+
+import pytest
+import restate
+
+import restate_node
+from tests.embedding.embedded_nodes import END_S_MAX, fetch, node_has_ended, output_of, running
+from tests.ports import free_ports
+from tests.waiting import until
+
+pytestmark = pytest.mark.process
+
+JOBS = """
+import logging.config, os, pathlib, subprocess, restate
+
+console = {"console": {"class": "logging.StreamHandler"}}
+logging.config.dictConfig({"version": 1, "handlers": console, "root": {"handlers": ["console"]}})
+jobs = restate.Service("Jobs")
+
+@jobs.handler()
+async def pid(ctx):
+    return os.getpid()
+
+def encode():
+    with open("begun", "a") as file:
+        file.write(".")
+    if not os.path.exists("go"):
+        subprocess.run("touch child; exec sleep 600", shell=True, check=True)
+
+@jobs.handler()
+async def video(ctx):
+    await ctx.run_typed("encode", encode, restate.RunOptions(max_attempts=1))
+
+@jobs.handler()
+async def mail(ctx):
+    await ctx.run_typed("mail", lambda: {}["SMTP_HOST"], restate.RunOptions(max_attempts=1))
+
+app, empty = restate.app([jobs]), restate.app([])
+"""
+WORKER = "-m", "restate_node", "worker"
+
+
+@pytest.fixture
+def home(directory: Path) -> Path:
+    directory.with_name("jobs.py").write_text(JOBS)
+    return directory.parent
+
+
+@pytest.fixture
+def worker(home: Path):
+    return partial(running, *WORKER, "jobs:app", "--data-dir", "data", cwd=home)
+
+
+async def read_until(process, text: bytes) -> None:
+    await asyncio.wait_for(process.stdout.readuntil(text), END_S_MAX)
+
+
+async def test_a_worker_starts_the_node(directory: Path, worker) -> None:
+    """Goal: a caller reaches it, and it logs although the application has called `dictConfig`.
+    How: a sound job, and one that fails.
+    """
+    async with worker() as process:
+        await read_until(process, b"serving jobs:app")
+        async with restate_node.embedded(None, directory) as node:
+            assert await node.request("POST", "/Jobs/pid") == process.pid
+            await node.request("POST", "/Jobs/mail/send")
+            await read_until(process, b"SMTP_HOST")
+        process.terminate()
+        assert await process.wait() == 0
+
+
+@pytest.mark.slow
+async def test_a_stop_of_all_processes_uses_no_attempt(directory: Path, home: Path, worker) -> None:
+    """Goal: the job succeeds on the next worker. How: SIGTERM also ends its subprocess."""
+    async with restate_node.embedded(None, directory) as node:
+        async with worker() as first:
+            await read_until(first, b"serving")
+            sent = await node.request("POST", "/Jobs/video/send")
+            await until((home / "child").exists, END_S_MAX)
+            os.killpg(first.pid, signal.SIGTERM)
+            assert await first.wait() == 0
+        (home / "go").touch()
+        async with worker():
+            assert await node.result(sent["invocationId"], END_S_MAX) is None
+    assert (home / "begun").read_text() == ".."
+
+
+@pytest.mark.slow
+async def test_a_worker_keeps_the_options_of_the_site(directory: Path, worker) -> None:
+    """Goal: whichever starts first, and when it runs alone. How: the site opens a port."""
+    (port,) = free_ports(1)
+    call = partial(fetch, port, "POST", "/Jobs/pid")
+    async with worker() as first:
+        await read_until(first, b"serving")
+        async with restate_node.embedded(restate.app([]), directory, ingress=port) as node:
+            assert json.loads(await node.client.generic_call("Jobs", "pid", b"")) == first.pid
+            assert await call() == first.pid
+    await node_has_ended(directory)
+    async with worker() as second:
+        await read_until(second, b"serving")
+        assert await call() == second.pid
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "code", "expected"),
+    [
+        ("jobs:empty --data-dir data", 1, "has no services"),
+        ("jobs:app --data-dir jobs.py", 1, "cannot start a node in"),
+        ("jobs:app --data-dir data --name shop", 2, "are for --connect"),
+        ("jobs:app --data-dir data --connect http://127.0.0.1:1", 2, "not allowed with"),
+    ],
+)
+async def test_refusals(home: Path, arguments: str, code: int, expected: str) -> None:
+    """Goal: one line. How: a table."""
+    returned, printed = await output_of(*WORKER, *arguments.split(), cwd=home)
+    assert (returned, printed.count("\n")) == (code, 1) and expected in printed
