@@ -10,8 +10,9 @@ import pytest
 import restate
 
 from restate_node import testing
+from restate_node.protocol.invocation.reports import HELD_S
 from restate_node.roles.worker.invoker import invoker
-from restate_node.roles.worker.invoker.attempt import HELD_S, NEAR_CALLS_MAX
+from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.roles.worker.leader.term import Term
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from tests.waiting import until

@@ -9,28 +9,40 @@ the loop. So the SDK gets each entry once: in the replay, or as a notification.
 The session sees only references to large values: a `ValueSplitter` takes the values out of what the
 SDK sends, and the `FrameSender` puts them into what the SDK gets.
 
-Drives `protocol.invocation.session`.
+Drives `protocol.invocation.session`, `protocol.invocation.attempt_state` and
+`protocol.invocation.reports`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left
-from operator import attrgetter
 from typing import Final, TypeAlias
 
 import msgspec
 
 from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation import session as said
-from restate_node.protocol.invocation.interruptions import Interrupted, obeys_request_to_suspend
+from restate_node.protocol.invocation.attempt_state import (
+    ABORTED,
+    COMPLETED,
+    SUSPENDING,
+    AttemptEnd,
+    AttemptMachine,
+)
+from restate_node.protocol.invocation.interruptions import Interrupted
+from restate_node.protocol.invocation.reports import (
+    HELD_S,
+    HeldEntry,
+    in_pieces,
+    may_hold,
+    with_waits,
+)
 from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows.value_table import ValueDeleted
 from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import (
-    HELD,
     WITH_TARGET,
     CommandRefused,
     check,
@@ -59,7 +71,7 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
     FailureBehavior,
 )
-from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, Step
+from restate_node.types.execution.journal import Entry, MessageType, Step
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.large_values import Piece, Reference, new_reference
 from restate_node.types.execution.progress import Completed, ProposedEntry, RunEnd, Suspended
@@ -71,18 +83,8 @@ from restate_node.wire.value_splitter import ValueSplitter
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.worker import SlottedExchange
 
-REPORT_BYTES_MAX: Final = 1024 * 1024
-"""Entries that arrive together are reported in one record up to this size. A larger entry gets a
-record of its own, so that the log does not refuse it because of the entries beside it.
-"""
-REPORT_ENTRIES_MAX: Final = 16
-"""A replica applies a report in one go, and an entry, such as a call, takes up to 0.5 ms."""
 NEAR_CALLS_MAX: Final = 128
 """Further calls of an attempt are a `FanOut`."""
-HELD_S: Final = 1.01
-"""No SDK waits until the beginning of a step is stored. So it waits so long for the step's result,
-and they share a record. Timeouts above a second are cheap.
-"""
 UNSERVED_PAUSE_MS: Final = 10_000
 """Between attempts while a deployment that was embedded has no address yet."""
 READ_BYTES_MAX: Final = 32 * 1024
@@ -92,7 +94,7 @@ _PLAIN: Final = frozenset(
     (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION, MessageType.OUTPUT_COMMAND)
 )
 """The most frequent entries. Every handler may have them, and they name no target."""
-_PAYLOAD: Final = attrgetter("payload")
+_RUN_ENDS: Final = (Completed, Suspended)
 
 
 class Reported(msgspec.Struct, frozen=True):
@@ -106,21 +108,6 @@ _UNDECIDED: Final = (
     FailureCause.DISCONNECTED,
     FailureCause.DISCONNECTED_SHARED,
 )
-
-
-def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
-    """The entries in order, cut into reports; at least one, which may be empty."""
-    room = REPORT_BYTES_MAX
-    if len(entries) <= REPORT_ENTRIES_MAX and sum(map(len, map(_PAYLOAD, entries))) <= room:
-        return [tuple(entries)]
-    pieces: list[list[ProposedEntry]] = [[]]
-    for entry in entries:
-        room -= len(entry.payload)
-        if (room < 0 and pieces[-1]) or len(pieces[-1]) == REPORT_ENTRIES_MAX:
-            pieces.append([])
-            room = REPORT_BYTES_MAX - len(entry.payload)
-        pieces[-1].append(entry)
-    return [tuple(piece) for piece in pieces]
 
 
 def _failure_of(error: CommandRefused | RecordTooLarge | ValueDeleted) -> AttemptFailure:
@@ -143,10 +130,16 @@ class Attempt:
 
     worker: ProcessId | None = None
     """Its worker, if that keeps steps beyond the attempt."""
-    _is_dispatched = False
-    _is_completed = False
-    _is_notified = False
-    """The SDK has got a notification since it has reported `awaiting`."""
+    server: str | None = None
+    """Name and version of the SDK."""
+    has_reported = False
+    _exchange: Exchange | None = None
+    _sender: FrameSender | None = None
+    _preemption: Preemption | None = None
+    _wakeups: WakeupSender | None = None
+    _fan_out: FanOut | None = None
+    _calls = 0
+    _last_activity = 0.0
 
     def __init__(self, run: Run, destination: Destination, context: RunContext) -> None:
         self._run = run
@@ -154,36 +147,10 @@ class Attempt:
         self._context = context
         self._memory = run.memory
         self._loop = context.loop
-        self._session: Session | None = None
-        self._exchange: Exchange | None = None
-        self._sender: FrameSender | None = None
-        self._acknowledge: list[int] = []
-        self._held: list[tuple[ProposedEntry, float]] = []
-        """The beginnings of steps that are not reported yet, and their times."""
-        self._calls = 0
-        self._fan_out: FanOut | None = None
-        self._wakeups: WakeupSender | None = None
-        self._preemption: Preemption | None = None
-        self._last_activity = 0.0
+        self.machine = AttemptMachine()
+        self._held: list[HeldEntry] = []
         self._deadlines = AttemptTimeouts(self, run.invocation, destination, context)
-        self._is_released = False
         self._pin = destination.pin
-        self.has_reported = False
-        self.server: str | None = None
-        """Name and version of the SDK."""
-        self.awaiting: AwaitPoint | None = None
-        """What the handler waits for, if its SDK reports it."""
-        self._replayed = 0
-        self.entries_read = 0
-        """How many entries of the journal were sent to the SDK; the first `_replayed` of them in
-        the replay.
-        """
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether the SDK has reported that the handler waits, and for none of its own steps."""
-        point, session = self.awaiting, self._session
-        return point is not None and session is not None and session.open_step(point) is None
 
     @property
     def uri(self) -> str:
@@ -204,12 +171,15 @@ class Attempt:
 
         Cancellation aborts the exchange; what was reported may be stored all the same.
         """
-        self._is_dispatched = head.dispatch is not None
         try:
             self._exchange = exchange = await self._run.open(self._destination, head)
             destination = self._destination
             if head.dispatch is not None and isinstance(exchange, SlottedExchange):
                 self.worker = exchange.process
+            has_runner = self.worker is not None and not destination.handler.is_session
+            self.machine.connected(
+                has_runner=has_runner, is_bidirectional=destination.is_bidirectional
+            )
             self._sender = sender = FrameSender(self._context, exchange)
             session = await self._open(sender)
             if not destination.is_bidirectional:
@@ -217,7 +187,7 @@ class Attempt:
             elif isinstance(exchange, SlottedExchange):
                 timeouts = self._context.timeouts
                 self._preemption = Preemption(
-                    exchange, timeouts, self._has_waited, self.suspend, may_finish=self._has_runner
+                    exchange, timeouts, self._has_waited, self.suspend, may_finish=has_runner
                 )
             if self._memory.size_bytes:
                 await exchange.drained()
@@ -226,32 +196,35 @@ class Attempt:
             self.server = response.header("x-restate-server")
             if not destination.is_conversation(response):
                 return await self._refusal(response, exchange)
-            if self._run.last_failure and response.header(JOINS_THREAD_HEADER):
+            if response.header(JOINS_THREAD_HEADER):
                 self._run.joins_thread(destination)
             return await self._listen(session, exchange)
         except ServiceError as error:
             if error.cause is not FailureCause.DECLINED:
                 self.report_held()
-            return self._why(error)
+            return error if error.cause in _UNDECIDED and head.dispatch else self._why(error)
         except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
             self.report_held()
             return _failure_of(error)
         finally:
-            self._session = None
-            if self._sender is not None:
-                self._sender.close()
-            if self._wakeups is not None:
-                self._wakeups.close()
-            if self._preemption is not None:
-                self._preemption.close()
-                self._preemption = None  # The cycle would wait for a full garbage collection.
-            self._deadlines.close()
-            if self._held:
-                self._take_held()
-            if self._exchange is not None and not self._is_released:
-                self._exchange.abort()
-                if self.worker is not None and self._context.leases is not None:
-                    self._context.leases.note_unreleased(self._run.invocation, self.worker.process)
+            self._close()
+
+    def _close(self) -> None:
+        self.machine.close()
+        if self._sender is not None:
+            self._sender.close()
+        if self._wakeups is not None:
+            self._wakeups.close()
+        if self._preemption is not None:
+            self._preemption.close()
+            self._preemption = None  # The cycle would wait for a full garbage collection.
+        self._deadlines.close()
+        if self._held:
+            self._take_held()
+        if self.machine.state is ABORTED and self._exchange is not None:
+            self._exchange.abort()
+            if self.worker is not None and self._context.leases is not None:
+                self._context.leases.note_unreleased(self._run.invocation, self.worker.process)
 
     def redirect(
         self, target: Target, head: RequestHead, uri: str
@@ -271,22 +244,13 @@ class Attempt:
 
     def stored(self, effect: EntriesStored) -> None:
         """Notify the SDK that entries of the run are stored in the journal."""
-        session, sender = self._session, self._sender
-        if session is None or sender is None:
+        if self.machine.session is None or self._sender is None:
             return
         self._last_activity = self._loop.time()
-        if self._fan_out is not None and self._run.is_all_stored:
+        if self._fan_out is not None and not self._run.reports.unstored:
             self._fan_out.all_stored()
-        if session.may_send:
-            self.entries_read = max(self.entries_read, effect.entries)
-        out = list(map(session.notify, effect.notifications))
-        if self._acknowledge:
-            count = bisect_left(self._acknowledge, effect.commands)
-            out += map(session.acknowledge, self._acknowledge[:count])
-            del self._acknowledge[:count]
-        if data := b"".join(out):
-            sender.send(data)
-            self._is_notified = True
+        if data := self.machine.stored(effect):
+            self._sender.send(data)
             if self._wakeups is not None:
                 self._wakeups.notified(effect.notifications)
 
@@ -298,8 +262,8 @@ class Attempt:
         """
         options = self._context.session_options
         beginning = await self._run.beginning(self._destination)
-        self.entries_read = self._replayed = len(beginning.journal)
-        self._session = session = Session(beginning, self._context.services.frames, options)
+        session = Session(beginning, self._context.services.frames, options)
+        self.machine.began(session, len(beginning.journal))
         del beginning
         self._last_activity = self._loop.time()
         self._deadlines.start()
@@ -322,13 +286,11 @@ class Attempt:
                 result = await self._hear(session, cutter, data)
             if result is not None:
                 if self._preemption is not None and self._preemption.is_leaving:
-                    await self._run.all_written()  # The node may stop as soon as the slot is free.
-                if (
-                    self._is_completed
-                    or self.worker is None
-                    or await self._is_settled(session, result)
-                ):
-                    self._is_released = True
+                    # The node may stop as soon as the slot is free.
+                    await self._run.reports.all_written()
+                is_over = self.machine.state is COMPLETED or self.worker is None
+                if is_over or await self._is_settled(result):
+                    self.machine.release()
                     exchange.release()
                 elif self._deadlines.overdue_step is not None:
                     self.time_out()
@@ -336,13 +298,12 @@ class Attempt:
             assert data, "a stream that ends is an event"
             del data  # free it: the next read may wait for a long time
 
-    async def _is_settled(self, session: Session, result: AttemptResult) -> bool:
+    async def _is_settled(self, result: AttemptResult) -> bool:
         """Whether the worker has no step and no result that the next attempt needs."""
-        kind = result.related_command_type if isinstance(result, AttemptFailure) else None
-        if self._has_runner and session.open_step_count > (kind == MessageType.RUN_COMMAND):
+        if self.machine.leaves_steps(result if isinstance(result, AttemptFailure) else None):
             return False
         if not isinstance(result, Reported):
-            await self._run.all_stored()
+            await self._run.reports.all_stored()
         return True
 
     async def _hear(
@@ -380,15 +341,19 @@ class Attempt:
             return None
         if self._memory.size_bytes:
             await asyncio.sleep(0)
-        if self._run.is_ahead:
-            await self._run.all_stored()
+        if self._run.reports.is_ahead:
+            await self._run.reports.all_stored()
         if self._context.log.is_full:
             await self._context.log.room()
         if self._fan_out is not None and isinstance(batch := events[0], said.EntriesProposed):
             events[0] = await self._fan_out.in_portions(batch, lambda part: self._take([part]))
-        if self._deadlines.is_asked and self.worker and type(events[-1]) is said.AttemptSuspended:
+        if (
+            self.machine.state is SUSPENDING
+            and self.worker
+            and type(events[-1]) is said.AttemptSuspended
+        ):
             self._take(events[:-1])
-            await self._run.all_stored()  # Only then may the worker forget its results.
+            await self._run.reports.all_stored()  # Only then may the worker forget its results.
             return self._take(events[-1:])
         return self._take(events)
 
@@ -398,62 +363,43 @@ class Attempt:
     def _take(self, events: list[said.SessionEvent]) -> AttemptResult | None:
         """Report entries that arrived together in one record."""
         entries: list[ProposedEntry] = []
-        end: RunEnd | None = None
-        failure: AttemptFailure | Interrupted | None = None
+        end: AttemptEnd | None = None
         for event in events:
-            if isinstance(event, said.EntriesProposed):
-                entries += map(self._proposed, event.entries)
-                self._acknowledge += event.acknowledge
-                self.awaiting = None
-                if event.has_lost_text:
-                    self._run.mark_stream_incomplete()
-                if event.step_errors:
-                    self.report_held()
-                    self._run.record_step_errors(event.step_errors)
-            elif isinstance(event, said.AttemptEnded):
-                end = Completed()
-                self._is_completed = True
-            elif isinstance(event, said.AwaitHint):
-                self.awaiting = event.point
-                self._is_notified = False
-            elif isinstance(event, said.AttemptSuspended):
-                end = Suspended(event.point, self._entries_read_at_suspension())
-            elif self._deadlines.is_asked and obeys_request_to_suspend(event.failure):
-                failure = Interrupted(event.failure, self._deadlines.was_inactive)
-            else:
-                failure = event.failure
-        if end is None and failure is None and self._holds(entries):
+            if not isinstance(event, said.EntriesProposed):
+                end = self.machine.heard(event, self._deadlines.was_inactive) or end
+                continue
+            entries += map(self._proposed, event.entries)
+            self.machine.proposed(event)
+            if event.has_lost_text:
+                self._run.mark_stream_incomplete()
+            if event.step_errors:
+                self.report_held()
+                self._run.record_step_errors(event.step_errors)
+        if end is None and not self.machine.unacknowledged and may_hold(entries, len(self._held)):
+            self._hold(entries)
             return None
         *pieces, last = in_pieces(self._take_held() + entries if self._held else entries)
         for piece in pieces:
             self._report(piece, None)
-        if last or end is not None:
+        if isinstance(end, _RUN_ENDS):
             self._report(last, end)
-        return Reported() if end is not None else failure
+            return Reported()
+        if last:
+            self._report(last, None)
+        return end
 
-    def _holds(self, entries: list[ProposedEntry]) -> bool:
-        """Hold them back if they only begin steps."""
-        if self._acknowledge or len(self._held) + len(entries) >= REPORT_ENTRIES_MAX:
-            return False
-        for entry in entries:
-            if entry.kind not in HELD or len(entry.payload) > PARSED_BYTES_MAX:
-                return False
+    def _hold(self, entries: list[ProposedEntry]) -> None:
         if entries and not self._held:
             self._context.timeouts.set(HELD_S, self.report_held)
         for entry in entries:
             self._held.append((entry, self._last_activity))
-        return True
 
     def _take_held(self) -> list[ProposedEntry]:
         self._context.timeouts.cancel(self.report_held)
         held, self._held = self._held, []
-        if not self._context.services.cluster_format.has(Feature.STEP_STARTS):
-            return [entry for entry, _ in held]
-        now_s = self._loop.time()
-        return [
-            msgspec.structs.replace(entry, held_ms=int((now_s - since_s) * 1000))
-            for entry, since_s in held
-        ]
+        if self._context.services.cluster_format.has(Feature.STEP_STARTS):
+            return with_waits(held, self._loop.time())
+        return [entry for entry, _ in held]
 
     def report_held(self) -> None:
         if held := self._take_held():
@@ -497,14 +443,6 @@ class Attempt:
             return None
         return self._context.log.keys_for(call.service)
 
-    def _entries_read_at_suspension(self) -> int:
-        """How many entries the SDK has certainly read. If the end of the request was sent, an SDK
-        reads up to there before it suspends. If it suspended on its own, only the replay is
-        certain.
-        """
-        has_all = self._deadlines.is_asked or not self._destination.is_bidirectional
-        return self.entries_read if has_all else self._replayed
-
     # ------------------------------------------------------------ silence
 
     def _needs_wakeups(self) -> bool:
@@ -513,14 +451,10 @@ class Attempt:
         return is_python and not self._destination.handler.is_session
 
     def _wakeup(self) -> None:
-        if (session := self._session) is not None and session.may_send and self._sender:
+        if (session := self.machine.session) is not None and session.may_send and self._sender:
             kind = MessageType.GET_LAZY_STATE_COMPLETION
             wakeup = self._context.services.journal.completion(kind, 0, None)
             self._sender.send(session.notify(wakeup))
-
-    @property
-    def _has_runner(self) -> bool:
-        return self.worker is not None and not self._destination.handler.is_session
 
     @property
     def silent_s(self) -> float:
@@ -530,18 +464,14 @@ class Attempt:
     @property
     def running_step(self) -> Step | None:
         """See `TimeoutTarget`."""
-        if self._session is None or not self._has_runner:
-            return None
-        return None if self.is_idle and not self._is_notified else self._session.newest_open_step
+        return self.machine.running_step
 
     def suspend(self) -> None:
         """Ask the SDK to suspend, by the end of its request. Idempotent."""
-        if self._session is None or self._sender is None or self._deadlines.is_asked:
-            return
-        self._last_activity = self._loop.time()
-        self._session.finish()
-        self._sender.finish()
-        self._deadlines.asked()
+        if self._sender is not None and self.machine.ask_to_suspend():
+            self._last_activity = self._loop.time()
+            self._sender.finish()
+            self._deadlines.asked()
 
     def time_out(self) -> None:
         """See `TimeoutTarget`."""
@@ -552,14 +482,10 @@ class Attempt:
 
     def _has_waited(self, seconds: float) -> bool:
         """Whether the handler has done nothing for so long, and runs no step."""
-        session, is_silent = self._session, self._loop.time() - self._last_activity >= seconds
-        if session is None or not (is_silent and self._run.is_all_stored):
-            return False
-        return self.is_idle if session.reports_waits else not session.has_open_steps
+        is_silent = self._loop.time() - self._last_activity >= seconds
+        return is_silent and not self._run.reports.unstored and self.machine.only_waits
 
     def _why(self, error: ServiceError) -> AttemptResult:
-        if error.cause in _UNDECIDED and self._is_dispatched:
-            return error
         if error.cause is FailureCause.LEFT:
             return Interrupted(AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE))
         if error.cause is FailureCause.NOT_EMBEDDED:  # Like a busy service, it uses up no retries.

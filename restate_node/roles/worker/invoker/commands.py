@@ -30,9 +30,6 @@ from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope, parse_li
 from restate_node.types.execution.targets import ServiceType, Target, TargetKind
 from restate_node.types.partitions import KeyRange
 
-HELD: Final = (MessageType.RUN_COMMAND,)
-"""An attempt holds these back, so that they share a record with later entries."""
-
 
 class CommandRefused(Exception):
     """The attempt fails. The next one may succeed with a new deployment or changed code."""

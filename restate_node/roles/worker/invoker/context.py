@@ -22,6 +22,7 @@ from restate_node.protocol.sticky_keys import Locality
 from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.invoker.failure_log import FailureLog
 from restate_node.roles.worker.invoker.leases import TermLeases
+from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.loop_budget import LoopBudget, Result
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -123,7 +124,7 @@ class Run(Protocol):
     number: int
     deployment: str | None
     memory: Reservation
-    last_failure: AttemptFailure | None
+    reports: PendingReports
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """Begin the exchange. Raises ServiceUnreachable."""
@@ -145,24 +146,6 @@ class Run(Protocol):
         """Read journal and state, and hold memory for them. Large ones take several turns of the
         loop. The result shows both as they are when it returns.
         """
-        ...
-
-    @property
-    def is_ahead(self) -> bool:
-        """Whether so many reports are not stored yet that the next has to wait for `all_stored`."""
-        ...
-
-    @property
-    def is_all_stored(self) -> bool:
-        """Whether all reports are in the journal."""
-        ...
-
-    async def all_stored(self) -> None:
-        """Wait until all reports are in the journal. Cancellation-safe."""
-        ...
-
-    async def all_written(self) -> None:
-        """Wait until all reports are in the log, or will never be. Cancellation-safe."""
         ...
 
     def report(self, progress: AttemptProgress) -> None:

@@ -49,7 +49,7 @@ class TimeoutTarget(Protocol):
 class AttemptTimeouts:
     """Those of one attempt. Its one timer is set again only when it fires, to save work."""
 
-    is_asked = False
+    _is_asked = False
     """The SDK was asked to suspend."""
     was_inactive = False
     """The inactivity timeout has asked it."""
@@ -75,7 +75,7 @@ class AttemptTimeouts:
 
     def asked(self) -> None:
         """The SDK was asked to suspend just now."""
-        self.is_asked = True
+        self._is_asked = True
         self._timeouts.cancel(self._poll)
         self.start()
 
@@ -86,7 +86,7 @@ class AttemptTimeouts:
     def _timeout_s(self) -> float:
         if self.overdue_step is not None:
             return SUSPENSION_S
-        if self.is_asked or not self._destination.is_bidirectional:
+        if self._is_asked or not self._destination.is_bidirectional:
             return self._destination.handler.abort_timeout_ms / 1000
         return self._destination.handler.inactivity_timeout_ms / 1000
 
@@ -103,7 +103,7 @@ class AttemptTimeouts:
             self._timeouts.set(max(min(left_s, pause_s), POLL_S_MIN), self._poll)
             return
         self.overdue_step = self.overdue_step or step
-        if self.is_asked or not self._destination.is_bidirectional:
+        if self._is_asked or not self._destination.is_bidirectional:
             self.failure = self._timed_out()
             attempt.time_out()
         else:

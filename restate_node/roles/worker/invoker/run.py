@@ -6,7 +6,6 @@
     └─────────────────────────────────────┴─────────┘
 
 The next attempt begins only when all reports of the former one are stored, because it replays them.
-The run counts the reports that were stored.
 
 Drives `protocol.invocation.retry` and `protocol.invocation.interruptions`.
 """
@@ -55,6 +54,7 @@ from restate_node.roles.worker.invoker.failures import (
 )
 from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
 from restate_node.roles.worker.invoker.leases import TermLeases
+from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.run_journal import RunJournal, StaleRunError
 from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
@@ -106,9 +106,6 @@ logger = structlog.get_logger(__name__)
 
 HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
-UNSTORED_REPORTS_MAX: Final = 32
-UNSTORED_ENTRIES_MAX: Final = 128
-"""Both bound what one attempt has on its way through the log. Other calls wait behind it."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
 SECRET_BYTES: Final = 16
@@ -150,13 +147,9 @@ class InvocationRun:
         self._target: Target | None = None
         self.memory = context.services.memory.share()
         self._journal = RunJournal(invocation, number, context, self.memory)
-        self._unwritten = 0
-        """Reports that are on their way to the log, and in memory."""
-        self._reports: list[int] = []
-        """The number of entries in each report that is written and not stored yet."""
-        self._stored: asyncio.Event | None = None
+        self.reports = PendingReports(self.memory)
         self._go_on: asyncio.Event | None = None
-        """Only a run that waits needs these two."""
+        """Only a run that waits needs it."""
         self.attempt: Attempt | None = None
         self._failures: FailureTracker | None = None
         self._interruptions: InterruptionCounter | None = None
@@ -222,29 +215,6 @@ class InvocationRun:
 
     # ------------------------------------------------------------ what the log says
 
-    @property
-    def is_ahead(self) -> bool:
-        """See `Run`."""
-        reports = self._reports
-        return len(reports) >= UNSTORED_REPORTS_MAX or sum(reports) >= UNSTORED_ENTRIES_MAX
-
-    @property
-    def is_all_stored(self) -> bool:
-        """See `Run`."""
-        return not self._reports
-
-    async def all_stored(self) -> None:
-        """See `Run`."""
-        while self._reports:
-            self._stored = asyncio.Event()
-            await self._stored.wait()
-
-    async def all_written(self) -> None:
-        """See `Run`."""
-        while self._unwritten:
-            self._stored = asyncio.Event()
-            await self._stored.wait()
-
     def report(self, progress: AttemptProgress) -> None:
         """Write a report of an attempt."""
         if self._failures is not None and (events := self._failures.reported(progress)):
@@ -269,19 +239,11 @@ class InvocationRun:
         elif type(progress.end) is Suspended and self.attempt and self.attempt.is_connected:
             # This form raises the partition to `Feature.LAST_WAITS`, which its move will need.
             progress = AttemptProgressWithHook(**asdict(progress))
-        self._context.log.report(progress, self._written)
+        self._context.log.report(progress, self.reports.written)
         self._end = progress.end
         if progress.entries:
             self.last_wait = None
-        self._reports.append(len(progress.entries))
-        self._unwritten += 1
-
-    def _written(self) -> None:
-        self._unwritten -= 1
-        if not self._unwritten:
-            self.memory.clear()
-            if self._stored is not None:
-                self._stored.set()
+        self.reports.add(len(progress.entries))
 
     async def write_piece(self, piece: Piece) -> None:
         """See `Run`."""
@@ -293,9 +255,7 @@ class InvocationRun:
         """Entries are in the journal."""
         self._journal.has_grown()
         if effect.is_report:
-            del self._reports[:1]
-            if self._stored is not None:
-                self._stored.set()
+            self.reports.stored()
         if self.attempt is not None:
             self.attempt.stored(effect)
 
@@ -389,7 +349,7 @@ class InvocationRun:
         if not isinstance(result, ServiceError):
             return result
         dispatcher = self._dispatcher_for(leases)
-        await self.all_stored()
+        await self.reports.all_stored()
         if result.cause is FailureCause.DECLINED:
             return await dispatcher.declined()
         assert self._worker is not None, "the attempt had a worker"
@@ -427,13 +387,13 @@ class InvocationRun:
         except Exception as error:
             result = self._unexpected(error)
         finally:
-            if not self._unwritten:
+            if not self.reports.unwritten:
                 self.memory.clear()
             self.attempt = None
             self._worker = attempt.worker
             self.server = attempt.server or self.server
-            if attempt.awaiting is not None:
-                self.last_wait = Suspended(attempt.awaiting, attempt.entries_read)
+            if (machine := attempt.machine).awaiting is not None:
+                self.last_wait = Suspended(machine.awaiting, machine.entries_read)
             self._observer.attempt_ended(began_s, self._end)
         if self._context.logs_attempts():
             outcome = type(result).__name__.lower()
@@ -483,7 +443,7 @@ class InvocationRun:
                 events = failures.counted_in_advance() if failures else ()
                 pin = destination.pin
                 self._write(AttemptProgress(self.invocation, self.number, (), pin, None, events))
-                await self.all_stored()
+                await self.reports.all_stored()
             await dispatcher.results_stored()
         except BaseException:
             exchange.abort()
@@ -533,7 +493,7 @@ class InvocationRun:
             await self._wait_after_failure(shown, is_interruption=True)
         else:
             await asyncio.sleep(pause_s)
-            await self.all_stored()
+            await self.reports.all_stored()
 
     async def _wait_after_failure(
         self, failure: AttemptFailure, *, is_interruption: bool = False
@@ -603,4 +563,4 @@ class InvocationRun:
                 break
             events, delay_ms = (), until_ms - now_ms()
             is_leased = leases is not None and leases.is_held(self.invocation, target.service)
-        await self.all_stored()
+        await self.reports.all_stored()

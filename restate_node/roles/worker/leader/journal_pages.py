@@ -77,8 +77,8 @@ def _awaited(
 ) -> AwaitPoint | None:
     point = record.awaiting if record.stage is Stage.SUSPENDED else None
     entries_read = record.entries_read
-    if attempt is not None and attempt.is_idle:
-        point, entries_read = attempt.awaiting, attempt.entries_read
+    if attempt is not None and attempt.machine.is_idle:
+        point, entries_read = attempt.machine.awaiting, attempt.machine.entries_read
     known = arrivals(tables, journal_codec, invocation, entries_read)
     return None if point is None or is_runnable(point, known) else still_awaited(point, known)
 

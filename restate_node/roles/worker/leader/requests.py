@@ -409,7 +409,7 @@ class LeaderRequests:
         self._admit(key)
         run = self._invoker.find(change.invocation)
         attempt = run.attempt if run is not None and run.is_in_flight else None
-        is_working = attempt is not None and not attempt.is_idle
+        is_working = attempt is not None and not attempt.machine.is_idle
         has_moved = run is not None and run.deployment == change.deployment
         if (is_working or self._invoker.may_run_step(change.invocation)) and not has_moved:
             reply(ControlReply(ControlStatus.PIN_FIXED))

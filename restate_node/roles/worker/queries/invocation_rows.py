@@ -343,11 +343,13 @@ def _attempts(view: PartitionView, run: InvocationRun) -> dict[str, Any]:
     attempt, failure = run.attempt, run.last_failure
     if attempt is not None and attempt.server is not None:
         values["last_attempt_server"] = attempt.server
-    if attempt is not None and attempt.awaiting is not None:
+    if attempt is not None and attempt.machine.awaiting is not None:
         # An SDK may report that it waits for a notification that has already arrived.
-        known = arrivals(view.store, view.services.journal, run.invocation, attempt.entries_read)
-        if not is_runnable(attempt.awaiting, known):
-            values["last_awaiting_on_future_json"] = _future_json(attempt.awaiting)
+        known = arrivals(
+            view.store, view.services.journal, run.invocation, attempt.machine.entries_read
+        )
+        if not is_runnable(attempt.machine.awaiting, known):
+            values["last_awaiting_on_future_json"] = _future_json(attempt.machine.awaiting)
     if failure is not None:
         values |= {**columns_of(failure), "last_failure_count": run.failures_in_step}
     return values

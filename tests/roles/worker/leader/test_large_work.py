@@ -12,11 +12,15 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from restate_node.protocol.invocation.reports import (
+    REPORT_ENTRIES_MAX,
+    UNSTORED_ENTRIES_MAX,
+    UNSTORED_REPORTS_MAX,
+)
 from restate_node.roles.worker import burst_throttle
 from restate_node.roles.worker.burst_throttle import CALL_UNITS, SMALL_UNITS, BurstBudget
-from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX, REPORT_ENTRIES_MAX
+from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.roles.worker.invoker.context import InvokerServices
-from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, SlotPool
 from restate_node.roles.worker.leader.services import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.leader.timers import ROWS_MAX, TimerService

@@ -7,12 +7,12 @@ import asyncio
 import pytest
 
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.log.record_limit import RecordLimit, RecordTooLarge
-from restate_node.roles.worker.invoker.attempt import (
+from restate_node.protocol.invocation.reports import (
     REPORT_BYTES_MAX,
     REPORT_ENTRIES_MAX,
     in_pieces,
 )
+from restate_node.protocol.log.record_limit import RecordLimit, RecordTooLarge
 from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Failure, Success

@@ -1,0 +1,186 @@
+"""The state of one attempt, and what follows from it.
+
+    CONNECTING ─▶ OPENING ─▶ RUNNING ─┬─────────────┬▶ COMPLETED ─▶ RELEASED
+                                      └▶ SUSPENDING ┘
+
+An attempt that has suspended or failed is released, too, unless its worker still has a step or a
+result for the next one. Any other end is ABORTED.
+
+Invariant: the SDK gets each entry of the journal once, in the replay or as a notification.
+
+Driven by `roles.worker.invoker.attempt`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from enum import Enum, auto
+from typing import Final, TypeAlias
+
+from restate_node.protocol.invocation.interruptions import Interrupted, obeys_request_to_suspend
+from restate_node.protocol.invocation.session import (
+    AttemptEnded,
+    AttemptFailed,
+    AttemptSuspended,
+    AwaitHint,
+    EntriesProposed,
+    Session,
+)
+from restate_node.protocol.partition.effects import EntriesStored
+from restate_node.types.execution.attempts import AttemptFailure
+from restate_node.types.execution.journal import AwaitPoint, MessageType, Step
+from restate_node.types.execution.progress import Completed, Suspended
+
+
+class AttemptState(Enum):
+    CONNECTING = auto()
+    """It waits for a connection, or for the slot of a worker."""
+    OPENING = auto()
+    """It reads the journal."""
+    RUNNING = auto()
+    SUSPENDING = auto()
+    """The SDK was asked to suspend."""
+    COMPLETED = auto()
+    """The handler has finished."""
+    RELEASED = auto()
+    """The service may forget the invocation."""
+    ABORTED = auto()
+    """A worker keeps its steps, and a lease on the invocation."""
+
+
+CONNECTING, OPENING, RUNNING, SUSPENDING, COMPLETED, RELEASED, ABORTED = AttemptState
+_FORMER_STATES: Final = {
+    OPENING: (CONNECTING,),
+    RUNNING: (OPENING,),
+    SUSPENDING: (RUNNING,),
+    COMPLETED: (RUNNING, SUSPENDING),
+    RELEASED: (RUNNING, SUSPENDING, COMPLETED),
+    ABORTED: (CONNECTING, OPENING, RUNNING, SUSPENDING, COMPLETED),
+}
+
+AttemptEnd: TypeAlias = Completed | Suspended | Interrupted | AttemptFailure
+
+
+class AttemptMachine:
+    """Only its methods set its fields."""
+
+    state = CONNECTING
+    session: Session | None = None
+    """From RUNNING until `close`. It is large, and its attempt may be kept for longer."""
+    has_runner = False
+    """Its steps run on a worker that keeps them beyond the attempt."""
+    awaiting: AwaitPoint | None = None
+    """What the handler waits for, if its SDK reports it."""
+    entries_read = 0
+    """How many entries of the journal were sent to the SDK."""
+    _replayed = 0
+    """How many of these were in the replay."""
+    _is_bidirectional = True
+    _is_notified = False
+    """The SDK has got a notification since it has reported `awaiting`."""
+
+    def __init__(self) -> None:
+        self.unacknowledged: list[int] = []
+        """The commands for which the SDK waits until they are stored."""
+
+    # ------------------------------------------------------------ events
+
+    def connected(self, *, has_runner: bool, is_bidirectional: bool) -> None:
+        self._move(OPENING)
+        self.has_runner = has_runner
+        self._is_bidirectional = is_bidirectional
+
+    def began(self, session: Session, replayed: int) -> None:
+        """The session replays so many entries."""
+        self._move(RUNNING)
+        self.session = session
+        self.entries_read = self._replayed = replayed
+
+    def stored(self, effect: EntriesStored) -> bytes:
+        """Entries are in the journal. Returns what to send to the SDK."""
+        session = self.session
+        assert session is not None, "earlier entries are in the replay"
+        if session.may_send:
+            self.entries_read = max(self.entries_read, effect.entries)
+        out = list(map(session.notify, effect.notifications))
+        if self.unacknowledged:
+            count = bisect_left(self.unacknowledged, effect.commands)
+            out += map(session.acknowledge, self.unacknowledged[:count])
+            del self.unacknowledged[:count]
+        if data := b"".join(out):
+            self._is_notified = True
+        return data
+
+    def proposed(self, event: EntriesProposed) -> None:
+        self.unacknowledged += event.acknowledge
+        self.awaiting = None
+
+    def heard(
+        self, event: AttemptEnded | AwaitHint | AttemptSuspended | AttemptFailed, was_inactive: bool
+    ) -> AttemptEnd | None:
+        """Follow any other event of the session. `was_inactive`: the inactivity timeout has asked
+        the SDK to suspend.
+        """
+        if isinstance(event, AttemptEnded):
+            self._move(COMPLETED)
+            return Completed()
+        if isinstance(event, AwaitHint):
+            self.awaiting, self._is_notified = event.point, False
+            return None
+        is_asked = self.state is SUSPENDING
+        if isinstance(event, AttemptSuspended):
+            # After the end of the request, an SDK reads up to there before it suspends. If it
+            # suspends on its own, only the replay is certain.
+            has_all = is_asked or not self._is_bidirectional
+            return Suspended(event.point, self.entries_read if has_all else self._replayed)
+        if is_asked and obeys_request_to_suspend(event.failure):
+            return Interrupted(event.failure, was_inactive)
+        return event.failure
+
+    def ask_to_suspend(self) -> bool:
+        """Whether to end the request now, which asks the SDK for that."""
+        if self.state is not RUNNING or self.session is None:
+            return False
+        self._move(SUSPENDING)
+        self.session.finish()
+        return True
+
+    def release(self) -> None:
+        self._move(RELEASED)
+
+    def close(self) -> None:
+        self.session = None
+        if self.state is not RELEASED:
+            self._move(ABORTED)
+
+    def _move(self, state: AttemptState) -> None:
+        assert self.state in _FORMER_STATES[state], f"{state} cannot follow {self.state}"
+        self.state = state
+
+    # ------------------------------------------------------------ questions
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the SDK has reported that the handler waits, and for none of its own steps."""
+        point, session = self.awaiting, self.session
+        return point is not None and session is not None and session.open_step(point) is None
+
+    @property
+    def only_waits(self) -> bool:
+        """Whether the handler, if it is silent, runs no step."""
+        if (session := self.session) is None:
+            return False
+        return self.is_idle if session.reports_waits else not session.has_open_steps
+
+    @property
+    def running_step(self) -> Step | None:
+        """A step that may be running on a worker with leases."""
+        if self.session is None or not self.has_runner:
+            return None
+        return None if self.is_idle and not self._is_notified else self.session.newest_open_step
+
+    def leaves_steps(self, failure: AttemptFailure | None) -> bool:
+        """Whether the worker has steps for the next attempt. One that has failed does not count."""
+        assert self.session is not None, "the SDK has ended the attempt"
+        has_failed = failure is not None and failure.related_command_type == MessageType.RUN_COMMAND
+        return self.has_runner and self.session.open_step_count > has_failed

@@ -1,0 +1,66 @@
+"""Decides which entries of an attempt share a record of the log, and how many may be on their way.
+
+Driven by `roles.worker.invoker.attempt` and `roles.worker.invoker.reports`.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.progress import ProposedEntry
+
+REPORT_BYTES_MAX: Final = 1024 * 1024
+"""Entries that arrive together are reported in one record up to this size. A larger entry gets a
+record of its own, so that the log does not refuse it because of the entries beside it.
+"""
+REPORT_ENTRIES_MAX: Final = 16
+"""A replica applies a report in one go, and an entry, such as a call, takes up to 0.5 ms."""
+UNSTORED_REPORTS_MAX: Final = 32
+UNSTORED_ENTRIES_MAX: Final = 128
+"""Both bound what one attempt has on its way through the log. Other calls wait behind it."""
+HELD_S: Final = 1.01
+"""No SDK waits until the beginning of a step is stored. So it waits so long for the step's result,
+and they share a record. Timeouts above a second are cheap.
+"""
+HELD_BYTES_MAX: Final = 2 * 1024
+_PAYLOAD: Final = attrgetter("payload")
+
+HeldEntry = tuple[ProposedEntry, float]
+"""The beginning of a step that is not reported yet, and its time."""
+
+
+def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
+    """The entries in order, cut into reports; at least one, which may be empty."""
+    room = REPORT_BYTES_MAX
+    if len(entries) <= REPORT_ENTRIES_MAX and sum(map(len, map(_PAYLOAD, entries))) <= room:
+        return [tuple(entries)]
+    pieces: list[list[ProposedEntry]] = [[]]
+    for entry in entries:
+        room -= len(entry.payload)
+        if (room < 0 and pieces[-1]) or len(pieces[-1]) == REPORT_ENTRIES_MAX:
+            pieces.append([])
+            room = REPORT_BYTES_MAX - len(entry.payload)
+        pieces[-1].append(entry)
+    return [tuple(piece) for piece in pieces]
+
+
+def may_hold(entries: list[ProposedEntry], held: int) -> bool:
+    """Whether these only begin steps, and fit into one report with so many others."""
+    for entry in entries:
+        if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
+            return False
+    return held + len(entries) < REPORT_ENTRIES_MAX
+
+
+def with_waits(held: list[HeldEntry], now_s: float) -> list[ProposedEntry]:
+    """Each entry says for how long it was held, so that its step has the time of its start."""
+    return [replace(entry, held_ms=int((now_s - since_s) * 1000)) for entry, since_s in held]
+
+
+def is_ahead(unstored: list[int]) -> bool:
+    """Whether the next report must wait. The others have these numbers of entries."""
+    return len(unstored) >= UNSTORED_REPORTS_MAX or sum(unstored) >= UNSTORED_ENTRIES_MAX
