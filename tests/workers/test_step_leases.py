@@ -260,6 +260,7 @@ async def test_a_result_is_stored_without_an_attempt(lab, attempts):
     await lab.open(handler, (), invocation_retry_policy=policy)
     invocation = await lab.send()
     await lab.begun(2)
+    await asyncio.sleep(0.5)  # A failure during the stop would not count.
     await lab.workers[lab.worker_of["charge"]].stop()
     await lab.add_worker()
     await lab.operate(invocation, "resume")

@@ -6,7 +6,7 @@ An invocation that is only ever interrupted never ends, so it is then shown like
 A graceful stop never uses up a retry. A handler that keeps reaching the inactivity timeout would
 repeat its work forever, so its further timeouts are ordinary failures: its retry policy ends it.
 
-Driven by `roles.worker.invoker.run`.
+Driven by `roles.worker.invoker.run`, through `run_state`.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@
 
 The next attempt begins only when all reports of the former one are stored, because it replays them.
 
-Drives `protocol.invocation.retry` and `protocol.invocation.interruptions`.
+Drives `protocol.invocation.run_state` and `protocol.invocation.retry`.
 """
 
 from __future__ import annotations
@@ -24,11 +24,7 @@ from msgspec.structs import asdict, replace
 
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.crashes import Crash
-from restate_node.protocol.invocation.interruptions import (
-    RESTART_INTERVAL_MS,
-    Interrupted,
-    InterruptionCounter,
-)
+from restate_node.protocol.invocation.interruptions import Interrupted
 from restate_node.protocol.invocation.retry import (
     Kill,
     PauseInvocation,
@@ -36,6 +32,15 @@ from restate_node.protocol.invocation.retry import (
     RetryPolicy,
     describe_next,
     next_step,
+)
+from restate_node.protocol.invocation.run_state import (
+    PREPARING,
+    SLOT_KEPT_MS_MAX,
+    RecordFailure,
+    Restart,
+    RunMachine,
+    failure_for_callers,
+    frees_slots,
 )
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.invocations.incidents import is_event
@@ -77,7 +82,7 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
     SessionStart,
 )
-from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.progress import (
     BackingOff,
@@ -104,11 +109,8 @@ from restate_node.workers.wait_queue import Redirect
 
 logger = structlog.get_logger(__name__)
 
-HTTP_ERRORS: Final = range(400, 570)
-"""Higher codes belong to the service protocol, and callers do not get them."""
-SLOT_KEPT_MS_MAX: Final = 1500
-"""For a longer pause between attempts, an invocation in a scope frees its slots."""
 SECRET_BYTES: Final = 16
+_TROUBLES: Final = (Interrupted, AttemptFailure, Crash)
 _MAY_FAIL: Final = (Completed, Failed, Paused)
 
 _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
@@ -118,6 +120,14 @@ _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
 class InvocationRun:
     """`drive` is its task; the properties are for introspection."""
 
+    attempt: Attempt | None = None
+    """While its machine is ATTEMPTING."""
+    deployment: str | None = None
+    server: str | None = None
+    _target: Target | None = None
+    _span: AttemptSpan | None = None
+    _failures: FailureTracker | None = None
+    _go_on: asyncio.Event | None = None
     _secret = ""
     """In the address at which the newest attempt writes to the stream."""
     _stream: AttemptStream | None = None
@@ -125,7 +135,6 @@ class InvocationRun:
     _dispatcher: Dispatcher | None = None
     _worker: ProcessId | None = None
     """That of the last attempt, if it can hold leases."""
-    _announced: AttemptFailure | None = None
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
     is_inherited = False
@@ -142,24 +151,22 @@ class InvocationRun:
         self.number = number
         self._context = context
         self._observer = observer
-        self._span: AttemptSpan | None = None
-        self._end: RunEnd | None = None
-        self._target: Target | None = None
+        self.machine = RunMachine()
         self.memory = context.services.memory.share()
-        self._journal = RunJournal(invocation, number, context, self.memory)
         self.reports = PendingReports(self.memory)
-        self._go_on: asyncio.Event | None = None
-        """Only a run that waits needs it."""
-        self.attempt: Attempt | None = None
-        self._failures: FailureTracker | None = None
-        self._interruptions: InterruptionCounter | None = None
-        self.last_failure: AttemptFailure | None = None
-        self.last_start_ms: int | None = None
-        self.next_retry_ms: int | None = None
-        self.deployment: str | None = None
-        self.server: str | None = None
-        self.last_wait: Suspended | None = None
-        """What a broken attempt has waited for, unless a later one has added an entry."""
+        self._journal = RunJournal(invocation, number, context, self.memory)
+
+    @property
+    def last_failure(self) -> AttemptFailure | None:
+        return self.machine.last_failure
+
+    @property
+    def last_start_ms(self) -> int | None:
+        return self.machine.last_start_ms
+
+    @property
+    def next_retry_ms(self) -> int | None:
+        return self.machine.next_retry_ms
 
     @property
     def retry_count(self) -> int:
@@ -177,7 +184,7 @@ class InvocationRun:
     @property
     def waits_for_lease(self) -> bool:
         """Whether it is between two attempts on workers, and not in the pause of a retry."""
-        return self._dispatcher is not None and self.attempt is None and self.next_retry_ms is None
+        return self._dispatcher is not None and self.machine.state is PREPARING
 
     @property
     def is_in_flight(self) -> bool:
@@ -198,19 +205,14 @@ class InvocationRun:
                     result = await self._try()
                 else:
                     result = await self._try_in_span(spans)
-                if isinstance(result, Interrupted):
-                    await self._wait_after_interruption(result)
-                elif isinstance(result, AttemptFailure):
-                    await self._wait_after_failure(result)
-                elif isinstance(result, Crash):
-                    is_free = result.is_free(self._policy(self._journal.read_record()).attempts_max)
-                    await self._wait_after_failure(result.failure, is_interruption=is_free)
-                if self._end is not None:
+                if isinstance(result, _TROUBLES):
+                    await self._wait_after(result)
+                if self.machine.end is not None:
                     return
         except StaleRunError:
             return
         finally:
-            if self.retry_count and type(self._end) is not BackingOff:
+            if self.retry_count and type(self.machine.end) is not BackingOff:
                 self._context.services.failing.forget(self.invocation)
 
     # ------------------------------------------------------------ what the log says
@@ -220,7 +222,7 @@ class InvocationRun:
         if self._failures is not None and (events := self._failures.reported(progress)):
             progress = replace(progress, events=events)
         if self._failures is not None and not self._failures.is_failing:
-            self.last_failure = None
+            self.machine.recovered()
         self._write(progress)
 
     def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
@@ -237,12 +239,11 @@ class InvocationRun:
             assert self._target is not None, "an attempt precedes each report"
             progress = with_hook(progress, self._target, self._context)
         elif type(progress.end) is Suspended and self.attempt and self.attempt.is_connected:
-            # This form raises the partition to `Feature.LAST_WAITS`, which its move will need.
+            # A move to new code needs this wait. Rows keep it only from `Feature.LAST_WAITS` on,
+            # and this form of the report raises the partition to that format.
             progress = AttemptProgressWithHook(**asdict(progress))
         self._context.log.report(progress, self.reports.written)
-        self._end = progress.end
-        if progress.entries:
-            self.last_wait = None
+        self.machine.reported(progress)
         self.reports.add(len(progress.entries))
 
     async def write_piece(self, piece: Piece) -> None:
@@ -378,7 +379,7 @@ class InvocationRun:
             headers += ((HOOK_HEADER, "1"),)
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
-        self.last_start_ms, self.next_retry_ms = self._context.clock.unix_ms(), None
+        self.machine.attempt_began(self._context.clock.unix_ms())
         attempt = self.attempt = Attempt(self, destination, self._context)
         try:
             result = await attempt.drive(head)
@@ -392,14 +393,15 @@ class InvocationRun:
             self.attempt = None
             self._worker = attempt.worker
             self.server = attempt.server or self.server
-            if (machine := attempt.machine).awaiting is not None:
-                self.last_wait = Suspended(machine.awaiting, machine.entries_read)
-            self._observer.attempt_ended(began_s, self._end)
+            point, read = attempt.machine.awaiting, attempt.machine.entries_read
+            # A session starts over, whatever it has reported.
+            has_advanced = attempt.has_reported and not destination.handler.is_session
+            wait = None if point is None else Suspended(point, read)
+            self.machine.attempt_ended(wait, has_advanced=has_advanced)
+            self._observer.attempt_ended(began_s, self.machine.end)
         if self._context.logs_attempts():
             outcome = type(result).__name__.lower()
             logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
-        if self._interruptions and attempt.has_reported and not destination.handler.is_session:
-            self._interruptions.advanced()  # A session starts over, whatever it has reported.
         if attempt.has_reported and (failing := services.failing).causes:
             failing.reached(self._called(record.target))
             if self._failures is None or not self._failures.is_failing:
@@ -467,15 +469,15 @@ class InvocationRun:
 
     def joins_thread(self, destination: Destination) -> None:
         """See `Run`. After a timeout, only a person can end that thread, so report it."""
-        failure, target, context = self.last_failure, self._target, self._context
-        if failure is None or target is None or failure.error_code is not ErrorCode.ABORTED:
+        failure, target, context = self.machine.timeout, self._target, self._context
+        if failure is None or target is None:
             return
         now_ms, until_next_ms = context.clock.unix_ms(), destination.handler.step_timeout_ms
         context.services.failing.failed(
             self.invocation, self._called(target), failure, now_ms, until_next_ms
         )
-        if failure != self._announced and (hook := hook_of(target, context.services, context.rng)):
-            self._announced = failure
+        hook = hook_of(target, context.services, context.rng)
+        if hook is not None and self.machine.announce_timeout():
             context.log.report(AnnounceTimeout(self.invocation, self.number, hook), lambda: None)
 
     def _unexpected(self, error: Exception) -> AttemptFailure:
@@ -484,25 +486,27 @@ class InvocationRun:
         text = f"internal error ({type(error).__name__}): the log of the leader has the details"
         return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
-    async def _wait_after_interruption(self, interrupted: Interrupted) -> None:
-        self._interruptions = self._interruptions or InterruptionCounter()
-        if (failure := self._interruptions.as_failure(interrupted)) is not None:
-            await self._wait_after_failure(failure)
-        elif (pause_s := self._interruptions.add(self._context.loop.time())) is None:
-            shown = replace(interrupted.reason, next_retry_delay_ms=RESTART_INTERVAL_MS)
-            await self._wait_after_failure(shown, is_interruption=True)
-        else:
-            await asyncio.sleep(pause_s)
+    async def _wait_after(self, trouble: Interrupted | AttemptFailure | Crash) -> None:
+        match trouble:
+            case Interrupted():
+                decision = self.machine.interrupted(trouble, self._context.loop.time())
+            case Crash():
+                policy = self._policy(self._journal.read_record())
+                decision = RecordFailure(trouble.failure, trouble.is_free(policy.attempts_max))
+            case AttemptFailure():
+                decision = RecordFailure(trouble)
+        if isinstance(decision, Restart):
+            await asyncio.sleep(decision.pause_s)
             await self.reports.all_stored()
+        else:
+            await self._wait_after_failure(*decision)
 
-    async def _wait_after_failure(
-        self, failure: AttemptFailure, *, is_interruption: bool = False
-    ) -> None:
+    async def _wait_after_failure(self, failure: AttemptFailure, is_free: bool) -> None:
         """Note the failure. Then report the end of the run, or wait for the next attempt."""
         record = self._journal.read_record()
         self._failures = self._failures or FailureTracker(self.invocation, record, self._context)
-        limited, events = self._failures.add(failure, is_interruption=is_interruption)
-        self.last_failure = failure
+        limited, events = self._failures.add(failure, is_interruption=is_free)
+        self.machine.failed(failure)
         counts, jitter = self._failures.counts, self._context.rng.random()
         if failure.suspicion and counts.against_policy:  # It may have been counted in advance.
             limited = True
@@ -531,8 +535,7 @@ class InvocationRun:
                 self._drop_drafts()
                 self._note((*events, paused(failure)), Paused())
             case Kill():
-                code = failure.code if failure.code in HTTP_ERRORS else ATTEMPT_FAILED
-                self._note(events, Failed(Failure(code, failure.message)))
+                self._note(events, Failed(failure_for_callers(failure)))
 
     def _note(self, events: tuple[JournalEvent, ...], end: RunEnd | None) -> None:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
@@ -550,11 +553,11 @@ class InvocationRun:
         is_leased = leases is not None and self.invocation in leases.unreleased
         self._go_on = asyncio.Event()
         while not self._go_on.is_set():
-            is_long = target.scope and delay_ms > SLOT_KEPT_MS_MAX
+            is_long = frees_slots(target.scope, delay_ms)
             if is_long and not is_leased:
                 self._note(events, BackingOff(until_ms, self.retry_count, attempts))
                 return
-            self.next_retry_ms = until_ms
+            self.machine.backs_off(until_ms)
             if events:
                 self._note(events, None)
             pause_ms = SLOT_KEPT_MS_MAX if is_long else delay_ms

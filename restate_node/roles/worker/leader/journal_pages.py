@@ -90,8 +90,8 @@ def _last_wait(
     run: InvocationRun | None,
 ) -> LastWait | None:
     point, entries_read = record.awaiting, record.entries_read
-    if run is not None and run.last_wait is not None:
-        point, entries_read = run.last_wait.awaiting, run.last_wait.entries_read
+    if run is not None and run.machine.last_wait is not None:
+        point, entries_read = run.machine.last_wait.awaiting, run.machine.last_wait.entries_read
     if point is None:
         return None
     known = arrivals(tables, journal_codec, invocation, entries_read)

@@ -431,7 +431,7 @@ class LeaderRequests:
             return
         hook = None if record is None else hook_of(record.target, context.services, context.rng)
         ticket, committed = self._ticket(reply)
-        fields = ticket, request.change, run and run.last_wait, hook
+        fields = ticket, request.change, run and run.machine.last_wait, hook
         is_named = request.by != RECONCILER
         command = (
             wal.PauseIncompatible(*fields, request.by) if is_named else wal.PauseStranded(*fields)
