@@ -172,7 +172,7 @@ def main() -> int:
     if arguments.json:
         print(report.as_json(result))
     else:
-        report.print_table(report.as_table(result))
+        report.print_table((report.as_wide_table if arguments.bare else report.as_table)(result))
     if arguments.plot is not None:
         arguments.plot.write_text(
             draw(result.sweep, result.description.rpartition("; ")[2]), encoding="utf-8"

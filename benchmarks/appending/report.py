@@ -131,6 +131,17 @@ def print_table(table: Table | Group, console: Console | None = None) -> None:
     plain.print(table)
 
 
+def as_wide_table(report: Report) -> Table:
+    """One line for each case, with the figures of its disk. `--bare` has no other comparisons."""
+    names = *COLUMNS[:4], DISK_COLUMNS[0], *COLUMNS[4:], *DISK_COLUMNS[1:]
+    table = _table(report.description, "case", *names)
+    for case, row in report.rows:
+        raw, *disk = row.disk or ("",)
+        table.add_row(case.title, *row.cells[:4], raw, *row.cells[4:], *disk)
+    table.caption = " · ".join(host_facts().values())
+    return table
+
+
 def as_table(report: Report) -> Group:
     """A line for each case, and the comparisons that the run has. Each table fits 100 columns."""
     peers = next((row.peers for _, row in report.rows if row.peers), dict[str, Row]())

@@ -17,6 +17,7 @@ from benchmarks.appending.report import (
     append_row,
     as_json,
     as_table,
+    as_wide_table,
     failover_row,
     idle_row,
     print_table,
@@ -38,6 +39,14 @@ def measured() -> Report:
     report.add(find("failover"), failover_row(found))
     report.sweep.append(Point(1, 700.4))
     return report
+
+
+def test_the_table_of_bare_keeps_its_columns() -> None:
+    """Goal: scripts that read it keep working. How: the headers of 0.6.0."""
+    assert " | ".join(column.header for column in as_wide_table(measured()).columns) == (
+        "case | records/s | MB/s | p50 ms | p99 ms | raw fdatasync | cores | written | disk MB/s | "
+        "disk p99 ms | share of disk"
+    )
 
 
 def test_table_shows_figures_beside_the_limit_of_the_disk() -> None:
