@@ -24,6 +24,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use:Deprecatio
 DELETED: frozenset[str] = frozenset()
 """Released modules whose code no longer exists anywhere, below the package."""
 DELETED_CLASSES = {
+    "application.host.graceful_shutdown": "SignalWatch",
     "application.sources": "Sources",
     "protocol.workers.attendance": "Attendance",
     "protocol.workers.code_versions": "Code CodeHistory CodeVersion Process",
