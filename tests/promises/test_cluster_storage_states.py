@@ -102,7 +102,7 @@ def test_appends_stop_below_the_replication(servers: OperatedCluster) -> None:
     server is left; the node refuses a write, which goes through when a second one is back."""
     servers.shown(SET.format("1,2", "disabled --force"))
     node = servers.nodes[2]
-    servers.until(lambda: {row["NODESET"] for row in servers.logs()} == {"N/A"}, "logs are sealed")
+    servers.until(lambda: "code=replication-too-high" in node.log.read_text(), "N3 knows it")
     assert node.patch_state("stopped", b"1", within_s=60) == 503
     servers.shown(SET.format("1,2", "read-write --force"))
     eventually(lambda: node.patch_state("on", b"1") == 202, 30, "appends go on", servers.nodes)
