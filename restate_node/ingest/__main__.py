@@ -11,11 +11,11 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 from urllib.parse import urlsplit
 
 import structlog
@@ -33,13 +33,16 @@ from restate_node.ingest.credentials import (
     read_ca_bundle,
     until_changed,
 )
-from restate_node.ingest.properties import parse_properties
+from restate_node.ingest.properties import for_librdkafka, parse_properties
 from restate_node.ingest.routes import Route
 from restate_node.installation import Extra
 from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.tasks import task_group
 from restate_node.version import __version__
+
+if TYPE_CHECKING:
+    from restate_node.ingest.brokers import Topic
 
 logger = structlog.get_logger(__name__)
 
@@ -116,7 +119,7 @@ def _token_source(file: TokenFile | None) -> Callable[[], str]:
 
 def _settings(arguments: argparse.Namespace) -> ClientSettings:
     """What the arguments and their files say now. Raises ValueError and OSError."""
-    properties = dict([*arguments.properties_file(), *arguments.property])
+    properties = for_librdkafka([*arguments.properties_file(), *arguments.property])
     for option, name in (("brokers", "bootstrap.servers"), ("group", "group.id")):
         if (value := getattr(arguments, option)) is not None:
             properties[name] = value
@@ -131,17 +134,24 @@ async def _run(arguments: argparse.Namespace) -> None:
     task = asyncio.current_task()
     assert task is not None, "asyncio.run makes a task"
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    from restate_node.ingest.kafka import check_properties, find_topics
+
     settings: ClientSettings = arguments.settings
     with suppress(asyncio.CancelledError):
+        # Only the first start ends the program if Kafka does not answer.
+        topics = await find_topics(settings.properties, arguments.routes)
         while True:
             async with task_group() as group:
-                ingesting = group.create_task(_ingest(arguments, settings))
-                settings = await until_changed(partial(_settings, arguments), settings)
+                ingesting = group.create_task(_ingest(arguments, settings, topics))
+                read = partial(_settings, arguments)
+                settings = await until_changed(read, settings, check_properties)
                 ingesting.cancel()
             logger.info("credentials have changed; connecting again")
 
 
-async def _ingest(arguments: argparse.Namespace, settings: ClientSettings) -> None:
+async def _ingest(
+    arguments: argparse.Namespace, settings: ClientSettings, first_topics: Mapping[str, Topic]
+) -> None:
     from restate_node.ingest.brokers import Partition
     from restate_node.ingest.kafka import Subscription, consume
 
@@ -156,7 +166,7 @@ async def _ingest(arguments: argparse.Namespace, settings: ClientSettings) -> No
             await stack.enter_async_context(open_channel(url, settings.authorities))
             for url in arguments.ingress or [INGRESS_DEFAULT]
         ]
-        await consume(subscription, IngressConnections(channels, arguments.token))
+        await consume(subscription, IngressConnections(channels, arguments.token), first_topics)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -211,7 +221,7 @@ def _parser() -> argparse.ArgumentParser:
         default=[],
         type=_checked(_new_from),
         metavar="TOPIC/PARTITION=OFFSET",
-        help="the first new record, if Kafka has lost records and uses their offsets again",
+        help="the first new record, if the program has stopped and proposed this option",
     )
     add("--version", action="version", version=f"restate-ingest {__version__}")
     return parser

@@ -1,31 +1,42 @@
 """Questions to Kafka beside the consumer group: topics, offsets, and single records.
 
-librdkafka answers in threads of its own, so no question blocks the event loop. All methods raise
-KafkaException.
+No question blocks the event loop. All methods raise KafkaException.
+
+Only questions that a consumer cannot ask go through librdkafka's admin client. If a request of that
+client times out while it waits for a coordinator, librdkafka later uses freed memory.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+import re
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, TypeVar
 
 from confluent_kafka import (
+    OFFSET_BEGINNING,
+    OFFSET_END,
     Consumer,
-    ConsumerGroupTopicPartitions,
     KafkaError,
     KafkaException,
     TopicCollection,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, OffsetSpec  # pyright: ignore[reportPrivateImportUsage]
+from confluent_kafka.admin import AdminClient, ConfigResource  # pyright: ignore[reportPrivateImportUsage]
 
-from restate_node.ingest.producer_epochs import FetchedRecord, checksum_of
+from restate_node.ingest.producer_epochs import FetchedRecord, Offsets, checksum_of
+from restate_node.runtime.real.threads import forget
+
+Answer = TypeVar("Answer")
 
 TIMEOUT_S: Final = 15.0
-READ_PAUSE_S: Final = 0.005
+HEDGE_S: Final = 1.0
+URGENT_HEDGE_S: Final = 0.25
+URGENT_S: Final = 5.0
+"""For so long, a lost broker is more likely than an outage, and new clients follow quickly."""
+CLIENTS_MAX: Final = 8
 _QUIET: Final = {"log_level": "0"}
 """The consumer of the group logs the same troubles."""
 _READER: Final = {
@@ -33,10 +44,20 @@ _READER: Final = {
     "enable.auto.commit": "false",
     "enable.partition.eof": "true",
     "fetch.wait.max.ms": "10",
-    "isolation.level": "read_uncommitted",
     "queued.min.messages": "1",
 }
-_Spec: Any = OffsetSpec
+_UNCOMMITTED: Final = {"isolation.level": "read_uncommitted"}
+_Code: Any = KafkaError
+_Resource: Any = ConfigResource
+_HUNG_UP: Final = re.compile(r"Disconnected|(?i:connection reset)|PLAINTEXT broker listener")
+"""All that a client learns from a listener of another protocol."""
+_UNREACHABLE: Final = (
+    _Code._TIMED_OUT,
+    _Code._TIMED_OUT_QUEUE,
+    _Code._TRANSPORT,
+    _Code._DESTROY,
+    _Code._DESTROY_BROKER,
+)
 
 
 class Partition(NamedTuple):
@@ -61,22 +82,53 @@ class Topic:
     """The partitions that have a leader."""
 
 
+class _ConnectionFailures:
+    """A logger for librdkafka, whose requests report each failed connection as a timeout."""
+
+    def __init__(self) -> None:
+        self.last = ""
+
+    def log(self, _level: int, _form: str, facility: str, _client: str, text: str) -> None:
+        # Of a broker's several addresses, one that refuses says less than one that answers.
+        if facility == "FAIL" and not (self.last and "Connect to ipv" in text):
+            self.last = " ".join(re.sub(r"^\[thrd:.*?\]: | \(after \d+ms.*", "", text).split())
+
+
 class BrokerClient:
-    """One Kafka cluster, as one group sees it."""
+    """One Kafka cluster, as one group sees it. Its owner calls `close`."""
 
     def __init__(self, properties: Mapping[str, str]) -> None:
         self._properties = {**properties, **_QUIET}
-        self._admin: Any = AdminClient({**self._properties})
+        self._failures = _ConnectionFailures()
+        self._admins: list[Any] = []
+        """The first one gave the last answer. Further ones exist only during a question."""
+        self._has_answered = False
+
+    def close(self) -> None:
+        """Left to the garbage collector, a client may end on its own thread, which aborts."""
+        self._discard(*self._admins)
+
+    def _discard(self, *admins: Any) -> None:
+        for admin in admins:
+            self._admins.remove(admin)
+            ending = asyncio.get_running_loop().run_in_executor(None, admin.__exit__, *[None] * 3)
+            ending.add_done_callback(forget)
 
     async def cluster_id(self) -> str:
-        cluster = await asyncio.wrap_future(self._admin.describe_cluster(request_timeout=TIMEOUT_S))
+        cluster = await self._hedged(
+            lambda admin: asyncio.wrap_future(admin.describe_cluster(request_timeout=TIMEOUT_S))
+        )
         return cluster.cluster_id or ""
 
     async def topics(self, names: Collection[str]) -> dict[str, Topic]:
         """Those of the topics that exist."""
-        asked = self._admin.describe_topics(TopicCollection([*names]), request_timeout=TIMEOUT_S)
+
+        def describe(admin: Any) -> Awaitable[dict[str, Any]]:
+            asked = admin.describe_topics(TopicCollection([*names]), request_timeout=TIMEOUT_S)
+            return _answers(asked, KafkaError.UNKNOWN_TOPIC_OR_PART)
+
         topics: dict[str, Topic] = {}
-        for name, answer in (await _answers(asked, KafkaError.UNKNOWN_TOPIC_OR_PART)).items():
+        for name, answer in (await self._hedged(describe)).items():
             high, low = (
                 answer.topic_id.get_most_significant_bits(),
                 answer.topic_id.get_least_significant_bits(),
@@ -85,88 +137,195 @@ class BrokerClient:
             topics[name] = Topic(high ^ low, online)
         return topics
 
-    async def group_offsets(self, partitions: Collection[Partition]) -> dict[Partition, int]:
-        """The committed offsets, for the partitions that have one."""
-        group = self._properties["group.id"]
-        request = ConsumerGroupTopicPartitions(group, [TopicPartition(*p) for p in partitions])
-        asked = self._admin.list_consumer_group_offsets([request], request_timeout=TIMEOUT_S)
-        offsets = (await _answers(asked))[group].topic_partitions
-        return {Partition(o.topic, o.partition): o.offset for o in offsets if o.offset >= 0}
+    async def is_compacted(self, topic: str) -> bool | None:
+        """None if the broker does not tell, as without the ACL DescribeConfigs."""
 
-    async def oldest_offsets(self, partitions: Collection[Partition]) -> dict[Partition, int]:
-        return await self._offsets(dict.fromkeys(partitions, _Spec.earliest()))
+        def describe(admin: Any) -> Awaitable[dict[Any, Any]]:
+            resource = _Resource(_Resource.Type.TOPIC, topic)
+            asked = admin.describe_configs([resource], request_timeout=TIMEOUT_S)
+            refusals = KafkaError.TOPIC_AUTHORIZATION_FAILED, _Code._UNSUPPORTED_FEATURE
+            return _answers(asked, *refusals)
+
+        for entries in (await self._hedged(describe)).values():
+            if (policy := entries.get("cleanup.policy")) is not None and policy.value is not None:
+                return "compact" in policy.value
+        return None
+
+    async def _hedged(self, ask: Callable[[Any], Awaitable[Answer]]) -> Answer:
+        """The first answer to a question, which new admin clients repeat while none comes.
+
+        A client sends each question to the broker that its last metadata named as the controller.
+        With KRaft that is a random broker, and for some seconds perhaps a lost one.
+        """
+        now_s = asyncio.get_running_loop().time
+        begun_s, asked = now_s(), dict[asyncio.Future[Answer], Any]()
+        try:
+            while (waited_s := now_s() - begun_s) < TIMEOUT_S:
+                if len(self._admins) == CLIENTS_MAX:
+                    self._discard(self._admins[1])
+                admin = self._admins[0] if self._admins and not asked else self._new_admin()
+                asked[question := asyncio.ensure_future(ask(admin))] = admin
+                question.add_done_callback(forget)
+                is_urgent = self._has_answered and len(asked) > 1 and waited_s < URGENT_S
+                answered = await _first_answered(asked, URGENT_HEDGE_S if is_urgent else HEDGE_S)
+                for each in self._admins:
+                    each.poll(0)  # calls the logger
+                if answered is not None:
+                    self._admins.sort(key=lambda each, best=asked[answered]: each is not best)
+                    self._failures.last, self._has_answered = "", True
+                    return answered.result()
+        finally:
+            self._discard(*self._admins[1:])
+        raise KafkaException(KafkaError(_Code._TIMED_OUT, self._why_silent()))
+
+    def _new_admin(self) -> Any:
+        own: Any = {"logger": self._failures, "log_level": 6}
+        self._admins.append(AdminClient({**self._properties, **own}))
+        return self._admins[-1]
+
+    def _why_silent(self) -> str:
+        reason = self._failures.last or f"no broker has answered for {TIMEOUT_S:.0f} s"
+        if self._has_answered or not _HUNG_UP.search(reason):
+            return reason
+        protocol = self._properties.get("security.protocol", "PLAINTEXT")
+        return f"{reason}; the broker may need another security.protocol than {protocol}"
+
+    async def offsets(self, partitions: Collection[Partition]) -> dict[Partition, Offsets]:
+        """The range of each partition, and the offset of the group."""
+
+        def ask(reader: Any) -> dict[Partition, Offsets]:
+            group = _by_partition(reader.committed([p.at(0) for p in partitions], TIMEOUT_S))
+            oldest, ends = _ranges(reader, partitions)
+            return {
+                p: Offsets(oldest[p], ends[p], group[p] if group[p] >= 0 else None)
+                for p in partitions
+            }
+
+        return await self._with_reader(ask, _UNCOMMITTED) if partitions else {}
 
     async def records_from(
-        self, offsets: Mapping[Partition, int]
+        self, offsets: Mapping[Partition, int], reads_aborted: bool = True
     ) -> dict[Partition, FetchedRecord]:
         """The first record of each partition at or after an offset; else the end."""
-        oldest = await self.oldest_offsets(offsets)
-        ends = await self._offsets(dict.fromkeys(offsets, _Spec.latest()))
-        starts = {p: max(oldest[p], min(offset, ends[p])) for p, offset in offsets.items()}
-        return await self._read(starts, lambda p, record: record.offset >= offsets[p])
+
+        def ask(reader: Any) -> dict[Partition, FetchedRecord]:
+            oldest, ends = _ranges(reader, offsets)
+            starts = {p: max(oldest[p], min(offset, ends[p])) for p, offset in offsets.items()}
+            return _read(reader, starts, lambda p, record: record.offset >= offsets[p])
+
+        isolation = _UNCOMMITTED if reads_aborted else {}
+        return await self._with_reader(ask, isolation) if offsets else {}
 
     async def records_after(
         self, times_ms: Mapping[Partition, int]
     ) -> dict[Partition, FetchedRecord]:
         """The first record of each partition that is newer than a time; else the end."""
-        near = await self._offsets({p: _Spec.for_timestamp(t + 1) for p, t in times_ms.items()})
-        ends = await self._offsets(dict.fromkeys(times_ms, _Spec.latest()))
-        starts = {p: ends[p] if offset < 0 else offset for p, offset in near.items()}
-        return await self._read(starts, lambda p, record: (record.timestamp_ms or 0) > times_ms[p])
 
-    async def _offsets(self, kinds: Mapping[Partition, object]) -> dict[Partition, int]:
-        if not kinds:
-            return {}
-        request = {TopicPartition(*partition): kind for partition, kind in kinds.items()}
-        answers = await _answers(self._admin.list_offsets(request, request_timeout=TIMEOUT_S))
-        return {Partition(p.topic, p.partition): answer.offset for p, answer in answers.items()}
+        def ask(reader: Any) -> dict[Partition, FetchedRecord]:
+            near = _offsets_at(reader, {p: time_ms + 1 for p, time_ms in times_ms.items()})
+            _, ends = _ranges(reader, times_ms)
+            starts = {p: ends[p] if offset < 0 else offset for p, offset in near.items()}
+            return _read(reader, starts, lambda p, record: (record.timestamp_ms or 0) > times_ms[p])
 
-    async def _read(
-        self, starts: Mapping[Partition, int], is_wanted: Callable[[Partition, FetchedRecord], bool]
-    ) -> dict[Partition, FetchedRecord]:
-        """Read each partition up to its first wanted record, without joining the group."""
-        found: dict[Partition, FetchedRecord] = {}
-        if not starts:
-            return found
-        with closing(Consumer({**self._properties, **_READER})) as reader:
-            reader.assign([partition.at(offset) for partition, offset in starts.items()])
-            while len(found) < len(starts):
-                partition, record = await _next_of(reader)
-                if partition not in found and (record.is_end or is_wanted(partition, record)):
-                    found[partition] = record
-                    reader.pause([TopicPartition(*partition)])
-        return found
+        return await self._with_reader(ask, _UNCOMMITTED) if times_ms else {}
+
+    async def _with_reader(self, ask: Callable[[Any], Answer], more: Mapping[str, str]) -> Answer:
+        """Ask a consumer that does not join the group. One thread creates, uses and closes it."""
+
+        def run() -> Answer:
+            with closing(Consumer({**self._properties, **_READER, **more})) as reader:
+                return ask(reader)
+
+        return await asyncio.to_thread(run)
 
 
 def is_end(message: Any) -> bool:
     """Whether the message only reports that the consumer has reached the end of a partition."""
     error = message.error()
-    return error is not None and error.code() == cast(Any, KafkaError)._PARTITION_EOF
+    return error is not None and error.code() == _Code._PARTITION_EOF
 
 
-async def _next_of(reader: Any) -> tuple[Partition, FetchedRecord]:
-    for _ in range(round(TIMEOUT_S / READ_PAUSE_S)):
-        if (message := reader.poll(0)) is None:
-            await asyncio.sleep(READ_PAUSE_S)
-            continue
-        partition = Partition(message.topic(), message.partition())
-        if is_end(message):
-            return partition, FetchedRecord(message.offset())
-        if message.error() is not None:
-            raise KafkaException(message.error())
-        checksum = checksum_of(message.key(), message.value())
-        return partition, FetchedRecord(message.offset(), message.timestamp()[1], checksum)
-    raise KafkaException(KafkaError(cast(Any, KafkaError)._TIMED_OUT, "no broker sends a record"))
+def _ranges(
+    reader: Any, partitions: Collection[Partition]
+) -> tuple[dict[Partition, int], dict[Partition, int]]:
+    """The oldest offsets, and the ends."""
+    return (
+        _offsets_at(reader, dict.fromkeys(partitions, OFFSET_BEGINNING)),
+        _offsets_at(reader, dict.fromkeys(partitions, OFFSET_END)),
+    )
 
 
-async def _answers(futures: Mapping[Any, Any], ignored_code: int | None = None) -> dict[Any, Any]:
-    """The results by key, except those that failed with the ignored code."""
+def _offsets_at(reader: Any, times_ms: Mapping[Partition, int]) -> dict[Partition, int]:
+    asked = [partition.at(time_ms) for partition, time_ms in times_ms.items()]
+    return _by_partition(reader.offsets_for_times(asked, TIMEOUT_S))
+
+
+def _by_partition(answers: list[Any]) -> dict[Partition, int]:
+    for each in answers:
+        if each.error is not None:
+            raise KafkaException(each.error)
+    return {Partition(each.topic, each.partition): each.offset for each in answers}
+
+
+def _read(
+    reader: Any,
+    starts: Mapping[Partition, int],
+    is_wanted: Callable[[Partition, FetchedRecord], bool],
+) -> dict[Partition, FetchedRecord]:
+    """Read each partition up to its first wanted record."""
+    found: dict[Partition, FetchedRecord] = {}
+    reader.assign([partition.at(offset) for partition, offset in starts.items()])
+    while len(found) < len(starts):
+        partition, record = _next_of(reader)
+        if partition not in found and (record.is_end or is_wanted(partition, record)):
+            found[partition] = record
+            reader.pause([TopicPartition(*partition)])
+    return found
+
+
+def _next_of(reader: Any) -> tuple[Partition, FetchedRecord]:
+    if (message := reader.poll(TIMEOUT_S)) is None:
+        raise KafkaException(KafkaError(_Code._TIMED_OUT, "no broker sends a record"))
+    partition = Partition(message.topic(), message.partition())
+    if is_end(message):
+        return partition, FetchedRecord(message.offset())
+    if message.error() is not None:
+        raise KafkaException(message.error())
+    checksum = checksum_of(message.key(), message.value())
+    return partition, FetchedRecord(message.offset(), message.timestamp()[1], checksum)
+
+
+async def _first_answered(
+    questions: Collection[asyncio.Future[Answer]], timeout_s: float
+) -> asyncio.Future[Answer] | None:
+    """A question that a broker has answered, perhaps with an error. None after the time."""
+    timer = asyncio.get_running_loop().create_future()
+    handle = asyncio.get_running_loop().call_later(timeout_s, timer.set_result, None)
+    try:
+        while True:
+            for each in questions:
+                if each.done() and not _has_code(each.exception(), *_UNREACHABLE):
+                    return each
+            if timer.done():
+                return None
+            waiting = [timer, *(each for each in questions if not each.done())]
+            await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        handle.cancel()
+
+
+def _has_code(error: object, *codes: int) -> bool:
+    return isinstance(error, KafkaException) and error.args[0].code() in codes
+
+
+async def _answers(futures: Mapping[Any, Any], *ignored_codes: int) -> dict[Any, Any]:
+    """The results by key, except those that failed with an ignored code."""
     waits = map(asyncio.wrap_future, futures.values())
     outcomes = await asyncio.gather(*waits, return_exceptions=True)
     answers: dict[Any, Any] = {}
     for key, outcome in zip(futures, outcomes, strict=True):
         if not isinstance(outcome, BaseException):
             answers[key] = outcome
-        elif not (isinstance(outcome, KafkaException) and outcome.args[0].code() == ignored_code):
+        elif not _has_code(outcome, *ignored_codes):
             raise outcome
     return answers

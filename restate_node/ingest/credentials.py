@@ -79,15 +79,21 @@ class ClientSettings:
 
 
 async def until_changed(
-    read: Callable[[], ClientSettings], known: ClientSettings
+    read: Callable[[], ClientSettings],
+    known: ClientSettings,
+    check: Callable[[Mapping[str, str]], None] | None = None,
 ) -> ClientSettings:
-    """Wait for other settings. Two polls must agree, because a file may be half written."""
+    """Wait for other settings. Two polls must agree, because a file may be half written. `check`
+    raises ValueError for properties that no client accepts.
+    """
     seen, problem = known, None
     while True:
         await asyncio.sleep(POLL_S)
         try:
             before, seen = seen, read()
             _check_successor(known, seen)
+            if check is not None and seen != known:
+                check(seen.properties)
         except (ValueError, OSError) as error:
             if problem != str(error):
                 logger.warning("file not reloaded; its last version stays", reason=str(error))

@@ -32,7 +32,7 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)
 
-PENDING_BYTES_MAX: Final = 16 * 1024 * 1024
+PENDING_BYTES_MAX: Final = 8 * 1024 * 1024
 """Above it, the consumer pauses the partition until a quarter is left. A pause discards what
 librdkafka has fetched ahead, so this limit is far above that amount.
 """
@@ -72,7 +72,9 @@ class PartitionConsumer:
         self._next_offset = 0
         self._is_paused = False
         self._wanted = resume_point.series
-        former = ProducerEpoch(resume_point.series.number - 1)
+        self._is_new = resume_point.is_new
+        self._passed_below = resume_point.passed_below
+        former = ProducerEpoch(resume_point.series.number - 1, resume_point.former_first_offset)
         self._begin(former if resume_point.is_former_unfinished else resume_point.series)
 
     @property
@@ -109,10 +111,13 @@ class PartitionConsumer:
         if is_end(message) or offset < self._series.first_offset:
             self._producer.pass_over(self._next_offset)
             return
+        if self._is_new:
+            self._is_new = False
+            self._series = self._wanted = ProducerEpoch(0, offset)
         try:
-            self._producer.send(self._call(message))
+            self._producer.send(self._call(message), message.value() or b"")
         except BadRecord as error:
-            if not self._context.skips_bad_records:
+            if not self._skips(offset):
                 await self.drained()
             self._reject(offset, str(error))
             self._producer.pass_over(self._next_offset)
@@ -133,18 +138,24 @@ class PartitionConsumer:
         self._task = context.spawn(self._producer.run(first_node=partition.number))
 
     def _call(self, message: Any) -> pb.IngestionInvocation:
+        """The call without its payload."""
         key, value, (_, timestamp_ms) = message.key(), message.value(), message.timestamp()
-        call = self._route.call(message.offset(), timestamp_ms, key, value, _headers(message))
+        call = self._route.call(message.offset(), timestamp_ms, key, None, _headers(message))
         if self._context.cluster.keeps_bookmarks:
             first, checksum = self._series.first_offset, checksum_of(key, value)
-            bookmark = Bookmark(self._topic_id, first, timestamp_ms, checksum)
+            pending = self._producer.first_pending
+            acknowledged_below = call.offset if pending is None else pending
+            bookmark = Bookmark(self._topic_id, first, timestamp_ms, checksum, acknowledged_below)
             call.bookmark = msgspec.msgpack.encode(bookmark)
         return call
+
+    def _skips(self, offset: int) -> bool:
+        return self._context.skips_bad_records or offset < self._passed_below
 
     def _reject(self, offset: int, reason: str) -> None:
         topic, number = self._partition
         text = f"{topic}, partition {number}, offset {offset}: {reason}"
-        if not self._context.skips_bad_records:
+        if not self._skips(offset):
             raise FatalIngestError(f"{text}; --skip-bad-records continues without such records")
         logger.warning("record skipped", reason=text)
 

@@ -16,7 +16,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import grpc
 import structlog
@@ -26,13 +26,28 @@ from restate_node.runtime.tasks import task_group
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH, exceeded_limit
 from restate_node.wire.pb import ingestion_pb2 as pb
+from restate_node.wire.service_values import varint
 
 logger = structlog.get_logger(__name__)
 
-Call: TypeAlias = "grpc.aio.StreamStreamCall[pb.IngestionRequest, pb.IngestionResponse]"
+Call: TypeAlias = "grpc.aio.StreamStreamCall[bytes, pb.IngestionResponse]"
 
 TURN_S: Final = 1.0
 _REJECTIONS: Final = (pb.ERROR_KIND_NOT_FOUND, pb.ERROR_KIND_BAD_REQUEST)
+RECORD_OVERHEAD_BYTES: Final = 200
+"""The memory of a queued record beside its bytes."""
+
+
+class _Record(NamedTuple):
+    """A queued record is encoded, because a protobuf object takes about 2 kB more."""
+
+    offset: int
+    window_bytes: int
+    request: bytes
+
+    @property
+    def memory_bytes(self) -> int:
+        return len(self.request) + RECORD_OVERHEAD_BYTES
 
 
 class Producer:
@@ -52,20 +67,28 @@ class Producer:
         self._start = start
         self._on_progress = on_progress
         self._on_too_large = on_too_large
-        self._unsent: deque[pb.IngestionInvocation] = deque()
-        self._unacknowledged: deque[pb.IngestionInvocation] = deque()
+        self._unsent: deque[_Record] = deque()
+        self._unacknowledged: deque[_Record] = deque()
         self._window_bytes = FIRST_WINDOW_BYTES
         self._may_write = asyncio.Event()
         self._is_yielding = False
         self._failures = 0
         self._end = 0
         self.pending_bytes = 0
+        """The memory of the records that are not acknowledged."""
 
-    def send(self, record: pb.IngestionInvocation) -> None:
-        """Queue a record. Offsets MUST rise."""
-        self._unsent.append(record)
+    @property
+    def first_pending(self) -> int | None:
+        """The lowest offset that is not acknowledged."""
+        pending = self._unacknowledged or self._unsent
+        return pending[0].offset if pending else None
+
+    def send(self, record: pb.IngestionInvocation, payload: bytes = b"") -> None:
+        """Queue a record. Offsets MUST rise. A `payload` beside the record is copied only once."""
+        queued = _Record(record.offset, *_encoded(record, payload))
+        self._unsent.append(queued)
         self._end = record.offset + 1
-        self.pending_bytes += record.ByteSize()
+        self.pending_bytes += queued.memory_bytes
         self._may_write.set()
 
     def pass_over(self, end: int) -> None:
@@ -100,9 +123,9 @@ class Producer:
 
     async def _stream(self, channel: grpc.aio.Channel) -> str | None:
         """Returns why the stream has failed, or None. Raises FatalIngestError, in a group."""
-        encode, decode = pb.IngestionRequest.SerializeToString, pb.IngestionResponse.FromString
+        decode = pb.IngestionResponse.FromString
         headers = self._cluster.headers()
-        call: Call = channel.stream_stream(PATH, encode, decode)(metadata=headers)
+        call: Call = channel.stream_stream(PATH, _unchanged, decode)(metadata=headers)
         self._window_bytes, self._is_yielding = FIRST_WINDOW_BYTES, False
         async with task_group() as group:
             writing = group.create_task(self._write(call))
@@ -122,7 +145,7 @@ class Producer:
         """The reader reports the end of the call."""
         now_s = asyncio.get_running_loop().time
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
-            await call.write(pb.IngestionRequest(start=self._start))
+            await call.write(pb.IngestionRequest(start=self._start).SerializeToString())
             turn_ends_s = now_s() + TURN_S
             while True:
                 await self._write_window(call)
@@ -142,8 +165,8 @@ class Producer:
                 return
             record = self._unsent.popleft()
             self._unacknowledged.append(record)
-            self._window_bytes -= record.ByteSize()
-            await call.write(pb.IngestionRequest(invocation=record))
+            self._window_bytes -= record.window_bytes
+            await call.write(record.request)
 
     async def _read(self, call: Call) -> str | None:
         async for response in call:
@@ -167,7 +190,7 @@ class Producer:
         # The node has not decoded the record, but it has acknowledged all records before it.
         if self._unacknowledged and self._on_too_large is not None:
             record = self._unacknowledged[0]
-            if pb.IngestionRequest(invocation=record).ByteSize() > bytes_max:
+            if len(record.request) > bytes_max:
                 self._on_too_large(record.offset, text)
                 self._acknowledge(record.offset)
                 return None
@@ -175,10 +198,28 @@ class Producer:
 
     def _acknowledge(self, offset: int) -> None:
         while self._unacknowledged and self._unacknowledged[0].offset <= offset:
-            self.pending_bytes -= self._unacknowledged.popleft().ByteSize()
+            self.pending_bytes -= self._unacknowledged.popleft().memory_bytes
         self._failures = 0
         self._report()
 
     def _report(self) -> None:
-        pending = self._unacknowledged or self._unsent
-        self._on_progress(pending[0].offset if pending else self._end)
+        pending = self.first_pending
+        self._on_progress(self._end if pending is None else pending)
+
+
+def _unchanged(request: bytes) -> bytes:
+    return request
+
+
+def _encoded(record: pb.IngestionInvocation, payload: bytes) -> tuple[int, bytes]:
+    """The size of the record, and its request. protobuf would hold four copies of the payload."""
+    fields = record.SerializeToString()
+    if payload:
+        fields += _field_head(pb.IngestionInvocation.PAYLOAD_FIELD_NUMBER, len(payload))
+    size = len(fields) + len(payload)
+    head = _field_head(pb.IngestionRequest.INVOCATION_FIELD_NUMBER, size)
+    return size, b"".join((head, fields, payload))
+
+
+def _field_head(number: int, length: int) -> bytes:
+    return varint(number << 3 | 2) + varint(length)

@@ -13,6 +13,11 @@ the group may be lost in the same event, so only the cluster can remember what i
 
 A *series* is a stretch of records with unique offsets. Each series is a producer of its own.
 
+The cluster has each record from the first offset of a series up to the last round, which a crash
+may have left incomplete. So a consumer may repeat any record of the series, but no earlier one: a
+partition of the cluster that has no record of the producer would run it. `resume_offset` keeps
+within that range.
+
 Driven by `ingest.resume_points`.
 """
 
@@ -37,6 +42,10 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
     """Where its series begins."""
     timestamp_ms: int
     checksum: int
+    acknowledged_below: int | None = None
+    """The cluster had all earlier records of the series when this one was queued. None up to
+    release 0.7.0, which also wrote 0 as the first offset of series 0, wherever that began.
+    """
 
 
 def checksum_of(key: bytes | None, value: bytes | None) -> int:
@@ -70,6 +79,24 @@ class LastDelivered:
     def series(self) -> ProducerEpoch:
         return ProducerEpoch(self.series_number, self.bookmark.first_offset if self.bookmark else 0)
 
+    @property
+    def knows_first_offset(self) -> bool:
+        is_current = self.bookmark is not None and self.bookmark.acknowledged_below is not None
+        return is_current or self.series != ProducerEpoch()
+
+
+@dataclass(frozen=True, slots=True)
+class Offsets:
+    """What Kafka reports about a partition."""
+
+    oldest: int
+    end: int
+    group: int | None
+
+    @property
+    def is_group_valid(self) -> bool:
+        return self.group is not None and self.oldest <= self.group <= self.end
+
 
 @dataclass(frozen=True, slots=True)
 class FetchedRecord:
@@ -97,16 +124,39 @@ class LogContinuity(Enum):
 
 
 def decide(
-    delivered: LastDelivered, topic_id: int, found: FetchedRecord, has_group_offset: bool
+    delivered: LastDelivered,
+    topic_id: int,
+    found: FetchedRecord,
+    has_group_offset: bool,
+    may_be_removed: bool = True,
 ) -> LogContinuity:
-    """`found` is the first record from the delivered offset on, or else the end."""
+    """`found` is the first record from the delivered offset on, or else the end. `may_be_removed`
+    says whether retention or compaction explains a gap there. Else a transaction's marker does.
+    """
     offset, bookmark = delivered.offset, delivered.bookmark
     if bookmark and found == FetchedRecord(offset, bookmark.timestamp_ms, bookmark.checksum):
         return LogContinuity.SAME_LOG
     if delivered.topic_id != topic_id and NO_TOPIC_ID not in (delivered.topic_id, topic_id):
         return LogContinuity.NEW_TOPIC
     # Retention or compaction has removed the record. The cluster drops nothing that follows it.
-    is_removed = found.offset > offset
+    is_removed = found.offset > offset and may_be_removed
     if not is_removed and (bookmark or found.is_end):
         return LogContinuity.REWRITTEN
     return LogContinuity.SAME_LOG if bookmark or has_group_offset else LogContinuity.UNCERTAIN
+
+
+def resume_offset(delivered: LastDelivered, offsets: Offsets, following: int) -> int | None:
+    """Where the same log continues. None if only an operator can know.
+
+    `following` is the offset of the first record after the delivered one, or any offset between the
+    two. The group's offset counts only if it skips no record and repeats none before the series.
+    """
+    group, bookmark = offsets.group, delivered.bookmark
+    if group is not None and group > delivered.offset:
+        return max(offsets.oldest, min(group, following))
+    if not delivered.knows_first_offset and max(group or 0, offsets.oldest) < delivered.offset:
+        # A reset to the earliest offset may lead to records from before the series.
+        return group if group is not None and group > offsets.oldest else None
+    if group is None:
+        group = (bookmark and bookmark.acknowledged_below) or 0
+    return max(offsets.oldest, delivered.series.first_offset, group)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 _ENTRY: Final = re.compile(r"([\w.-]+)(?:\s*[=:]\s*|\s+)(.*)", re.ASCII | re.DOTALL)
@@ -23,6 +23,12 @@ _ONLY_FOR_JAVA: Final = re.compile(
     r"(key|value)\.(de)?serializer|max\.poll\.records|(schema\.registry|basic\.auth)\..*"
 )
 """These configure parts of a Java program that `restate-ingest` does not have."""
+_PEM_TEXTS: Final = {
+    "ssl.truststore.certificates": "ssl.ca.pem",
+    "ssl.keystore.certificate.chain": "ssl.certificate.pem",
+    "ssl.keystore.key": "ssl.key.pem",
+}
+_HOST_CHECK: Final = "ssl.endpoint.identification.algorithm"
 
 
 def parse_properties(content: bytes) -> list[tuple[str, str]]:
@@ -38,6 +44,30 @@ def parse_properties(content: bytes) -> list[tuple[str, str]]:
             properties += _login(value, number)
         elif not _ONLY_FOR_JAVA.fullmatch(name):
             properties.append((name, value))
+    return properties
+
+
+def for_librdkafka(entries: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Translate Java's properties for TLS. The last entry of a name counts. Raises ValueError."""
+    properties = {_PEM_TEXTS.get(name, name): value for name, value in entries}
+    if properties.get(_HOST_CHECK) == "":
+        properties[_HOST_CHECK] = "none"
+    kind = properties.pop("ssl.truststore.type", "").upper()
+    if (path := properties.pop("ssl.truststore.location", None)) is not None:
+        if kind != "PEM":
+            raise ValueError(
+                "ssl.truststore.location works only with ssl.truststore.type=PEM: "
+                "export the CAs as PEM, and name that file in ssl.ca.location"
+            )
+        properties.setdefault("ssl.ca.location", path)
+    kind = properties.pop("ssl.keystore.type", "PKCS12").upper()
+    if kind != "PKCS12" and (path := properties.pop("ssl.keystore.location", None)) is not None:
+        if kind != "PEM":
+            raise ValueError(
+                f"ssl.keystore.type={kind} does not work: convert the keystore to PKCS12, "
+                "or name PEM files in ssl.certificate.location and ssl.key.location"
+            )
+        properties = {"ssl.certificate.location": path, "ssl.key.location": path, **properties}
     return properties
 
 
@@ -93,9 +123,10 @@ def _login(jaas: str, number: int) -> list[tuple[str, str]]:
         name: re.sub(r"\\(.)", r"\1", quoted) or bare
         for name, _, quoted, bare in _JAAS_OPTION.findall(jaas)
     }
+    options.pop("serviceName", None)  # Only Kerberos reads it, also in Java.
     if not _PASSWORD_LOGIN.match(jaas) or options.keys() != {"username", "password"}:
         raise ValueError(
             f"line {number}: sasl.jaas.config works only with a username and a password: "
-            "use the sasl properties of librdkafka"
+            "use librdkafka's sasl.kerberos.* or sasl.oauthbearer.* properties"
         )
     return [(f"sasl.{name}", value) for name, value in options.items()]

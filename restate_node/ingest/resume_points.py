@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
 
 import msgspec
 import structlog
@@ -16,13 +18,33 @@ from restate_node.ingest.brokers import BrokerClient, Partition, Topic
 from restate_node.ingest.cluster import FatalIngestError, IngressConnections
 from restate_node.ingest.producer_epochs import (
     Bookmark,
+    FetchedRecord,
     LastDelivered,
     LogContinuity,
+    Offsets,
     ProducerEpoch,
     decide,
+    resume_offset,
 )
 
 logger = structlog.get_logger(__name__)
+
+RESET_ADVICE: Final = "reset the group's offset, or set auto.offset.reset=earliest"
+
+
+class OffsetReset(Enum):
+    """The meaning of `auto.offset.reset`."""
+
+    EARLIEST = auto()
+    LATEST = auto()
+    ERROR = auto()
+
+    @staticmethod
+    def named(value: str) -> OffsetReset:
+        """librdkafka has several names for each."""
+        if value.lower() in ("latest", "largest", "end"):
+            return OffsetReset.LATEST
+        return OffsetReset.ERROR if value.lower() == "error" else OffsetReset.EARLIEST
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,9 +53,14 @@ class ResumePoint:
 
     series: ProducerEpoch
     seek_to: int | None = None
-    """Replaces the group's offset, which belongs to a former series."""
+    """Replaces the group's offset."""
     is_former_unfinished: bool = False
     """Whether records below the series may be undelivered. They belong to the series before it."""
+    former_first_offset: int = 0
+    is_new: bool = False
+    """Whether the partition has never delivered a record. Its first record begins the series."""
+    passed_below: int = 0
+    """The group had passed the offsets below this one, so a bad record there stops nothing."""
 
 
 class ResumePointResolver:
@@ -46,10 +73,15 @@ class ResumePointResolver:
         prefix: str,
         new_from: Mapping[Partition, int],
         first_topics: Mapping[str, Topic],
+        reset: OffsetReset = OffsetReset.EARLIEST,
+        hidden_policies: set[str] | None = None,
     ) -> None:
         """`new_from` has the decisions of an operator: the first new offset of each partition.
-        `first_topics` has the topics as they were when the program started.
+        `first_topics` has the topics as they were when the program started. `hidden_policies`
+        collects the topics about which the program has warned.
         """
+        self._reset = reset
+        self._hidden_policies = set[str]() if hidden_policies is None else hidden_policies
         self._first_topics = first_topics
         self._brokers = brokers
         self._cluster = cluster
@@ -65,33 +97,94 @@ class ResumePointResolver:
         """Decide where each partition continues. Raises FatalIngestError if an operator must
         decide, and KafkaException.
         """
-        resume_points = dict.fromkeys(partitions, ResumePoint(ProducerEpoch()))
-        if not (delivered := await self._delivered(partitions)):
-            return resume_points
-        offsets = await self._brokers.group_offsets(delivered)
-        oldest = await self._brokers.oldest_offsets(delivered)
+        delivered = await self._delivered(partitions)
         found = await self._brokers.records_from({p: last.offset for p, last in delivered.items()})
-        undecided: dict[Partition, LogContinuity] = {}
+        # After the records, so that the oldest offset explains what retention removed meanwhile.
+        asked = partitions if self._reset is OffsetReset.LATEST else delivered
+        offsets = await self._brokers.offsets(asked)
+        points = {p: _first_start(offsets.get(p)) for p in partitions if p not in delivered}
+        verdicts = {
+            p: await self._verdict(p, last, topics[p.topic], found[p], offsets[p])
+            for p, last in delivered.items()
+        }
+        same = {p: last for p, last in delivered.items() if verdicts[p] is LogContinuity.SAME_LOG}
+        ahead = {
+            p: n for p, last in same.items() if (offsets[p].group or 0) > (n := last.offset + 1)
+        }
+        later = await self._brokers.records_from(ahead, reads_aborted=False)
         for partition, last in delivered.items():
-            offset, following = offsets.get(partition), last.series_number + 1
-            verdict = decide(last, topics[partition.topic].id, found[partition], offset is not None)
-            if verdict is LogContinuity.SAME_LOG:
-                resume_points[partition] = ResumePoint(last.series)
-                _report_removed(partition, max(offset or 0, last.offset + 1), oldest[partition])
-            elif verdict is LogContinuity.NEW_TOPIC:
-                logger.warning("topic was created again", partition=str(partition))
-                resume_points[partition] = ResumePoint(ProducerEpoch(following), oldest[partition])
-            elif (first := self._new_from.get(partition)) is not None:
-                logger.warning("offsets begin again", partition=str(partition), offset=first)
-                start = max(oldest[partition], min(offset or 0, first))
-                resume_points[partition] = ResumePoint(
-                    ProducerEpoch(following, first), start, start < first
-                )
+            if partition in same:
+                point = self._continued(partition, last, offsets[partition], later.get(partition))
             else:
-                undecided[partition] = verdict
-        if undecided:
-            raise FatalIngestError(await self._advice(undecided, delivered, oldest))
-        return resume_points
+                point = self._next_series(partition, last, offsets[partition], verdicts[partition])
+            if point is not None:
+                points[partition] = point
+        if undecided := {p: verdict for p, verdict in verdicts.items() if p not in points}:
+            raise FatalIngestError(await self._advice(undecided, delivered, offsets))
+        return points
+
+    async def _verdict(
+        self,
+        partition: Partition,
+        last: LastDelivered,
+        topic: Topic,
+        found: FetchedRecord,
+        offsets: Offsets,
+    ) -> LogContinuity:
+        has_gap = offsets.oldest <= last.offset < found.offset
+        may_be_removed = not has_gap or await self._may_be_compacted(partition.topic)
+        return decide(last, topic.id, found, offsets.group is not None, may_be_removed)
+
+    async def _may_be_compacted(self, topic: str) -> bool:
+        is_compacted = await self._brokers.is_compacted(topic)
+        if is_compacted is None and topic not in self._hidden_policies:
+            self._hidden_policies.add(topic)
+            logger.warning(
+                "cleanup.policy is hidden; assuming that compaction removed the last record",
+                topic=topic,
+                remedy="allow DescribeConfigs on the topic",
+            )
+        return is_compacted is not False
+
+    def _continued(
+        self,
+        partition: Partition,
+        last: LastDelivered,
+        offsets: Offsets,
+        later: FetchedRecord | None,
+    ) -> ResumePoint | None:
+        """`later` follows the last record. It was read only if the group's offset is ahead."""
+        name, group = str(partition), offsets.group
+        if self._reset is OffsetReset.ERROR and not offsets.is_group_valid:
+            raise FatalIngestError(f"{partition}: the group has no valid offset; {RESET_ADVICE}")
+        start = resume_offset(last, offsets, later.offset if later else last.offset + 1)
+        if start is None:
+            if (start := self._new_from.get(partition)) is None:
+                return None
+            start = min(max(offsets.oldest, start), offsets.end)
+        elif not last.knows_first_offset and start < last.offset:
+            logger.warning("repeating from the group's offset", partition=name, offset=start)
+        _report_removed(partition, max(group or 0, last.offset + 1), offsets.oldest)
+        if group is None or start < group:
+            logger.warning("resuming at the bookmark", partition=name, offset=start, group=group)
+        series = last.series if last.knows_first_offset else ProducerEpoch(0, start)
+        passed = group if group is not None and offsets.is_group_valid else 0
+        return ResumePoint(series, None if start == group else start, passed_below=passed)
+
+    def _next_series(
+        self, partition: Partition, last: LastDelivered, offsets: Offsets, verdict: LogContinuity
+    ) -> ResumePoint | None:
+        number = last.series_number + 1
+        if verdict is LogContinuity.NEW_TOPIC:
+            hint = "if another Kafka cluster has the same id, give each cluster its own --group"
+            logger.warning("topic was created again", partition=str(partition), hint=hint)
+            return ResumePoint(ProducerEpoch(number), offsets.oldest)
+        if (first := self._new_from.get(partition)) is None:
+            return None
+        logger.warning("offsets begin again", partition=str(partition), offset=first)
+        former_first = last.series.first_offset
+        start = max(offsets.oldest, min(max(offsets.group or 0, former_first), first))
+        return ResumePoint(ProducerEpoch(number, first), start, start < first, former_first)
 
     async def _delivered(self, partitions: Sequence[Partition]) -> dict[Partition, LastDelivered]:
         """The last record of the last series. A series follows only one that has a record."""
@@ -116,28 +209,43 @@ class ResumePointResolver:
         self,
         undecided: Mapping[Partition, LogContinuity],
         delivered: Mapping[Partition, LastDelivered],
-        oldest: Mapping[Partition, int],
+        offsets: Mapping[Partition, Offsets],
     ) -> str:
         """Timestamps come from producers, so they are good for advice and not for a decision."""
-        times_ms = {p: mark.timestamp_ms for p in undecided if (mark := delivered[p].bookmark)}
+        same = {p for p, verdict in undecided.items() if verdict is LogContinuity.SAME_LOG}
+        marks = {p: delivered[p].bookmark for p in undecided.keys() - same}
+        times_ms = {p: mark.timestamp_ms for p, mark in marks.items() if mark}
         newer = await self._brokers.records_after(times_ms)
-        firsts = {
-            p: min(newer[p].offset, delivered[p].offset) if p in newer else oldest[p]
-            for p in sorted(undecided)
-        }
+        firsts = {p: offsets[p].oldest for p in sorted(undecided)}
+        firsts |= {p: min(record.offset, delivered[p].offset) for p, record in newer.items()}
+        firsts |= {p: delivered[p].offset + 1 for p in same}
         options = " ".join(f"--new-from {p}={offset}" for p, offset in firsts.items())
         partition = next(iter(firsts))
-        last = f"{partition} was delivered up to offset {delivered[partition].offset}"
+        offset = delivered[partition].offset
+        last = f"{partition} was delivered up to offset {offset}"
+        if partition in same:
+            return (
+                f"{last} by an earlier release, which did not store where it began, and the "
+                "group's offset is lost or reset. If that release crashed or the cluster was "
+                "restored, lower the proposed offset, at most to where the group began. To "
+                f"continue after that record, start once with {options}"
+            )
         if undecided[partition] is LogContinuity.UNCERTAIN:
             return (
-                f"{last}, but the group has no offset. If the topic is the same, reset the group's "
-                f"offsets to the earliest; if it was created again, start once with {options}"
+                f"{last}, but the group has no offset. If the topic is the same, set the group's "
+                f"offset to {offset + 1}; if it was created again, start once with {options}"
             )
         which = "first newer record" if partition in newer else "oldest record"
         return (
             f"{last}, but Kafka has lost that record and uses its offset again. "
             f"To deliver from the {which} on, start once with {options}"
         )
+
+
+def _first_start(offsets: Offsets | None) -> ResumePoint:
+    """For a partition that has never delivered a record. Only `latest` needs the offsets."""
+    seek_to = None if offsets is None or offsets.is_group_valid else offsets.end
+    return ResumePoint(ProducerEpoch(), seek_to, is_new=True)
 
 
 def _report_removed(partition: Partition, next_offset: int, oldest_offset: int) -> None:

@@ -10,9 +10,11 @@ from restate_node.ingest.producer_epochs import (
     FetchedRecord,
     LastDelivered,
     LogContinuity,
+    Offsets,
     ProducerEpoch,
     checksum_of,
     decide,
+    resume_offset,
 )
 
 OLD, NEW = 1, 2
@@ -79,3 +81,47 @@ def test_what_clusters_store_stays_the_same() -> None:
     """Goal: a new release knows the producers and bookmarks of this one. How: fixed values."""
     assert [ProducerEpoch(number).producer_id("p") for number in (0, 1)] == ["p", "p#1"]
     assert checksum_of(b"1234", b"56789") == 0xCBF43926
+
+
+def test_a_gap_that_nothing_explains() -> None:
+    """Goal: a marker at the last offset is a cut log. How: the topic is not compacted."""
+    delivered = LastDelivered(0, 9, OLD, Bookmark(OLD, 0, 500, 77))
+    assert decide(delivered, OLD, LATER, True, may_be_removed=False) is LogContinuity.REWRITTEN
+
+
+CURRENT = Bookmark(OLD, 20, 500, 77, acknowledged_below=45)
+FORMER = Bookmark(OLD, 0, 500, 77)
+
+
+@pytest.mark.parametrize(
+    ("bookmark", "oldest", "group", "following", "expected"),
+    [
+        (CURRENT, 0, 51, 51, 51),
+        (CURRENT, 0, 30, 51, 30),  # a crash, or a reset after a restore
+        (CURRENT, 0, 0, 51, 20),
+        (CURRENT, 0, None, 51, 45),
+        (CURRENT, 48, None, 51, 48),
+        (CURRENT, 60, 51, 51, 60),
+        (CURRENT, 0, 53, 53, 53),  # markers
+        (CURRENT, 0, 70, 53, 53),  # the group has passed records
+        (CURRENT, 0, 200, 100, 100),  # the group is beyond the end
+        (FORMER, 0, 51, 51, 51),
+        (FORMER, 0, 30, 51, 30),
+        (FORMER, 0, 70, 51, 51),
+        (FORMER, 0, 0, 51, None),
+        (FORMER, 10, 5, 51, None),
+        (FORMER, 0, None, 51, None),
+        (FORMER, 50, None, 51, 50),
+        (FORMER, 60, None, 51, 60),
+        (None, 0, 0, 51, None),
+        (Bookmark(OLD, 20, 500, 77), 0, None, 51, 20),  # after a rollback
+    ],
+)
+def test_where_a_log_continues(
+    bookmark: Bookmark | None, oldest: int, group: int | None, following: int, expected: int | None
+) -> None:
+    """Goal: no skipped record, none before the series, and no guess. How: a table, in which the
+    last delivered offset is 50.
+    """
+    delivered = LastDelivered(0, 50, OLD, bookmark)
+    assert resume_offset(delivered, Offsets(oldest, 100, group), following) == expected

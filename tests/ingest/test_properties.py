@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.ingest.properties import parse_properties
+from restate_node.ingest.properties import for_librdkafka, parse_properties
 
 LOGIN = "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required"
 
@@ -53,3 +53,37 @@ def test_an_error_names_the_line(line: str) -> None:
     with pytest.raises(ValueError, match=r"^line 2: ") as raised:
         parse_properties(f"a=1\n{line}".encode())
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("java", "expected"),
+    [
+        ("truststore.type=PEM truststore.location=ca", "ca.location=ca"),
+        ("truststore.type=PEM truststore.certificates=text", "ca.pem=text"),
+        ("keystore.type=PEM keystore.location=own", "certificate.location=own key.location=own"),
+        ("keystore.key=a keystore.certificate.chain=b", "key.pem=a certificate.pem=b"),
+        ("keystore.type=PKCS12 keystore.location=own", "keystore.location=own"),
+        ("endpoint.identification.algorithm=", "endpoint.identification.algorithm=none"),
+        ("endpoint.identification.algorithm=https", "endpoint.identification.algorithm=https"),
+    ],
+)
+def test_javas_names_for_tls(java: str, expected: str) -> None:
+    """Goal: they work where librdkafka has their meaning. How: a table, without `ssl.`."""
+    assert for_librdkafka(tls_entries(java)) == dict(tls_entries(expected))
+
+
+@pytest.mark.parametrize(
+    ("java", "replacement"),
+    [
+        ("truststore.location=ca.jks", "ssl.ca.location"),
+        ("keystore.type=JKS keystore.location=own.jks", "PKCS12"),
+    ],
+)
+def test_stores_that_only_java_reads(java: str, replacement: str) -> None:
+    """Goal: the refusal names the replacement. How: a table."""
+    with pytest.raises(ValueError, match=replacement):
+        for_librdkafka(tls_entries(java))
+
+
+def tls_entries(text: str) -> list[tuple[str, str]]:
+    return parse_properties("\n".join(f"ssl.{entry}" for entry in text.split()).encode())

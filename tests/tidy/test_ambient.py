@@ -13,6 +13,8 @@ from tests.tidy.sources import dotted, imported, nodes, of_package
 TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to_thread)$")
 TASK_EXCEPTIONS = {
     "restate_node/dev/process_group.py": "a thread waits for a process, which the block ends",
+    "restate_node/ingest/brokers.py": "questions to Kafka, which end with their client",
+    "restate_node/ingest/kafka.py": "a thread closes a consumer; the program's end waits for it",
     "restate_node/runtime/tasks.py": "the task center itself",
     "restate_node/runtime/real/sockets/listener.py": "the opening of a connection, owned by it",
     "restate_node/runtime/real/http/connection_manager.py": "the server owns its requests",
