@@ -58,7 +58,8 @@ def python_with(release: str, directory: Path, *arguments: str | Path) -> str:
     done = subprocess.run(
         [sys.executable, *arguments],
         cwd=directory,
-        env={**os.environ, "PYTHONPATH": str(sdk)},
+        # The tests of a feature that this SDK lacks must skip themselves, also in the CI.
+        env={**os.environ, "PYTHONPATH": str(sdk), "CI": ""},
         capture_output=True,
         text=True,
         timeout=WITHIN_S,
