@@ -3,7 +3,7 @@
 
     append ─▶ Sequencer ─ group ─▶ AppendWave ─ SendStore ─▶ fabric ─▶ log servers
                  ▲                     ▲─────────── replies ──────────────┘
-                 └──── committed ──────┘ ─▶ callbacks, known tail, Release when idle
+                 └──── committed ──────┘ ─▶ callbacks, known tail, TailUpdate when idle
 
 A batch leaves at once, because its appender has already joined the appends of one turn of the loop.
 While enough groups are in flight, batches wait in the window (see `SequencerOptions`), which is the

@@ -148,7 +148,7 @@ class RocksStore:
     ) -> None:
         """Open or create; blocks for a few fsyncs. Raises StoreError, StoreLocked.
 
-        `place_of` says where a path of the port is; `synced` is called, on a thread, after each
+        `local_path` says where a path of the port is; `synced` is called on a thread after each
         sync of the log.
         """
         assert 0 < len(options.families) <= FAMILIES_MAX, options.families
