@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from restate_node.roles.admin.rest.schema_references import relocated
 from restate_node.roles.admin.rest.views import input_content_type
 from restate_node.types.execution.schema import Body, Handler, NoBody, Service
 from restate_node.types.execution.targets import TargetKind
@@ -208,7 +209,7 @@ def _handler_schemas(handler: Handler) -> dict[str, Any]:
         schemas[_input_name(handler)] = _input_schema(handler)
     if handler.output.json_schema is not None:
         schemas[_output_name(handler)] = handler.output.json_schema
-    return schemas
+    return {name: relocated(schema, _schema(name)["$ref"]) for name, schema in schemas.items()}
 
 
 def _input_schema(handler: Handler) -> Any:
