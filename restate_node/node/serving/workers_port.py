@@ -2,6 +2,7 @@
 
 first bytes ─┬─ `MAGIC`               ─▶ a link
              ├─ SETTINGS of HTTP/2    ─▶ a tunnel: the worker is the server, and speaks first
+             ├─ none for a second     ─▶ a tunnel whose worker waits for the node, as Go's does
              ├─ GET                   ─▶ a link within a WebSocket, if it is that upgrade
              └─ anything else         ─▶ one line that names the right port
 """
@@ -26,6 +27,7 @@ from restate_node.runtime.real.sockets.tls import ServerTls
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.workers.link import MAGIC
 
+SPEAK_FIRST_AFTER_MS: Final = 1000
 FILES_PART: Final = 3
 """Workers may use a third of the open files."""
 WRONG_PORT: Final = b"this is the port for workers: send calls to the ingress port\n"
@@ -34,10 +36,11 @@ WRONG_PORT: Final = b"this is the port for workers: send calls to the ingress po
 async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | None) -> None:
     """Open the port of a node that is ready. Returns when it listens."""
     port = WorkersPort(node, min(CLIENTS_MAX, open_files_max() // FILES_PART))
-    options = MultiplexerOptions(unidentified_max=UNAUTHENTICATED_MAX)
+    options = MultiplexerOptions(UNAUTHENTICATED_MAX, speak_first_after_ms=SPEAK_FIRST_AFTER_MS)
+    accept_link = partial(_accept_link, port)
     accept_other = partial(_accept_other, TunnelContext(port))
     multiplexer = PortMultiplexer(
-        address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls
+        address, accept_link, accept_other, options, MAGIC, tls=tls, on_lost=port.log_early_end
     )
     node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
     node.tasks.spawn(TaskKind.INGRESS, "workers port", multiplexer.run())
@@ -59,7 +62,8 @@ def _accept_other(
         pipe = WebSocketPipe(transport, link, _wrong_port(head))
         pipe.data_received(head)
         return pipe
-    if head[0] != 0 or head[3] != FrameType.SETTINGS:
+    if head and (head[0] != 0 or head[3] != FrameType.SETTINGS):
+        tunnels.port.log_early_end(transport.get_extra_info("peername")[0], "it is no worker")
         transport.write(_wrong_port(head))
         transport.close()
         return asyncio.Protocol()

@@ -54,6 +54,7 @@ class LinkHandler:
         self._credentials = Credentials(address, None)
         self._joining: JoinRequest | None = None
         self._has_asked = False
+        self.unanswered_address: str | None = address
         self._session: LinkSession | None = None
         self.link = LinkConnection(self._on_request)
         self._stalls = StallDetector(self.link, port.node.workers.local.offer)
@@ -114,6 +115,7 @@ class LinkHandler:
         credentials.authorization = dict(stream.head[2]).get("authorization")
         try:
             body = await stream.receive_all(JOIN_BYTES_MAX)
+            self.unanswered_address = None
             port.admission.identify(credentials)
             self._joining = msgspec.json.decode(body, type=JoinRequest)
             if not self.link.is_open:

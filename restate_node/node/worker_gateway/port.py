@@ -12,6 +12,7 @@ running steps may end first.
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import Final, Protocol
 
 import structlog
@@ -37,12 +38,18 @@ AUTH_TICKS_MAX: Final = 5
 CLIENTS_MAX: Final = 10_000
 UNSENT_BYTES_MAX: Final = 256 * 1024 * 1024
 NAME_CHARACTERS_MAX: Final = 128
+EARLY_END_LOG_INTERVAL_S: Final = 60.0
 MOVE_S_MAX: Final = 60.0
 """How long steps may go on at a node that is cut off."""
 
 
 class ConnectionHandler(Protocol):
     """One connection."""
+
+    @property
+    def unanswered_address(self) -> str | None:
+        """The client's address, until the node has accepted or refused its credentials."""
+        ...
 
     @property
     def worker(self) -> Worker | None:
@@ -77,6 +84,23 @@ class WorkersPort:
         self._clients: dict[ConnectionHandler, None] = {}
         self._moving: set[ConnectionHandler] = set()
         self._is_stopping = False
+        self._early_ends = 0
+        self._early_end_logged_s = -math.inf
+
+    def log_early_end(self, address: str, reason: str) -> None:
+        """Log a connection that has ended before its handshake. `count` includes those since the
+        last such line. It is no warning, because health checks of load balancers do the same.
+        """
+        self._early_ends += 1
+        now_s = self.node.clock.monotonic()
+        if now_s - self._early_end_logged_s >= EARLY_END_LOG_INTERVAL_S:
+            count, self._early_ends, self._early_end_logged_s = self._early_ends, 0, now_s
+            logger.info(
+                "connection to the workers' port ended before its handshake",
+                address=address,
+                reason=reason,
+                count=count,
+            )
 
     def receive(self, connection: ConnectionHandler) -> None:
         """Count a new connection. With one too many, the oldest unauthenticated connection is
@@ -95,7 +119,7 @@ class WorkersPort:
         if len(self._clients) >= self._clients_max:
             text = f"this node has {self._clients_max} workers: add nodes, or raise `ulimit -n`"
             raise AdmissionError(NOT_NOW, text)
-        self.forget(client)
+        self._remove(client)
         self._clients[client] = None
 
     def add_worker(self, client: ConnectionHandler, worker: Worker) -> None:
@@ -114,6 +138,13 @@ class WorkersPort:
 
     def forget(self, client: ConnectionHandler) -> None:
         """Its connection has ended. Idempotent."""
+        address = client.unanswered_address
+        if client in self._ticks and address is not None and not self._is_stopping:
+            is_late = self._ticks[client] > AUTH_TICKS_MAX
+            self.log_early_end(address, "it sent no credentials" + " in time" * is_late)
+        self._remove(client)
+
+    def _remove(self, client: ConnectionHandler) -> None:
         self._unauthenticated.leave(client)
         self._ticks.pop(client, None)
         self._clients.pop(client, None)

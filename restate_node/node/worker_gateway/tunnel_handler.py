@@ -78,6 +78,7 @@ class TunnelHandler:
         self._node = node = tunnels.port.node
         self._late_refusals = tunnels.late_refusals
         self._credentials = Credentials(address, None)
+        self.unanswered_address: str | None = address
         self._application = ""
         self._unanswered: object | None = None
         self.worker: Worker | None = None
@@ -161,6 +162,7 @@ class TunnelHandler:
     def _check(self, head: ResponseHead) -> _AuthenticatedWorker:
         """Raise AdmissionError unless this introduction may go on to the discovery."""
         admission, credentials = self._port.admission, self._credentials
+        self.unanswered_address = None
         credentials.authorization = head.header("authorization")
         self._application = (head.header("environment-id") or "").removeprefix(ENVIRONMENT_PREFIX)
         # One final verdict ends the whole worker, also if all other nodes know its token.

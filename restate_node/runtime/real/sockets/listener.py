@@ -48,6 +48,8 @@ PassOn: TypeAlias = Callable[[int, bytes], bool]
 """Offers a connection to another process: its file descriptor, and the plaintext that was already
 read of the next request. If it returns True, the caller closes its own descriptor.
 """
+OnLost: TypeAlias = Callable[[str, str], None]
+"""Gets the client's address and the reason, if a connection ends before it has a protocol."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,7 @@ class Listener:
         tls: ServerTls | None = None,
         openings: PendingConnections | None = None,
         pass_on: PassOn | None = None,
+        on_lost: OnLost | None = None,
     ) -> None:
         """Takes over the listening `sockets`, see `listen`, and begins to accept. `tls` is for
         those with an IP address. `protocol` gets the bytes that another process has read.
@@ -78,6 +81,7 @@ class Listener:
         self._protocol = protocol
         self._tls = tls
         self._pass_on = pass_on
+        self._on_lost = on_lost
         openings = openings or PendingConnections()
         self._timeout_s = openings.timeout_s
         self._opening = ConnectionSlots[asyncio.Task[None]](openings.count_max)
@@ -151,6 +155,10 @@ class Listener:
                 self.take(connection, b"")
 
     async def _open(self, connection: socket.socket, head: bytes) -> None:
+        client = ""
+        if self._on_lost is not None:
+            with suppress(OSError):  # it may be gone already
+                client = str(connection.getpeername()[0])
         try:
             if head or self._tls is None or connection.family == socket.AF_UNIX:
                 await self._loop.connect_accepted_socket(partial(self._protocol, head), connection)
@@ -164,6 +172,8 @@ class Listener:
         except OSError as error:
             connection.close()
             logger.debug("connection lost during setup", reason=str(error))
+            if self._on_lost is not None:
+                self._on_lost(client, f"TLS has not begun: {str(error) or type(error).__name__}")
 
     async def _secure(self, connection: socket.socket, tls: ServerTls) -> None:
         """Use TLS or plaintext, depending on the first byte of the client."""

@@ -4,7 +4,7 @@ nodes, operators and monitoring all come in there. The ports of `http.server` ar
     accept ─▶ TLS, if the client begins with it
            ─▶ first four bytes ─┬─ frame magic   ─▶ data plane, the protocol is switched in place
                                 ├─ anything else ─▶ control plane
-                                └─ none in time  ─▶ closed
+                                └─ none in time  ─▶ closed, or control plane if it may speak first
 
 The decision costs node-to-node traffic nothing: once it is made, the transport calls the data
 plane's protocol directly, and this module is out of the way. The magic must not be the beginning of
@@ -29,7 +29,13 @@ import structlog
 
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
-from restate_node.runtime.real.sockets.listener import Listener, PassOn, PendingConnections, listen
+from restate_node.runtime.real.sockets.listener import (
+    Listener,
+    OnLost,
+    PassOn,
+    PendingConnections,
+    listen,
+)
 from restate_node.runtime.real.sockets.tls import ServerTls, certificate_names
 from restate_node.runtime.real.sockets.unix_socket import listen_on_path, remove_socket
 
@@ -42,6 +48,7 @@ the returned protocol, beginning with `data_received` for the following bytes. I
 """
 
 FRAME_MAGIC = b"RSTN"
+READ_FIRST_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +59,8 @@ class MultiplexerOptions:
     identify_timeout_ms: int = 3_000
     accept_queue_max: int = 512
     """The connections that the kernel holds until the node accepts them."""
+    speak_first_after_ms: int | None = None
+    """A client that has sent nothing for so long is an ordinary one, with an empty head."""
 
     def validate(self) -> None:
         for name in ("unidentified_max", "identify_timeout_ms", "accept_queue_max"):
@@ -74,6 +83,7 @@ class PortMultiplexer:
         socket_path: Path | None = None,
         tls: ServerTls | None = None,
         pass_on: PassOn | None = None,
+        on_lost: OnLost | None = None,
     ) -> None:
         """`socket_path` is a unix socket for the same clients, without TLS. Without an `address`,
         connections come only through `take`.
@@ -87,6 +97,7 @@ class PortMultiplexer:
         self._socket_path = socket_path
         self._tls = tls
         self._pass_on = pass_on
+        self.on_lost = on_lost
         self._listener: Listener | None = None
         self._unidentified = ConnectionSlots[asyncio.Transport](self.options.unidentified_max)
         self._bound: ListenAddress | None = None
@@ -144,7 +155,12 @@ class PortMultiplexer:
             self.options.identify_timeout_ms / 1000,
         )
         listener = Listener(
-            sockets, partial(ProtocolSniffer, self), self._tls, openings, self._pass_on
+            sockets,
+            partial(ProtocolSniffer, self),
+            self._tls,
+            openings,
+            self._pass_on,
+            self.on_lost,
         )
         self._listener, self._bound = listener, listener.bound if self._address else None
         self.started.set()
@@ -201,19 +217,38 @@ class ProtocolSniffer(asyncio.Protocol):
     def __init__(self, multiplexer: PortMultiplexer, head: bytes) -> None:
         self._multiplexer = multiplexer
         self._head = head
+        self._client = ""
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        if self._multiplexer.on_lost is not None:
+            self._client = (transport.get_extra_info("peername") or [""])[0]
         if not self._multiplexer.admit(self._transport):
             self._transport.abort()
             return
         if self._head:  # Another process has served it as an ordinary one.
             self._multiplexer.hand_over(self._transport, self._head, is_magical=False)
             return
-        timeout_s = self._multiplexer.options.identify_timeout_ms / 1000
-        self._timer = asyncio.get_running_loop().call_later(timeout_s, self._transport.abort)
+        options = self._multiplexer.options
+        wait_ms = options.speak_first_after_ms or options.identify_timeout_ms
+        self._timer = asyncio.get_running_loop().call_later(wait_ms / 1000, self._time_out)
+
+    def _time_out(self) -> None:
+        assert self._transport is not None, "the timer starts with the connection"
+        if self._head or self._multiplexer.options.speak_first_after_ms is None:
+            self._transport.abort()
+        else:
+            # After a stall of the loop, timers run before the bytes that have arrived are read.
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(READ_FIRST_S, self._hand_over_silent, self._transport)
+
+    def _hand_over_silent(self, transport: asyncio.Transport) -> None:
+        if self._head:
+            transport.abort()
+        elif not transport.is_closing():
+            self._multiplexer.hand_over(transport, b"", is_magical=False)
 
     def data_received(self, data: bytes) -> None:
         self._head += data
@@ -232,3 +267,5 @@ class ProtocolSniffer(asyncio.Protocol):
             self._timer.cancel()
         if self._transport is not None:
             self._multiplexer.forget(self._transport)
+        if self._multiplexer.on_lost is not None:
+            self._multiplexer.on_lost(self._client, "it has not shown its protocol")
