@@ -18,9 +18,12 @@ from restate_node.protocol.schema_registration import deployment_at
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
     DispatchInfo,
+    ExchangeBroken,
+    FailureCause,
     Headers,
     RequestHead,
     ResponseHead,
+    ServiceError,
     address_of,
 )
 from restate_node.runtime.watch import Watch
@@ -49,6 +52,8 @@ CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
 KEY_HEADER: Final = "x-restate-service-key"
 KEY_CHARACTERS_MAX: Final = 1024
 """Longer keys are left out of the request's headers: servers limit these, and answer 431."""
+QUOTED_KEY_BYTES_MAX: Final = 2048
+"""The same for the quoted key. Netty allows 8 KiB of headers, and the signature repeats the key."""
 BODY_SHOWN_MAX: Final = 300
 
 _UNAVAILABLE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)
@@ -95,10 +100,11 @@ class Destination:
         signature covers it. SDKs continue the trace in the spans of their handlers.
         """
         own: Headers = (("x-restate-invocation-id", id_text(invocation)),)
-        if len(key) > KEY_CHARACTERS_MAX:
+        quoted = quote(key, safe="") if 0 < len(key) <= KEY_CHARACTERS_MAX else ""
+        if 0 < len(quoted) <= QUOTED_KEY_BYTES_MAX:
+            own += ((KEY_HEADER, quoted),)
+        else:
             key = ""
-        if key:
-            own += ((KEY_HEADER, quote(key, safe="")),)
         headers = self._first_headers + own + trace + self._last_headers
         return RequestHead("POST", self._path, headers, key, dispatch)
 
@@ -139,6 +145,14 @@ class Destination:
             ),
             error_code=error_code,
         )
+
+
+def failure_of_exchange(error: ServiceError) -> AttemptFailure:
+    """The failure for an exchange that has ended early. A service that resets one stream is up."""
+    if isinstance(error, ExchangeBroken) and error.cause is FailureCause.RESET:
+        text = f"{error}; the handler may have crashed: read the service's log"
+        return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.SERVICE_ERROR)
+    return AttemptFailure(ATTEMPT_FAILED, str(error), error_code=ErrorCode.UNREACHABLE)
 
 
 class DestinationResolver:

@@ -36,7 +36,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -45,6 +45,9 @@ from restate_node.types.execution import schema as registered
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Names in lower case, in the order of the wire; a name may occur more than once."""
+
+BEFORE_HTTP_2: Final = "before it spoke HTTP/2"
+"""Part of the detail of an error, if a connection has ended before the peer's settings."""
 
 
 class HttpVersion(Enum):

@@ -6,8 +6,19 @@ from urllib.parse import unquote
 
 import pytest
 
-from restate_node.cluster.destination import KEY_CHARACTERS_MAX, Destination
-from restate_node.runtime.services import HttpVersion, RequestHead, ResponseHead
+from restate_node.cluster.destination import KEY_CHARACTERS_MAX, Destination, failure_of_exchange
+from restate_node.protocol.invocation.failure_counter import blame_of
+from restate_node.runtime.services import (
+    EndpointAddress,
+    ExchangeBroken,
+    FailureCause,
+    HttpVersion,
+    RequestHead,
+    ResponseHead,
+    ServiceError,
+    ServiceUnreachable,
+)
+from restate_node.types.diagnosis.facts import FailureSource
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.schema import (
     Deployment,
@@ -73,8 +84,9 @@ def test_keys_are_sent_in_a_form_that_headers_can_hold() -> None:
     assert header is not None and unquote(header) == every == head.key
     kept = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz~"
     assert set(header) == {*kept, "%"} and header.endswith("%7F%C3%A9") and "%20%21" in header
-    long = destination().head(CALL, "k" * (KEY_CHARACTERS_MAX + 1))
-    assert key_header(long) is None and long.key == ""
+    for key in ("k" * (KEY_CHARACTERS_MAX + 1), "語" * 300):
+        long = destination().head(CALL, key)
+        assert key_header(long) is None and long.key == ""
 
 
 @pytest.mark.parametrize(
@@ -125,3 +137,20 @@ def test_a_busy_service_may_say_for_how_long() -> None:
         for status in (503, 429, 500)
     ]
     assert waits == [7000, 7000, None]
+
+
+@pytest.mark.parametrize(
+    ("kind", "cause", "blame"),
+    [
+        (ExchangeBroken, FailureCause.RESET, FailureSource.HANDLER),
+        (ServiceUnreachable, FailureCause.RESET, FailureSource.DEPLOYMENT),
+        (ExchangeBroken, FailureCause.CLOSED, FailureSource.DEPLOYMENT),
+    ],
+)
+def test_who_is_blamed_for_an_exchange(
+    kind: type[ServiceError], cause: FailureCause, blame: FailureSource
+) -> None:
+    """Goal: a panic is no outage. How: a reset stream, a refused one, and a lost connection."""
+    failure = failure_of_exchange(kind(EndpointAddress("http://shop"), cause, "it ended"))
+    assert blame_of(failure.error_code) is blame
+    assert ("service's log" in failure.message) is (blame is FailureSource.HANDLER)

@@ -16,6 +16,7 @@ from typing import Final
 from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
+    BEFORE_HTTP_2,
     BufferedResponse,
     EndpointAddress,
     FailureCause,
@@ -139,6 +140,8 @@ async def _ask(
         code, hint = "META0003", ""
         if error.cause is FailureCause.PROTOCOL and not is_arn(address.uri):
             code, hint = _other_version(address)
+        elif BEFORE_HTTP_2 in error.detail:
+            hint = ": if it cannot, register it with use_http_11"
         elif error.cause is FailureCause.TOO_LARGE:
             hint = "; divide the services among several deployments"
         raise DiscoveryFailed(code, f"error when calling {error}{hint}") from None
@@ -152,7 +155,7 @@ def _other_version(address: EndpointAddress) -> tuple[str, str]:
     """Code and hint for a service that does not speak the requested HTTP version."""
     may_be = "; server possibly supports only"
     if address.http_version is not TransportVersion.HTTP_1_1:
-        return "META0014", f"{may_be} HTTP1.1, consider discovery with --use-http1.1"
+        return "META0014", f"{may_be} HTTP1.1, consider discovery with --use-http1.1 (use_http_11)"
     return "META0003", f"{may_be} HTTP/2, consider discovery without --use-http1.1"
 
 

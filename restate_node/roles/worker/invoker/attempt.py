@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
+from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination, failure_of_exchange
 from restate_node.protocol.invocation import session as said
 from restate_node.protocol.invocation.attempt_state import (
     ABORTED,
@@ -492,8 +492,7 @@ class Attempt:
             return AttemptFailure(
                 500, str(error), next_retry_delay_ms=UNSERVED_PAUSE_MS, error_code=ErrorCode.BUSY
             )
-        broken = AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE)
-        return self._deadlines.failure or broken
+        return self._deadlines.failure or failure_of_exchange(error)
 
     # ------------------------------------------------------------ HTTP
 

@@ -57,6 +57,7 @@ from restate_node.runtime.real.services.stream import (
     ServiceTransportOptions,
 )
 from restate_node.runtime.services import (
+    BEFORE_HTTP_2,
     FailureCause,
     HttpVersion,
     RequestHead,
@@ -68,7 +69,7 @@ from restate_node.runtime.timeouts import Timeouts
 BURST_BYTES_MAX: Final = 64 * 1024
 """What one stream sends before the next has its turn."""
 PING: Final = b"restate!"
-USE_HTTP_1_1: Final = "the service does not speak HTTP/2: register it with use_http_11"
+NO_HTTP_2: Final = "the service does not speak HTTP/2"
 
 
 class Http2Stream(ServiceStream):
@@ -159,6 +160,7 @@ class Http2Connection(asyncio.Protocol):
         self._last_head: ResponseHead | None = None
         """Made of `_last_fields`. Most responses of a service have the same head."""
         self._opened_count = 0
+        self._reset_count = 0
         self._sending: deque[Http2Stream] = deque()
         self._blocked: dict[Http2Stream, None] = {}
         """The streams that have bytes to send, but no window."""
@@ -394,6 +396,8 @@ class Http2Connection(asyncio.Protocol):
         stream = self._streams.get(number)
         if stream is None:
             return
+        if code not in (ErrorCode.NO_ERROR, ErrorCode.CANCEL):  # Netty also limits these.
+            self._count_reset()
         stream.failed(self._reset_error(code))
         self._forget(stream)
 
@@ -402,7 +406,7 @@ class Http2Connection(asyncio.Protocol):
             detail = "the service refused the stream (REFUSED_STREAM)"
             return self.peer.unreachable(FailureCause.RESET, detail)
         if code == ErrorCode.HTTP_1_1_REQUIRED:
-            return self.peer.unreachable(FailureCause.PROTOCOL, USE_HTTP_1_1)
+            return self.peer.unreachable(FailureCause.PROTOCOL, NO_HTTP_2)
         return self.peer.broken(
             FailureCause.RESET, f"the service reset the stream ({code_name(code)})"
         )
@@ -449,7 +453,7 @@ class Http2Connection(asyncio.Protocol):
         """Handle a protocol violation of the peer. A GOAWAY is ready to be sent."""
         detail = f"the service violated HTTP/2: {violation}"
         if not self._ready.done():
-            detail = f"{USE_HTTP_1_1} (it answered {data[:16]!r})"
+            detail = f"{NO_HTTP_2} (it answered {data[:16]!r})"
         # Send nothing but the GOAWAY.
         self._sending.clear()
         self._flush()
@@ -457,8 +461,14 @@ class Http2Connection(asyncio.Protocol):
 
     def _reset(self, stream: Http2Stream, code: ErrorCode) -> None:
         self._client.reset(stream.number, code)
+        self._count_reset()
         self._forget(stream)
         self._flush_soon()
+
+    def _count_reset(self) -> None:
+        self._reset_count += 1
+        if self._reset_count >= self.options.resets_per_connection_max:
+            self._leaving = True
 
     def _forget(self, stream: Http2Stream) -> None:
         """The stream is over in both directions, or reset."""
@@ -487,8 +497,8 @@ class Http2Connection(asyncio.Protocol):
             self._tick.cancel()
         if not self._ready.done():
             detail = error.detail
-            if USE_HTTP_1_1 not in detail:
-                detail += " before it spoke HTTP/2: if it cannot, register it with use_http_11"
+            if NO_HTTP_2 not in detail:
+                detail += f" {BEFORE_HTTP_2}"
             self._ready.set_exception(self.peer.unreachable(error.cause, detail))
             self._ready.exception()
         streams, self._streams = self._streams, {}

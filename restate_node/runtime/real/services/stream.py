@@ -55,6 +55,9 @@ class ServiceTransportOptions:
     exchanges_per_connection_max: int = 900
     """Then a new connection takes over. Python SDKs run on hypercorn, which ends a connection after
     1000 requests, and whatever runs on it."""
+    resets_per_connection_max: int = 64
+    """Then a new connection takes over, too. The SDK for Java runs on Netty, which ends a
+    connection after 200 resets in 30 seconds. Each stream that is still open may add one."""
     stream_window_bytes: int = 2 * MEBIBYTE
     """What a service may send ahead of `receive`, per exchange, until its window grows."""
     memory: MemoryBudget | None = None

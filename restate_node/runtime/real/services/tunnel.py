@@ -52,6 +52,7 @@ def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOpti
         of_services,
         streams_max=STREAMS_MAX,
         exchanges_per_connection_max=EXCHANGES_MAX,
+        resets_per_connection_max=EXCHANGES_MAX,
         keep_alive_interval_ms=int(PING_S * 1000),
     )
 
@@ -91,11 +92,13 @@ class Tunnel(Http2Connection):
 
     async def introduction(self) -> ResponseHead:
         """Ask the worker who it is. Raises ServiceError."""
-        await self.ready()
-        if not self.room:
+        # Go's tunnel sends its settings only after this request.
+        if self._leaving:
             raise self.peer.unreachable(FailureCause.LEFT, HAS_LEFT)
         self._begin(self._handshake, RequestHead("GET", START), has_no_body=False)
-        return await self._handshake.response()
+        head = await self._handshake.response()
+        await self.ready()
+        return head
 
     def accept(self, uri: str, name: str) -> None:
         """End the handshake. Only then does the worker answer requests."""

@@ -10,6 +10,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.settings import SettingCodes
 
+from restate_node.roles.admin.discovery import DiscoveryFailed, _ask
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http import http2_window
 from restate_node.runtime.real.services.http2 import Http2Connection
@@ -341,21 +342,48 @@ async def test_connections_are_given_up_in_time() -> None:
 )
 @limited
 async def test_peer_that_speaks_something_else(answer: bytes) -> None:
-    """Goal: the message says what to change. How: peers that answer with anything else."""
+    """Goal: the message names the fault. How: peers that answer with anything else."""
     async with scripted_server(answer, then="stay") as uri, transport() as client:
-        with pytest.raises(ServiceUnreachable, match="use_http_11") as caught:
+        with pytest.raises(ServiceUnreachable, match="does not speak HTTP/2") as caught:
             await client.open(EndpointAddress(uri), POST)
         assert caught.value.cause is FailureCause.PROTOCOL
         assert client.connection_count == 0
 
 
+@pytest.mark.medium
 @limited
 async def test_peer_that_hangs_up_first() -> None:
-    """Goal: the most likely reason is named. How: a peer that closes instead of answering."""
+    """Goal: only a discovery advises HTTP/1.1, because a service that drains does the same. How:
+    a peer that closes instead of answering.
+    """
     async with scripted_server(b"", then="close") as uri, transport() as client:
-        with pytest.raises(ServiceUnreachable, match="use_http_11") as caught:
+        with pytest.raises(ServiceUnreachable, match=r"before it spoke HTTP/2$") as caught:
             await client.open(EndpointAddress(uri), POST)
         assert caught.value.cause is FailureCause.CLOSED
+        with pytest.raises(DiscoveryFailed, match="register it with use_http_11"):
+            await _ask(client, EndpointAddress(uri), RequestHead("GET", "/discover"))
+
+
+@limited
+async def test_resets_retire_a_connection() -> None:
+    """Goal: no connection reaches Netty's limit, and other exchanges go on. How: abort 320 in waves
+    of 80, beside one that stays.
+    """
+    services = Services()
+    plan = ServerPlan(services.serve, streams_max=1000)
+    async with http2_server(plan) as uri, transport() as client:
+        address = EndpointAddress(uri)
+        lasting = await client.open(address, STALLED)
+        for wave in range(1, 5):
+            exchanges = [await client.open(address, STALLED) for _ in range(80)]
+            await until(lambda wave=wave: len(plan.paths) == 80 * wave + 1)
+            for exchange in exchanges:
+                exchange.abort()
+        await until(lambda: sum(one.reset_count for one in plan.connections) == 320)
+        assert max(one.reset_count for one in plan.connections) <= 200
+        lasting.finish()
+        services.let_go.set()
+        assert await lasting.receive() == b"0"
 
 
 @limited
