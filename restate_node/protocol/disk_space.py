@@ -54,7 +54,8 @@ def room_needed(reserved_bytes: int, *, had_room: bool) -> int:
 def crowds_disk(store_bytes: int, room_bytes: int, disk_bytes: int) -> bool:
     """Whether stores would fill the disk by doubling, and are large enough to matter."""
     reserve = reserve_bytes(disk_bytes)
-    return store_bytes > max(room_bytes - room_needed(reserve, had_room=True), reserve // 4)
+    used_bytes = min(store_bytes, disk_bytes - room_bytes)  # A file system may compress them.
+    return used_bytes > max(room_bytes - room_needed(reserve, had_room=True), reserve // 4)
 
 
 def is_short(room_bytes: int, disk_bytes: int) -> bool:

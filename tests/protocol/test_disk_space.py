@@ -6,6 +6,7 @@ import pytest
 
 from restate_node.protocol.disk_space import (
     RESERVE_BYTES_MAX,
+    crowds_disk,
     disks_blocking_partition,
     reserve_bytes,
     room_needed,
@@ -65,3 +66,22 @@ def test_full_disks_keep_a_partition_from_new_work(full: set[int], blocking: set
     tail = ReplicatedSegment(Lsn(1), SegmentIndex(0), params)
     disks = {PlainNodeId(number) for number in full}
     assert disks_blocking_partition(leader.id, tail, nodes, disks) == blocking
+
+
+@pytest.mark.parametrize(
+    ("store_gib", "room_gib", "crowds"),
+    [
+        (40, 60, False),
+        (50, 50, True),
+        (5, 6, False),
+        (5, 4, True),
+        (0.01, 0, False),
+        (300, 90, False),
+    ],
+)
+def test_stores_crowd_a_disk_if_they_exceed_its_room(
+    store_gib: float, room_gib: float, crowds: bool
+) -> None:
+    """Goal: logs are trimmed early only if that matters. How: a table for a disk of 100 GiB."""
+    gib = 1024**3
+    assert crowds_disk(int(store_gib * gib), int(room_gib * gib), 100 * gib) == crowds
