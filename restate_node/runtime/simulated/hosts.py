@@ -123,6 +123,10 @@ current_incarnation: ContextVar[Incarnation | None] = ContextVar(
 """The process whose code is running. None for the world: network, nemesis, workloads, checkers."""
 
 
+START_UNIX_MS = 1_750_000_000_000
+"""The wall time at which a run begins."""
+
+
 class SimClock:
     """Clock of one host: virtual time plus an offset that a nemesis may move.
 
@@ -136,7 +140,7 @@ class SimClock:
         self,
         loop: asyncio.AbstractEventLoop,
         offset_ms: int = 0,
-        start_unix_ms: int = 1_750_000_000_000,
+        start_unix_ms: int = START_UNIX_MS,
     ) -> None:
         self._loop = loop
         self._start_unix_ms = start_unix_ms

@@ -69,13 +69,14 @@ def _broken_promises(history: History) -> Iterator[str]:
 
 def _not_made_again(history: History) -> Iterator[str]:
     """Operators request a restart only for ended invocations. `invocation_durability` checks the
-    new one.
+    new one. A retention counts from the time in the record, which is the same on all replicas.
     """
     ordered = {event.order: event for event in history.of(ControlRequested)}
     ended: dict[str, float] = {}
     for event in history.of(StageReached):
         if event.stage == COMPLETED:
-            ended.setdefault(event.invocation, event.at)
+            at = event.at if event.written_at is None else event.written_at
+            ended.setdefault(event.invocation, at)
     begun = {event.invocation for event in history.of(StageReached) if event.stage == "INVOKED"}
     orders = orders_in(history)
     for said in history.of(ControlReturned):

@@ -197,6 +197,8 @@ class StageReached(PartitionEvent, frozen=True):
     outcome: str = ""
     is_failure: bool = False
     caller: str = ""
+    written_at: float | None = None
+    """The time in the record that has caused it. A disk that hangs delays its application."""
 
     def line(self) -> Line:
         what = f"{self.invocation} is {self.stage.lower()}, run {self.run}"

@@ -11,8 +11,8 @@ from restate_node.protocol.partition.rows.invocation_table import INVOCATION, de
 from restate_node.protocol.partition.rows.journal_table import ENTRY, decode_entry
 from restate_node.protocol.partition.rows.queue_table import STATE_PATCH
 from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation, owner_in
-from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.protocol.partition.rows.value_table import whole
+from restate_node.runtime.simulated.hosts import START_UNIX_MS
 from restate_node.sim.history.invocations import (
     EntryDeleted,
     EntryWritten,
@@ -53,7 +53,7 @@ class JournalProbe:
                 # The patch leaves its queue, and writes the following rows.
                 writer = f"patch {row.key[-8:].hex()}"
             elif kind == INVOCATION:
-                self._tell_stage(record.transaction, row, record.where)
+                self._tell_stage(record, row)
             elif kind == ENTRY:
                 self._tell_entry(row, record.where)
             elif kind == tables.STATE and writer:
@@ -62,8 +62,9 @@ class JournalProbe:
                 name = f"{owner.service}/{owner.key}{scope}"
                 self._recorder.add(ObjectWritten(*record.where, name, writer))
 
-    def _tell_stage(self, rows: Transaction, row: Mutation, where: Where) -> None:
+    def _tell_stage(self, applied: AppliedRecord, row: Mutation) -> None:
         """Record each change of stage once."""
+        rows, where = applied.transaction, applied.where
         invocation = RawInvocationId(row.key[KIND_BYTES:])
         name, located = id_text(invocation), (where[1], id_text(invocation))
         if row.value is None:
@@ -83,7 +84,8 @@ class JournalProbe:
             text = outcome_text(outcome)
         waits = "" if caller is None or caller.completion is None else id_text(caller.invocation)
         is_failure = isinstance(outcome, Failure)
-        self._recorder.add(StageReached(*where, name, *stage, text, is_failure, waits))
+        written_at = (applied.envelope.at_ms - START_UNIX_MS) / 1000
+        self._recorder.add(StageReached(*where, name, *stage, text, is_failure, waits, written_at))
 
     def _tell_entry(self, row: Mutation, where: Where) -> None:
         if row.value is None:

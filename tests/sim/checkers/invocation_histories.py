@@ -112,6 +112,12 @@ def ended(
     )
 
 
+def journal_missing(written_at: float) -> list[Event]:
+    """A restart is refused just after the end was applied. A hung disk may have delayed that."""
+    end = StageReached(3.0, "n1#1", 0, 9, "inv_1", "COMPLETED", 2, written_at=written_at)
+    return [end, ordered("RESTART_AS_NEW", at=3.1), said("JOURNAL_MISSING", at=3.2)]
+
+
 def killed(invocation: str = "inv_1", caller: str = "") -> Event:
     return ended("409 killed", is_failure=True, invocation=invocation, caller=caller)
 
@@ -220,6 +226,7 @@ GOOD: dict[str, list[list[Event]]] = {
         [ordered("KILL", invocation="inv_2"), killed(caller="inv_2")],
         [ordered("PAUSE"), stage("PAUSED", 5), said("DONE")],
         [ordered("CANCEL"), said("ACCEPTED"), ended("409 cancelled", is_failure=True)],
+        journal_missing(written_at=-2.5),
     ],
     "P14": [
         [stage("INVOKED", 5, "n2#1"), began(), stage("INVOKED", 5)],
@@ -312,6 +319,7 @@ BAD: dict[str, list[list[Event]]] = {
         [ordered("PAUSE"), killed()],
         [ordered("KILL", at=4.0), killed()],
         [ordered("KILL", invocation="inv_3"), killed(caller="inv_2")],
+        journal_missing(written_at=2.9),
     ],
     "P14": [
         [called(1, 1, "Program/run"), began()],
