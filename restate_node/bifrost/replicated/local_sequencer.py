@@ -5,7 +5,7 @@
                  ▲                     ▲─────────── replies ──────────────┘
                  └──── committed ──────┘ ─▶ callbacks, known tail, TailUpdate when idle
 
-A batch leaves at once, because its appender has already joined the appends of one turn of the loop.
+A batch leaves at once: its appender, or `append_joiner`, has joined the appends of one turn.
 While enough groups are in flight, batches wait in the window (see `SequencerOptions`), which is the
 only queue. The sequencer of a loglet lives as long as the process, and its offsets start at 1. No
 other process has ever assigned offsets of this loglet, because the loglet's parameters name one

@@ -13,7 +13,7 @@ from collections import OrderedDict
 from random import Random
 from typing import Final
 
-from restate_node.bifrost.loglet import AppendResult
+from restate_node.bifrost.replicated.append_joiner import AppendJoiner
 from restate_node.bifrost.replicated.group_store import SequencerContext
 from restate_node.bifrost.replicated.local_sequencer import LocalSequencer
 from restate_node.bifrost.replicated.loglet import IsAlive, ReplicatedLoglet
@@ -76,6 +76,7 @@ class ReplicatedProvider:
         self._retired: dict[LogId, SegmentIndex] = {}
         self._sequencers: dict[LogletId, LocalSequencer] = {}
         self._dead: frozenset[PlainNodeId] = frozenset()
+        self._joiner = AppendJoiner()
         self.repairs_own_server = False
         """True while this node repairs its own log server, which may then receive records of tail
         repairs.
@@ -166,10 +167,10 @@ class ReplicatedProvider:
         batch = RecordBatch(request.count, request.body)
         if sequencer is None:
             reply(AppendReply(AppendStatus.NOT_SEQUENCER, _NOWHERE, OLDEST_OFFSET))
-        elif not check(batch):
+        elif batch.count < 1 or not check(batch):
             reply(AppendReply(AppendStatus.MALFORMED, _NOWHERE, OLDEST_OFFSET))
-        elif not sequencer.append(batch, lambda result: reply(_appended(sequencer, result))):
-            reply(AppendReply(AppendStatus.OVERLOADED, _NOWHERE, OLDEST_OFFSET))
+        else:
+            self._joiner.append(sequencer, batch, reply)
 
     def _on_get_sequencer_state(self, _: Peer, request: GetSequencerState, reply: Reply) -> None:
         sequencer = self._find_sequencer(request)
@@ -193,7 +194,3 @@ class ReplicatedProvider:
             return None
         self.loglet(params)
         return self._sequencers.get(request.loglet)
-
-
-def _appended(sequencer: LocalSequencer, result: AppendResult) -> AppendReply:
-    return AppendReply(result.status, result.first_offset, sequencer.known_tail.value.offset)

@@ -90,6 +90,8 @@ def cut(batch: RecordBatch, skip: int, take: int) -> RecordBatch:
 
 def check(batch: RecordBatch) -> bool:
     """Whether the body consists of exactly `count` whole records."""
+    if batch.count == 1 and (size_bytes := len(batch.body) - _LENGTH_BYTES) >= 0:
+        return _read_length(batch.body)[0] == size_bytes
     try:
         return sum(1 for _ in iterate(batch.body)) == batch.count
     except MalformedBatch:
