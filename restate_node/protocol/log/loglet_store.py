@@ -240,11 +240,16 @@ class LogletState:
     def _stage(self, store: Store, tail: LogletOffset) -> Admit:
         persist = self._adopt(store.sequencer) if self.sequencer is None else None
         first = store.first_offset
+        assert store.repair or not self.sealed, "a sealed loglet took a store of its sequencer"
+        assert self.sequencer == store.sequencer, "a loglet has two sequencers"
+        assert self.local_tail <= self.staged_tail > self.trim_point, "the tails are out of order"
         if first > self.staged_tail:  # a jump
+            assert store.repair or first <= self.known_global_tail, "it skips uncommitted offsets"
             self.unbroken_from = first
         if first < self.unbroken_from:
             self.staged_tail = max(self.staged_tail, tail)
             return Admit(first, tail, backfill=True, persist=persist)
+        assert tail > self.staged_tail, "the staged tail would move back"
         new, self.staged_tail = max(first, self.staged_tail), tail
         return Admit(new, tail, new - first, persist=persist)
 

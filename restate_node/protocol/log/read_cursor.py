@@ -165,6 +165,8 @@ class ReadCursor:
         return taken
 
     def _advance(self, to: Lsn) -> None:
+        assert to >= self.position, "a reader would deliver records twice"
+        assert self._end is None or to <= max(self._end, self.position), "it passed a segment's end"
         self.position = to
         if self._end is not None and to >= self._end:
             self._enter()

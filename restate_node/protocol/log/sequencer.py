@@ -179,6 +179,9 @@ class Sequencer(Generic[Token]):
         if not self._waiting or len(self._groups) >= self._options.groups_in_flight_max:
             return None
         group = self._join_waiting() if len(self._waiting) > 1 else self._waiting.pop()
+        sent_tail = self._groups[-1].tail if self._groups else self.known_global_tail
+        assert group.first_offset == sent_tail, "the groups have a gap, or overlap"
+        assert group.tail == sent_tail + group.batch.count, "offsets and records do not match"
         self._groups.append(group)
         return group
 
@@ -188,6 +191,7 @@ class Sequencer(Generic[Token]):
         """
         if self.phase is SequencerPhase.SEALED or group.first_offset < self.known_global_tail:
             return TailAdvance((), self.known_global_tail)
+        assert self._groups and group.tail <= self._groups[-1].tail, "the group was never sent"
         if group.first_offset > self.known_global_tail:
             self._committed.add(group.first_offset)
             return TailAdvance((), self.known_global_tail)
@@ -234,4 +238,9 @@ class Sequencer(Generic[Token]):
         assert group.first_offset == self.known_global_tail, "the released groups have a gap"
         self.known_global_tail = group.tail
         self._window_bytes -= len(group.batch.body)
+        assert (
+            self._groups
+            or self._waiting
+            or (not self._window_bytes and group.tail == self._next_offset)
+        ), "the window is not empty, although all groups are released"
         return group.appends

@@ -287,6 +287,7 @@ class RaftCore:
                 self._become_leader()
 
     def _become_leader(self) -> None:
+        assert self._state.voted_for == self._state.me, "a leader has voted for another node"
         self._enter_role(RaftRole.LEADER)
         self._state.leader = self._state.me
         self._leader = Leader(self._state)
@@ -355,6 +356,11 @@ class RaftCore:
     def _collect(self) -> Ready | None:
         state, log, given = self._state, self._state.log, self._given_hard_state
         hard_state = HardState(state.term, state.voted_for, log.committed)
+        assert log.base_index <= log.applied <= log.handed_out <= log.committed <= log.last_index
+        assert log.base_index <= log.stable <= log.last_index
+        assert state.term >= given.term and log.committed >= given.commit, "the state went back"
+        is_new_term = state.term > given.term
+        assert is_new_term or given.voted_for in (None, state.voted_for), "two votes in one term"
         soft_state = SoftState(state.role, state.leader, state.term)
         snapshot = log.snapshot_to_install
         entries = log.between(Index(log.stable + 1), log.last_index)

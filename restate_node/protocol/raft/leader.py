@@ -274,6 +274,7 @@ class Leader:
             has_news = progress.next <= log.last_index or progress.commit_sent < log.committed
             if not has_news and not progress.nudged:
                 return
+            assert progress.match < progress.next <= log.last_index + 1
             previous = Index(progress.next - 1)
             previous_term = log.term(previous)
             if previous_term is None:

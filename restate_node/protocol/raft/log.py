@@ -146,6 +146,7 @@ class RaftLog:
 
     def append(self, term: Term, kind: EntryKind, data: bytes) -> Index:
         """Append a new entry. Only a leader does this."""
+        assert term >= self.last_term, "the terms of a log only increase"
         index = Index(self.last_index + 1)
         self._push(Entry(index, term, kind, data))
         return index
@@ -156,8 +157,11 @@ class RaftLog:
             if self.term(entry.index) == entry.term:
                 continue
             self._cut(entry.index)
+            assert entry.index == self.last_index + 1, "the entries leave a gap"
+            assert self.last_term <= entry.term <= entries[-1].term, "terms only increase"
             for new in entries[position:]:
                 self._push(new)
+            assert self.last_index == entries[-1].index, "the entries are not consecutive"
             return
 
     def commit_to(self, index: Index) -> bool:
