@@ -38,6 +38,8 @@ from restate_node.types.log.records import RecordBatch
 PROGRAM: Final = "etcd"
 QUOTA_BYTES: Final = 8 * 1024**3
 READ_KEYS_MAX: Final = 1000
+READ_BYTES_MAX: Final = 2 * 1024 * 1024
+"""The gateway of etcd 3.4 refuses to return more than 4 MiB."""
 BATCH_BYTES_MAX: Final = 40_000
 """A request is sent whole, so it must fit the windows of HTTP/2."""
 _KEY: Final = struct.Struct(">HQ")
@@ -117,14 +119,18 @@ class _Prefix:
         self._port = port
         self._puts = puts
         self._last = 0
+        self._value_bytes_max = 1
 
     def submit(self, batch: RecordBatch, on_committed: OnCommitted) -> None:
         self._last += 1
+        if len(batch.body) > self._value_bytes_max:
+            self._value_bytes_max = len(batch.body)
         self._puts.put(self._number, Lsn(self._last), batch.body, on_committed)
 
     async def read(self, first: int) -> AsyncIterator[bytes]:
-        for start in range(first, self._last + 1, READ_KEYS_MAX):
-            page = await _post(self._port, "kv/range", self._range(start, start + READ_KEYS_MAX))
+        keys = min(READ_KEYS_MAX, READ_BYTES_MAX // self._value_bytes_max)
+        for start in range(first, self._last + 1, keys):
+            page = await _post(self._port, "kv/range", self._range(start, start + keys))
             yield b"".join(b64decode(row["value"]) for row in page.get("kvs", ()))
 
     async def trim(self, before: int) -> None:
