@@ -231,6 +231,12 @@ class KeyValueStore(Protocol):
         """About how many rows a compaction of the family reads. Raises StoreError."""
         ...
 
+    async def prefetch(self, family: str, keys: Sequence[bytes]) -> bool:
+        """A hint that these rows will be read next. If the disk may be needed for that, the caller
+        waits for it here, and the loop does not. Returns whether it has waited. Raises StoreError.
+        """
+        ...
+
     async def drop_cache(self) -> None:
         """Make the operating system read the files from the disk again. Raises StoreError."""
         ...

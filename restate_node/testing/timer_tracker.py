@@ -21,9 +21,10 @@ from typing import Any, Final, TypeAlias
 
 from restate_node.protocol.invocation.retry import RetryPolicy
 from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.leader import timers
 from restate_node.roles.worker.leader.timers import TimerService
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
-from restate_node.runtime.simulated.patching import Original, Patch, around
+from restate_node.runtime.simulated.patching import Original, Patch, around, replaced
 from restate_node.types.execution.attempts import ErrorCode
 
 FAILURES_MAX: Final = 100
@@ -49,6 +50,7 @@ class TimerTracker:
     def patches(self) -> list[Patch]:
         """The replacements. They must be active before the first node starts."""
         return [
+            replaced(timers, "EXPIRY_STEP_MS", 1),  # A test may advance time by just a retention.
             Patch(TimerService, "run", self._watch),
             Patch(InvocationRun, "drive", self._watch),
             around(InvocationRun, "_policy", self._note_policy),

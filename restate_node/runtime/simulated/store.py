@@ -21,7 +21,7 @@ again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from functools import partial
 
@@ -152,6 +152,13 @@ class SimStore:
     def estimate_rows(self, family: str) -> int:
         self._check_open()
         return len(self._rows(family))
+
+    async def prefetch(self, family: str, keys: Sequence[bytes]) -> bool:
+        """It waits only while the disk is slow."""
+        self._check_open()
+        if (seconds := self._volume.slow_seconds) > 0:
+            await asyncio.sleep(seconds)
+        return seconds > 0
 
     async def drop_cache(self) -> None:
         self._check_open()

@@ -249,3 +249,10 @@ async def test_a_cancelled_discard_removes_the_files(machine: Machine) -> None:
     discarding.cancel()
     await asyncio.wait([discarding])
     assert not machine.disk.exists("copy")
+
+
+async def test_a_prefetch_changes_nothing(store: KeyValueStore) -> None:
+    """Goal: it is only a hint, also for missing rows."""
+    fill(store, "data", {b"a": b"1"})
+    await store.prefetch("data", [b"a", b"missing"])
+    assert store.scan("data", b"", b"\xff", rows_max=9) == [(b"a", b"1")]

@@ -28,6 +28,7 @@ from restate_node.protocol.partition.rows.tables import (
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.protocol.partition.rows.value_table import size_of
 from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.replica.read_ahead import NAMES_MAX
 from restate_node.runtime.memory_budget import Reservation
 
 PAGE_ROWS_MAX: Final = 128
@@ -40,11 +41,9 @@ async def is_large(context: RunContext, owner: StateOwner) -> bool:
     """Whether the state exceeds `lazy-state-threshold`. Reads no more than that."""
     store, start = context.store, owner_prefix(STATE, owner)
     left_bytes = context.services.options.lazy_state_threshold_bytes
-    if start in store.cached_states:
-        small = store.small_state(start)
-    else:
-        small = await context.read(partial(store.small_state, start))
-    if small is not None:
+    if start not in store.cached_states:
+        await _load(context, owner.service, start)
+    if (small := store.small_state(start)) is not None:
         return _weight(store, small.all()) > left_bytes
     end = successor(start)
     while page := await context.read(partial(store.scan, start, end, rows_max=PAGE_ROWS_MAX)):
@@ -55,6 +54,22 @@ async def is_large(context: RunContext, owner: StateOwner) -> bool:
         del page
         await asyncio.sleep(0)
     return False
+
+
+async def _load(context: RunContext, service: str, prefix: bytes) -> None:
+    """Bring a state into the store's cache, if it is small."""
+    store = context.store
+    await store.read_ahead.state(service, prefix)
+    if (small := await context.read(partial(store.small_state, prefix))) is not None:
+        _note_names(context, service, prefix, small.all())
+
+
+def _note_names(
+    context: RunContext, service: str, prefix: bytes, rows: list[tuple[bytes, bytes]]
+) -> None:
+    if rows:
+        names = [key[len(prefix) :] for key, _ in rows[:NAMES_MAX]]
+        context.store.read_ahead.note_names(service, names)
 
 
 def _weight(store: TableReader, rows: list[tuple[bytes, bytes]]) -> int:
@@ -70,6 +85,7 @@ class EagerState:
         """`names`: copy only these entries. None copies all."""
         self._store = context.store
         self._context = context
+        self._service = owner.service
         self._encode = context.services.frames.state_entry
         self._limit_bytes = context.services.options.eager_state_size_limit_bytes
         self._prefix = self._next = prefix = owner_prefix(STATE, owner)
@@ -93,8 +109,10 @@ class EagerState:
 
     async def read(self, memory: Reservation) -> None:
         """Read all pages, and hold memory for them. A small state needs neither."""
-        if self._wanted is None and self._prefix not in self._store.cached_states:
-            await self._context.read(partial(self._store.small_state, self._prefix))
+        if self._wanted is not None:
+            await self._store.read_ahead.rows(self._wanted[:NAMES_MAX])
+        elif self._prefix not in self._store.cached_states:
+            await _load(self._context, self._service, self._prefix)
         if self._wanted is None and (small := self._store.small_state(self._prefix)) is not None:
             if page := small.all():
                 self._add(page)
@@ -109,6 +127,8 @@ class EagerState:
                 await memory.hold(held_bytes)
                 memory.reuse(kept_bytes)
                 continue
+            if self._next == self._prefix:
+                _note_names(self._context, self._service, self._prefix, page)
             self._add(page)
             if len(page) == PAGE_ROWS_MAX or page_bytes > READ_BYTES_PER_TURN_MAX:
                 del page

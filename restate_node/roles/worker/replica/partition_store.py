@@ -37,6 +37,7 @@ from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
 from restate_node.roles.worker.replica.prefix_cache import CachedPrefix, PrefixCache
+from restate_node.roles.worker.replica.read_ahead import ReadAhead
 from restate_node.runtime.ports import Clock, Disk, KeyValueStore, StoreBusy, StoreOptions
 from restate_node.runtime.scrubbing import scrub
 from restate_node.types.data_format import Feature, UnsupportedFormat, objection
@@ -107,6 +108,7 @@ class PartitionStore:
         """For other objects, `small_state` may wait for the disk."""
         self._inboxes = PrefixCache(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
         """One range with all inboxes, so that it also knows of objects that were never used."""
+        self.read_ahead = ReadAhead(store)
         self.corruption = self._rows.corruption
         """Set when a read finds corruption. The processor then replaces the store."""
         self.summaries = SummaryReader(self._rows)

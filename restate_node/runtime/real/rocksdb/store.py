@@ -51,7 +51,7 @@ If so, the corrupted log stays beside the store, under another name.
 Opening and the links of a checkpoint hold the interpreter lock for a few fsyncs: the binding has no
 other way.
 
-Driven by the loop, except for the commit, `flush`, `compact` and `close`, which run on threads.
+Driven by the loop, except for the commit and the asynchronous methods, which run on threads.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
@@ -97,6 +97,7 @@ from restate_node.runtime.real.rocksdb.options import (
     rocksdb_options,
     write_options,
 )
+from restate_node.runtime.real.rocksdb.prefetch import Prefetcher
 from restate_node.runtime.real.rocksdb.sync_watermark import SyncWatermark
 from restate_node.runtime.real.threads import finish, forget
 
@@ -170,6 +171,7 @@ class RocksStore:
         self._marking: asyncio.TimerHandle | None = None
         self._noting = threading.Lock()
         self._blobs = BlobCollector(self._path.name, is_flushed_often=not options.write_ahead_log)
+        self._prefetcher = Prefetcher()
         self.deleted_share_max = 1.0
         """What the last compaction may have kept. 1 after any later write, and after a failure."""
         self._group_commit = self._begin()
@@ -326,6 +328,13 @@ class RocksStore:
         """Write the memtables of all families to sorted files. Cancellation leaves it running."""
         await self._in_thread(self._flush_families)
         self._poll_blobs()
+
+    async def prefetch(self, family: str, keys: Sequence[bytes]) -> bool:
+        """See `KeyValueStore.prefetch`. Cancellation leaves it running."""
+        if not self._prefetcher.pays():
+            return False
+        await self._in_thread(lambda: self._prefetcher.read(self._families[family], keys))
+        return True
 
     async def drop_cache(self) -> None:
         """Make the operating system read the files from the disk again."""

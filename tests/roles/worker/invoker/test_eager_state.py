@@ -21,6 +21,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import SMALL_BYTES, MemoryBudget
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.store import SimStore
 from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.types.ids import PartitionId
 from restate_node.types.options.invoker import InvokerOptions
@@ -179,3 +180,28 @@ def test_many_cold_objects_do_not_block_the_loop(monkeypatch, value, asks_size) 
         await calls
 
     run(main, cache_bytes=1 << 20)
+
+
+def test_cold_state_is_read_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a thread gets the names that the attempt needs, or else those of the service's other
+    objects; and a commit during that wait reaches the copy. How: a store that notes its hints.
+    """
+    hints: list[list[bytes]] = []
+    prefix = tables.owner_prefix(tables.STATE, OWNER)
+
+    async def main(partition: Partition) -> None:
+        async def prefetch(_: object, __: str, keys: list[bytes]) -> bool:
+            hints.append([key.removeprefix(prefix) for key in keys])
+            partition.write({"total": b"%d" % len(hints)})
+            return True
+
+        monkeypatch.setattr(SimStore, "prefetch", prefetch)
+        partition.write({"items": b"x", "total": b"y"}, NEIGHBOUR)
+        partition.write({"items": b"a", "coupon": b"c"})
+        for owner, names in ((NEIGHBOUR, None), (OWNER, None), (OWNER, ("coupon", "total"))):
+            with partition.copy(names, owner=owner) as state, partition.budget.share() as memory:
+                await state.read(memory)
+                assert owner is NEIGHBOUR or entries_of(state)["total"] == b"%d" % len(hints)
+        assert hints == [[b"items", b"total"], [b"coupon", b"total"]]
+
+    run(main)

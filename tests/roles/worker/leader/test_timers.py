@@ -1,0 +1,86 @@
+"""When a leader proposes its timers: expiries together, and all others on time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.timer_table import Timer, without_timer, write_timer
+from restate_node.roles.worker.burst_throttle import BurstBudget
+from restate_node.roles.worker.leader.timers import EXPIRY_STEP_MS, TimerService
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.simulated.disk import SimDisk
+from restate_node.runtime.simulated.hosts import SimClock
+from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.volume import SimVolume
+from restate_node.runtime.watch import Watch
+from restate_node.types.execution.timers import TimerKind
+from restate_node.types.ids import PartitionId
+
+SPAN_MS = 20_000
+LATE_MS_MAX = 10
+
+
+def fire(expiries: int, sleeps: int, slow_seconds: float = 0.0) -> list[tuple[Timer, int]]:
+    """Each timer with the time of its proposal. Half are set while the service runs."""
+    fired: list[tuple[Timer, int]] = []
+
+    async def main(loop: SimLoop) -> None:
+        rng, clock = Random(1), SimClock(loop)
+        volume = SimVolume("node", rng)
+        store = await PartitionStore.open(SimDisk(volume, loop.boot("node")), PartitionId(0))
+        volume.slow_seconds = slow_seconds
+        kinds = [TimerKind.FORGET] * expiries + [TimerKind.SLEEP] * sleeps
+        first_ms = clock.unix_ms() + 1000
+        timers = [
+            Timer(first_ms + rng.randrange(SPAN_MS), kind, rng.randbytes(24)) for kind in kinds
+        ]
+        by_key = {timer.key: timer for timer in timers}
+
+        def apply(*rows: tables.Mutation) -> None:
+            transaction = store.begin()
+            transaction.put([*rows, tables.write_applied(store.partition, store.applied + 1)])
+            store.commit(transaction)
+            service.applied()
+
+        def propose(_: int, command) -> None:
+            [key] = (getattr(command, name) for name in command.__struct_fields__)
+            fired.append((by_key[key], clock.unix_ms()))
+            loop.call_later(0.002, apply, without_timer(key))
+
+        term = SimpleNamespace(is_full=False, propose=propose)
+        service = TimerService(store, term, clock, None, Watch(False), BurstBudget().of_timers)
+        apply(*map(write_timer, timers[::2]))
+        running = asyncio.create_task(service.run())
+        for timer in sorted(timers[1::2], key=lambda timer: timer.at_ms):
+            await asyncio.sleep((timer.at_ms - 300 - clock.unix_ms()) / 1000)
+            apply(write_timer(timer))
+            service.set(timer.at_ms, timer.kind)
+        await asyncio.sleep(SPAN_MS / 1000 + 3)
+        running.cancel()
+        assert Counter(timer for timer, _ in fired) == Counter(timers), "each fires once"
+
+    simulate(1, main)
+    return fired
+
+
+@pytest.mark.parametrize("slow_seconds", [0.0, 0.001])
+@pytest.mark.parametrize(("expiries", "sleeps"), [(1, 0), (60, 20), (1200, 40), (0, 100)])
+def test_only_expiries_wait(expiries: int, sleeps: int, slow_seconds: float) -> None:
+    """Goal: no timer is early, and a sleep behind waiting expiries is not late. How: random times,
+    also on a disk from which the rows are read ahead.
+    """
+    for timer, at_ms in fire(expiries, sleeps, slow_seconds):
+        waits_ms = EXPIRY_STEP_MS if timer.kind is TimerKind.FORGET else 0
+        assert 0 <= at_ms - timer.at_ms <= waits_ms + LATE_MS_MAX, timer
+
+
+@pytest.mark.parametrize(("expiries", "appends_max"), [(60, 21), (1200, 160)])
+def test_expiries_share_appends(expiries: int, appends_max: int) -> None:
+    """Goal: one append for each second, or for eight expiries. How: count the distinct times."""
+    assert len({at_ms for _, at_ms in fire(expiries, 0)}) <= appends_max
