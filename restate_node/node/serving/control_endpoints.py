@@ -16,6 +16,7 @@ from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.control_plane.application import TEXT
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, HttpReply, PageHandler
@@ -49,9 +50,13 @@ def _open_stores(disk: Disk) -> Mapping[str, RocksStore]:
 
 
 async def _flush_partitions(node: Node) -> None:
-    for store in node.partitions.stores().values() if node.partitions else ():
-        with suppress(StoreError):  # Its processor reports it.
-            await store.flush()
+    if (partitions := node.partitions) is None:
+        return
+    for number in partitions.stores():
+        # It may have been closed during the former flush. Its processor reports a failure.
+        if (store := partitions.stores().get(number)) is not None:
+            with suppress(StoreError, CorruptTable):
+                await store.flush()
 
 
 def _advertised(node: Node) -> list[NamedAddress]:

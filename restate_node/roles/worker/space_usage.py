@@ -29,9 +29,9 @@ PARTS_MAX: Final = 5
 PAGE_ROWS_MAX: Final = 128
 PAGE_BYTES_MAX: Final = 512 * 1024
 PAGE_S_MAX: Final = 0.003
-ANSWER_S_MAX: Final = 0.5
+ANSWER_S_MAX: Final = 0.25
 """How long a diagnosis waits for a measurement that it has begun."""
-PAUSE_FACTOR: Final = 3
+PAUSE_FACTOR: Final = 9
 """After each page, the task pauses so many times as long as it has read."""
 KEPT_FACTOR: Final = 20
 KEPT_S_MIN: Final = 10.0
@@ -85,6 +85,8 @@ class SpaceUsage:
             start: bytes | None = prefix
             while start is not None:
                 await budget.room_for(PAGE_S_MAX)
+                if self._stores().get(store.partition) is not store:
+                    raise StoreError("the store is being closed")
                 began_s = clock.monotonic()
                 rows = store.summaries.scan_some(
                     start,
