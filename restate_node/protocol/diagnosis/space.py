@@ -10,7 +10,7 @@ from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
 from restate_node.protocol.diagnosis.formatting import node_ids, size, span
 from restate_node.protocol.diagnosis.trends import is_filling
-from restate_node.protocol.disk_space import crowds_disk
+from restate_node.protocol.disk_space import reserve_bytes
 from restate_node.types.diagnosis.facts import DiskFacts, DiskUsage
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
@@ -74,7 +74,8 @@ def _contents(node: PlainNodeId, disk: DiskFacts) -> Iterable[str]:
         f"{size(usage.partition_bytes)} of partitions, and {size(other_bytes)} of other files"
     )
     if usage.rows:
-        parts = (f"{size(one.size_bytes)} of {one.kind} of {one.service}" for one in usage.rows)
+        large = (one for one in usage.rows if 100 * one.size_bytes >= usage.rows[0].size_bytes)
+        parts = (f"{size(one.size_bytes)} of {one.kind} of {one.service}" for one in large)
         yield f"before compression, its partitions hold about {', '.join(parts)}"
 
 
@@ -84,7 +85,8 @@ def _store_bytes(usage: DiskUsage) -> int:
 
 def _remedy(disk: DiskFacts) -> Remediation:
     usage = disk.usage
-    if usage is None or not crowds_disk(_store_bytes(usage), 0, disk.size_bytes):
+    # A full disk needs one more reserve before it takes calls again.
+    if usage is None or _store_bytes(usage) < reserve_bytes(disk.size_bytes):
         return ENLARGE
     if usage.log_bytes > usage.partition_bytes:
         action = "The cluster trims its logs by itself, unless another finding prevents that."
