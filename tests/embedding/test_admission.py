@@ -17,13 +17,15 @@ from restate_node.application.steps.threads import THREADS_MIN
 from tests.waiting import until
 
 pytestmark = pytest.mark.process
+medium = pytest.mark.medium
 WAIT_S = 60
 
 
 class Uploads:
     """A handler that removes its file in `finally`. A step with a number waits for `gate`."""
 
-    def __init__(self, gate: threading.Event) -> None:
+    def __init__(self, gate: threading.Event, *, is_async: bool = False) -> None:
+        self._is_async = is_async
         self.starts, self.removed, self.converted = Counter(), set(), []
         self.worker_of = {}
         self._gate = gate
@@ -42,7 +44,8 @@ class Uploads:
         async def upload(ctx, name: str):
             self.starts[name] += 1
             try:
-                step = ctx.run_typed("convert", convert, name=name)
+                work = partial(asyncio.to_thread, convert) if self._is_async else convert
+                step = ctx.run_typed("convert", work, restate.RunOptions(type_hint=str), name=name)
                 return (await restate.select(done=step, late=ctx.sleep(timedelta(hours=1))))[0]
             finally:
                 self.removed.add(name)
@@ -59,10 +62,13 @@ async def are_on_node(node, count: int) -> bool:
     return len(await node.invocations(status="ready")) == count
 
 
-@pytest.mark.parametrize("quick_jobs", [0, pytest.param(200, marks=pytest.mark.slow)])
-async def test_a_waiting_call_runs_no_code(directory, gate, quick_jobs):
+@pytest.mark.parametrize(
+    ("quick_jobs", "is_async"),
+    [(0, False), pytest.param(0, True, marks=medium), pytest.param(200, False, marks=medium)],
+)
+async def test_a_waiting_call_runs_no_code(directory, gate, quick_jobs, is_async):
     """Goal: no `finally` and no timer, in a burst or after it. How: count starts and entries."""
-    uploads, count = Uploads(gate), 3 * THREADS_MIN
+    uploads, count = Uploads(gate, is_async=is_async), 3 * THREADS_MIN
     async with restate_node.embedded(uploads.app(), directory, version="1") as node:
         await uploads.send(node, (f"quick {number}" for number in range(quick_jobs)))
         await node.idle()
@@ -78,6 +84,7 @@ async def test_a_waiting_call_runs_no_code(directory, gate, quick_jobs):
     assert set(uploads.starts.values()) == {1} and len(uploads.converted) == len(uploads.starts)
 
 
+@medium
 async def test_a_burst_spreads_over_workers_that_join_later(directory, gate):
     """Goal: and no handler starts twice. How: three times the threads, and two further blocks."""
     uploads, count = Uploads(gate), 3 * THREADS_MIN
@@ -107,6 +114,7 @@ async def test_a_backlog_keeps_its_order(directory, gate):
     assert uploads.converted == list("01234567")
 
 
+@medium
 async def test_handlers_without_threads_are_not_held(directory, gate):
     """Goal: not by each other, nor by the threads of another handler. How: they wait for each
     other, while the program's only thread is busy.

@@ -25,6 +25,7 @@ def with_codec(*services):
     return restate.app(services, journal_value_codec=Masking())
 
 
+@pytest.mark.medium
 async def test_a_codec_covers_each_path(directory):
     """Goal: no argument is stored as plain text, and the hook and its callee run. How: a process
     without services sends a job, which fails with the value of its awakeable.

@@ -219,6 +219,7 @@ def test_steps_use_the_executor_of_the_program(directory, new_loop):
         assert runner.run(names(concurrency=2)) == {"restate_node step"}
 
 
+@pytest.mark.medium
 async def test_steps_leave_a_thread_of_the_executor_free(directory, gate):
     """Goal: the program's own work does not wait. How: more steps than its three threads."""
     jobs, begun = restate.Service("Jobs"), []
@@ -237,6 +238,7 @@ async def test_steps_leave_a_thread_of_the_executor_free(directory, gate):
         gate.set()
 
 
+@pytest.mark.medium
 async def test_hung_threads_count_against_concurrency(directory, gate, monkeypatch, caplog):
     """Goal: it is a hard limit. How: a step loses its race against a timer, and goes on."""
     monkeypatch.setattr(attempt_runner, "GRACE_S", 0)

@@ -86,6 +86,7 @@ async def test_helpers_start_from_a_zip_archive(tmp_path: Path) -> None:
     assert (code, printed.count("Traceback")) == (0, 1) and "'no number'" in printed
 
 
+@pytest.mark.medium
 def test_a_block_leaves_the_handlers_of_the_program(directory: Path) -> None:
     """Goal: `signal.getsignal` returns them. How: ask within the blocking form."""
 
@@ -101,6 +102,7 @@ def test_a_block_leaves_the_handlers_of_the_program(directory: Path) -> None:
             signal.signal(number, handler)
 
 
+@pytest.mark.medium
 async def test_a_trace_continues_through_calls(directory: Path) -> None:
     """Goal: without a tracing endpoint, but not through a send. How: handlers report the header."""
     shop, seen = restate.Service("Shop"), {}

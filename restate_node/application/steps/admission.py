@@ -55,6 +55,11 @@ class Admission:
         self._without_thread[execution.handler] = 0
         self._starting[execution.handler].discard(execution)
 
+    def note_async_step(self, execution: Execution) -> None:
+        """It has created the task of that step, which may ask for a thread in its first turn."""
+        if execution in self._starting[execution.handler]:
+            self._loop.call_soon(self._needs_no_thread, execution.handler, {execution})
+
     def note_end(self, execution: Execution) -> None:
         """Its attempt has ended."""
         self._wake(execution)

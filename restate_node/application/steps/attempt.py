@@ -40,6 +40,10 @@ class AttemptOwner(Protocol):
         """Nothing waits for its threads any more."""
         ...
 
+    def note_async_step(self, execution: Execution) -> None:
+        """It has just started one."""
+        ...
+
     def note_step(self, handler: str, took_s: float) -> None: ...
 
     def has_time_for(self, handler: str) -> bool:
@@ -122,6 +126,8 @@ class Attempt:
             else:
                 began_s = self._now_s()
                 self._started[step := execution.start(call, self._cancellations)] = None
+                if call.is_async:
+                    self._owner.note_async_step(execution)
                 await step.ended()
                 del self._started[step]
                 if (took_s := self._now_s() - began_s) > STOP_POLL_S:

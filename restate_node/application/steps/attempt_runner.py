@@ -157,6 +157,11 @@ class AttemptRunner:
         if self._backpressure is not None:
             self._backpressure.note_job(execution, job)
 
+    def note_async_step(self, execution: Execution) -> None:
+        """See `AttemptOwner`."""
+        if self._backpressure is not None:
+            self._backpressure.note_async_step(execution)
+
     def abandon_threads(self, execution: Execution) -> None:
         """See `AttemptOwner`."""
         self.abandoned.add(execution)

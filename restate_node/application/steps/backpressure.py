@@ -38,6 +38,7 @@ class Backpressure:
         self._on_limits = on_limits
         self._loop = asyncio.get_running_loop()
         self._admission = Admission(threads)
+        self.note_async_step = self._admission.note_async_step
         self.limits: dict[str, int] = {}
         """Those that differ from `FIRST_LIMIT`."""
         self._open = defaultdict[str, dict[Execution, float]](dict)
