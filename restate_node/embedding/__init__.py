@@ -8,6 +8,7 @@ from restate_node.application.api.blocking_node import BlockingNode
 from restate_node.application.api.entry_points import Embedding, connect, embedded
 from restate_node.application.api.invocations import InvocationInfo
 from restate_node.application.api.node import EmbeddedNode
+from restate_node.application.api.open_nodes import OpenNode, current_node
 from restate_node.application.errors import (
     ConfigurationError,
     EmbeddingError,
@@ -29,12 +30,14 @@ __all__ = [
     "EmbeddingError",
     "InvocationInfo",
     "NotSentError",
+    "OpenNode",
     "OutcomeUnknownError",
     "StreamError",
     "StreamEvent",
     "StreamRelay",
     "StreamWriter",
     "connect",
+    "current_node",
     "embedded",
     "stream_client",
 ]

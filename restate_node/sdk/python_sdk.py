@@ -147,6 +147,13 @@ def lacks_services(application: object) -> bool:
     return getattr(endpoint_of(application), "services", None) == {}
 
 
+async def set_up_services(application: object, node: object) -> None:
+    """Let each service that needs rules or schedules create them, as that of `Tasks` does."""
+    for service in _services_of(application).values():
+        if (set_up := getattr(service, "__restate_node_set_up__", None)) is not None:
+            await set_up(node)
+
+
 def has_codec(application: object) -> bool:
     return getattr(endpoint_of(application), "journal_value_codec", None) is not None
 

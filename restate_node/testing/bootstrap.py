@@ -110,9 +110,10 @@ async def started(
     loop = asyncio.get_running_loop()
     starting = _virtual(loop, options) if isinstance(loop, SimLoop) else _real(options, seed)
     async with starting as restate:
-        for application in applications:
-            await restate.register(application)
-        yield restate
+        with restate.as_current_node():
+            for application in applications:
+                await restate.register(application)
+            yield restate
 
 
 def run(test: Callable[[], Coroutine[Any, Any, T]], *, seed: int = 0) -> T:

@@ -303,8 +303,11 @@ class Client:
         *,
         scope: str | None,
         limit_key: str | None,
+        body: bytes | None = None,
     ) -> tuple[Submission, PayloadCodec]:
-        """Create the invocation. Returns it with the formats of its handler."""
+        """Create the invocation. Returns it with the formats of its handler. A `body` takes the
+        place of the argument, and is sent as it is.
+        """
         node = (await self._ready()).node
         assert node is not None, "a machine that is ready has a node"
         handler, key = self._handler(node, target)
@@ -312,7 +315,9 @@ class Client:
             limit_key = parse_limit_key(limit_key, parse_scope(scope))
         except BadScope as bad:
             raise NotPossible(str(bad)) from None
-        body, payloads = self._payloads(handler).encode(argument)
+        payloads = PayloadCodec()
+        if body is None:
+            body, payloads = self._payloads(handler).encode(argument)
         wanted = CallRequest(
             handler,
             key,

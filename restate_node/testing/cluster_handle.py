@@ -16,11 +16,11 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from os import PathLike
-from typing import Final, get_args
+from typing import TYPE_CHECKING, Final, get_args
 
 from restate_node.node.node import Node
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
@@ -34,6 +34,7 @@ from restate_node.sdk import python_sdk
 from restate_node.testing.applications import Application
 from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.client import Ask, Client, InvocationStatus, Reply
+from restate_node.testing.cluster_node import ClusterNode
 from restate_node.testing.errors import (
     DoesNotFit,
     NotPossible,
@@ -54,6 +55,9 @@ from restate_node.types.execution.failure_messages import headline
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.partition_keys import partition_key_of_key
+
+if TYPE_CHECKING:
+    from restate import RestateClient
 
 NODES_POSSIBLE: Final = (1, 3, 5)
 PARTITIONS_MAX: Final = 64
@@ -133,8 +137,14 @@ class Cluster(Client):
         self._requests = 0
         self._in_doubt: str | None = None
         """The latest handler whose argument or result had two forms."""
+        self._as_node = ClusterNode(self)
 
     # ------------------------------------------------------------ state
+
+    @property
+    def client(self) -> RestateClient:
+        """The SDK's typed client, as `node.client` is. Its failures are `restate.HttpError`."""
+        return self._as_node.client
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -207,6 +217,7 @@ class Cluster(Client):
         placed.start()
         parts.applications.append(placed)
         await self._register(placed.uri)
+        await self._as_node.set_up(application)
         return placed
 
     async def register_url(self, uri: str, *, use_http_11: bool = False) -> None:
@@ -314,6 +325,10 @@ class Cluster(Client):
         """Complete the start."""
         self._time, self._parts.urls = time, edges
 
+    def as_current_node(self) -> AbstractContextManager[None]:
+        """Within the block, `current_node` returns this cluster."""
+        return self._as_node.offered(self._time)
+
     @contextmanager
     def waited_for(self) -> Generator[None]:
         """If the task in this block waits for something that will never happen, it gets
@@ -410,6 +425,7 @@ class Cluster(Client):
         self._requests += 1
         try:
             with self._parts.tracebacks.held_back(), self._stuck_raised():
+                await self._as_node.deferred_sends()
                 return await super()._ask(ask)
         finally:
             self._requests -= 1

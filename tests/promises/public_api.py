@@ -176,6 +176,8 @@ def _embedding() -> Listing:
     for owner, names in _exported("embedding"):
         if owner != "embedding.BlockingClient":
             yield owner, (name for name in names if name not in INTERNAL)
+    yield "restate_node.Tasks", _parameters(import_module("restate_node").Tasks)
+    yield from _exported("tasks")
     client = object.__new__(_module("embedding").BlockingClient)
     yield "embedding.BlockingClient", (name for name in CLIENT_METHODS if hasattr(client, name))
 

@@ -12,6 +12,10 @@ from tests.tidy.sources import dotted, imported, nodes, of_package
 
 TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to_thread)$")
 TASK_EXCEPTIONS = {
+    "restate_node/application/api/blocking_node.py": "a call, for which its caller waits",
+    "restate_node/tasks/node_calls.py": "a call, for which its caller waits",
+    "restate_node/tasks/task.py": "an eager job, for which its caller waits",
+    "restate_node/testing/cluster_node.py": "a send, which ends with the cluster",
     "restate_node/dev/process_group.py": "a thread waits for a process, which the block ends",
     "restate_node/ingest/brokers.py": "questions to Kafka, which end with their client",
     "restate_node/ingest/kafka.py": "a thread closes a consumer; the program's end waits for it",
@@ -46,6 +50,9 @@ AMBIENT = re.compile(
     r"|(datetime\.)?datetime\.(now|utcnow|today))$"
 )
 AMBIENT_EXCEPTIONS = {
+    "restate_node/application/api/open_nodes.py": "the clock of a user's program",
+    "restate_node/tasks/job_process.py": "it times a process, without a loop",
+    "restate_node/tasks/node_calls.py": "the clock of a service that has no node",
     "restate_node/dev/directory.py": "a program for people: it draws the name of a cluster",
     "restate_node/dev/supervisor.py": "a program of its own, which has no loop",
     "restate_node/dev/session.py": "a program for people: it prints the calls from now on",

@@ -24,6 +24,7 @@ from restate_node.application.api.blocking_client import BlockingClient
 from restate_node.application.api.bootstrap import ClientConfig
 from restate_node.application.api.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.api.node import EmbeddedNode
+from restate_node.application.api.open_nodes import LoopNode, OpenNode, blocking_nodes
 from restate_node.application.api.schedules import CatchUp, Handler, Overlap
 from restate_node.application.connection.reconnecting_client import CLOSED
 from restate_node.application.errors import (
@@ -50,6 +51,7 @@ class BlockingNode:
         self._has_wound_down = False
         self.client = BlockingClient(self._run, lambda node: node.client)
         """The methods of the SDK's client, which here return their results."""
+        self._offered = _Offered(self)
 
     @property
     def pid(self) -> int:
@@ -167,6 +169,7 @@ class BlockingNode:
     def close(self) -> None:
         """Run no further handlers in this process. Idempotent."""
         self._is_closed = True
+        blocking_nodes.pop(self._offered, None)
         with suppress(KeyError):
             self._threads[os.getpid()].close()
 
@@ -188,6 +191,10 @@ class BlockingNode:
                 self._threads[pid] = LoopThread(self._config)
             return self._threads[pid]
 
+    def _offer(self) -> None:
+        """Let `current_node` find this node, until it is closed."""
+        blocking_nodes[self._offered] = self._config.cluster
+
     def _note_end(self, error: object) -> None:
         """See `ReconnectingClient.note_end`."""
         Interrupts.note_end(error)
@@ -202,6 +209,24 @@ class BlockingNode:
             self._has_wound_down = False
             thread.run(lambda _: thread.link.serve_again())
         return thread.run(call)
+
+
+class _Offered(OpenNode):
+    """A blocking node, as `current_node` returns it."""
+
+    def __init__(self, node: BlockingNode) -> None:
+        self._node = node
+
+    def run(
+        self, call: Callable[[EmbeddedNode], Awaitable[Result]], *, needs_handlers: bool = False
+    ) -> Result:
+        return self._node._run(call, needs_handlers=needs_handlers)  # pyright: ignore[reportPrivateUsage]
+
+    async def arun(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
+        thread = self._node._threads.get(os.getpid())  # pyright: ignore[reportPrivateUsage]
+        if thread is None or not thread.is_alive:  # Opening a link blocks.
+            return await asyncio.to_thread(self.run, call, needs_handlers=True)
+        return await LoopNode(thread.node, thread.link.loop).arun(call)
 
 
 class StartedNode(BlockingNode):

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, cast
 
 from restate_node.application.api.client import IngressClient, sdk_client
 from restate_node.application.api.node import EmbeddedNode
+from restate_node.application.api.open_nodes import offered
 from restate_node.application.connection.dialer import Dialer
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
+from restate_node.application.errors import EmbeddingError, NotSentError, OutcomeUnknownError
 from restate_node.application.host.child_processes import is_child_of_step, mark_children
 from restate_node.application.host.graceful_shutdown import GracefulShutdown, known_to_signals
+from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.steps.attempt_runner import END_POLL_S, HandlerConfig
 from restate_node.application.steps.loop_hooks import LoopHooks
 from restate_node.application.versions.code_version import CodeVersion
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.sdk import python_sdk
 
 PROCESS_ID_BYTES: Final = 16
+SET_UP_RETRY_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +48,12 @@ class ClientConfig:
     """None if the offer of the handlers has it already."""
     is_lazy: bool = False
     request_timeout_s: float | None = None
+
+    @property
+    def cluster(self) -> object:
+        """The destination without the name of the application, which a caller may leave out."""
+        to = self.destination
+        return cast("tuple[object, ...]", to)[0] if isinstance(to, tuple) else to
 
     def new_link(self) -> ReconnectingClient:
         """To the cluster, each opening is a process of its own, also after a fork."""
@@ -65,17 +77,34 @@ class ClientConfig:
         try:
             ingress = IngressClient(link)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, self.application))
-            with known_to_signals(link), self._serving(link) if link.process else nullcontext():
+            with (
+                offered(link, node, self.cluster),
+                known_to_signals(link),
+                self._serving(link) if link.process else nullcontext(),
+            ):
                 if self.is_lazy:
                     link.open_lazily()
                 else:
                     await link.open()
                 try:
+                    if link.process and self.is_lazy:
+                        link.spawn(self._set_up_lazily(node))
+                    elif link.process:
+                        await python_sdk.set_up_services(self.application, node)
                     yield node
                 finally:
                     await self._leave(link, keep_threads)
         finally:
             await link.close()
+
+    async def _set_up_lazily(self, node: EmbeddedNode) -> None:
+        while True:
+            try:
+                return await python_sdk.set_up_services(self.application, node)
+            except (NotSentError, OutcomeUnknownError):
+                await asyncio.sleep(SET_UP_RETRY_S)
+            except EmbeddingError as error:
+                return logger.error("%s", error)
 
     async def _leave(
         self,

@@ -83,8 +83,8 @@ def embedded(
     The first process that needs the node starts it, and it ends after the last one.
 
     Args:
-        app: What `restate.app` returns, or `None` for a process that only makes calls. Such a
-            process passes `restate.app([])` if it has options for the node, or a codec.
+        app: What `restate.app` returns, `Tasks`, or `None` for a process that only makes calls.
+            That passes `restate.app([])` if it has options for the node, or a codec.
         directory: Where the node keeps its data.
         page: A loopback port for the web UI and the admin API.
         ingress: A loopback port for calls over HTTP.
@@ -164,8 +164,8 @@ def connect(
             await node.client.workflow_send(run, "4711", order)
 
     Args:
-        app: What `restate.app` returns, or `None` for a process that only makes calls. With a
-            codec, such a process passes `restate.app([], journal_value_codec=…)`.
+        app: What `restate.app` returns, `Tasks`, or `None` for a process that only makes calls.
+            With a codec, such a process passes `restate.app([], journal_value_codec=…)`.
         address: The workers' port of any node. It may be a list, or a name with several addresses.
         name: The application that owns the services. Required with an `app`.
         version: As for `embedded`.
@@ -309,6 +309,7 @@ class Embedding:
         self._warn_if_child_of_step()
         node = BlockingNode(self._config)
         self._blocking_blocks.append((node, _opened(node)))
+        node._offer()  # pyright: ignore[reportPrivateUsage]
         return node
 
     def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
@@ -329,6 +330,7 @@ class Embedding:
         self._warn_if_child_of_step()
         if is_child_of_step(self._config.destination) or is_fork_server():
             atexit.register((caller := BlockingNode(self._config)).close)
+            caller._offer()  # pyright: ignore[reportPrivateUsage]
             return caller  # It links at its first call.
         check_server()
         outlast_uvicorn()
@@ -346,6 +348,7 @@ class Embedding:
             read_versions()
             atexit.register(node.close)  # Other children link at their first call.
         before_pools_close(node.wind_down)
+        node._offer()  # pyright: ignore[reportPrivateUsage]
         return node
 
     def _warn_if_child_of_step(self) -> None:

@@ -190,7 +190,7 @@ def _parser() -> argparse.ArgumentParser:
         "application",
         type=_target,
         metavar="MODULE:APP",
-        help="A restate.app([...]). MODULE can be the path of a file.",
+        help="A restate.app([...]), or Tasks. MODULE can be the path of a file.",
     )
     node = parser.add_mutually_exclusive_group(required=True)
     node.add_argument(

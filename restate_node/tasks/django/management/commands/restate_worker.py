@@ -1,0 +1,43 @@
+"""`manage.py restate_worker`: becomes `restate-node worker`, for the node that `TASKS` names."""
+
+# pyright: reportMissingTypeStubs=false
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any, Final
+
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+
+from restate_node.tasks.django.backend import served_backends
+
+PASSED_ON: Final = {
+    "concurrency": "The most tasks that run at once.",
+    "stop-timeout": "How long running tasks may take after SIGTERM, such as 30s.",
+    "code-version": "Names the code, such as a commit.",
+}
+
+
+class Command(BaseCommand):
+    help = "Runs the tasks of the restate-node backends in TASKS."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        for name, text in PASSED_ON.items():
+            parser.add_argument(f"--{name}", help=text)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        nodes = {tuple(backend.node_flags()) for backend in served_backends()}
+        if len(nodes) != 1:
+            raise CommandError("TASKS needs a backend of restate-node, and all must name one node")
+        given = {name: options[name.replace("-", "_")] for name in PASSED_ON}
+        flags = [f"--{name.removeprefix('code-')}={one}" for name, one in given.items() if one]
+        flags += nodes.pop()
+        program = [sys.executable, "-m", "restate_node", "worker"]
+        paths = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+        sys.stdout.flush()
+        os.execve(
+            sys.executable,
+            [*program, "restate_node.tasks.django.worker", *flags],
+            os.environ | paths,
+        )

@@ -1,0 +1,101 @@
+"""All that a caller asks of the node. Arguments and results are JSON values, so the process of a
+job can pass each call to its worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Final
+from urllib.parse import quote
+
+import restate
+
+from restate_node.embedding import ConfigurationError, EmbeddedNode, current_node
+
+EXPIRY_HEADER: Final = "job-expires-at"
+"""Seconds since 1970."""
+
+Call = Callable[..., Awaitable[Any]]
+
+through_worker: Final[list[Callable[[str, list[Any]], Any]]] = []
+"""In the process of a job, this makes the calls."""
+_checked_rules: Final = set[str]()
+
+
+def ask(call: Call, *arguments: Any) -> Any:
+    if through_worker:
+        return through_worker[0](call.__name__, list(arguments))
+    return current_node().run(lambda node: call(node, *arguments), needs_handlers=call is result)
+
+
+async def aask(call: Call, *arguments: Any) -> Any:
+    if through_worker:
+        return await asyncio.to_thread(ask, call, *arguments)
+    return await current_node().arun(lambda node: call(node, *arguments))
+
+
+def now_s() -> float:
+    with suppress(ConfigurationError):  # A service over HTTP has no node.
+        return current_node().time()
+    return time.time()
+
+
+def is_virtual() -> bool:
+    with suppress(ConfigurationError):
+        return current_node().is_virtual
+    return False
+
+
+async def send(node: EmbeddedNode, job: dict[str, Any]) -> str:
+    """Enqueue what `Task` has prepared. Returns the id."""
+    named: dict[str, Any] = {"headers": {"content-type": "application/json"}}
+    delay_s = job["after_s"] if job["at_s"] is None else max(0, job["at_s"] - now_s())
+    if delay_s:
+        named["send_delay"] = timedelta(seconds=delay_s)
+    if job["expires_s"] is not None:
+        named["headers"][EXPIRY_HEADER] = repr(now_s() + delay_s + job["expires_s"])
+    if (rule := job["rule"]) is not None:
+        named["scope"] = rule["pattern"]
+        await _create_if_missing(node, rule)
+    (service, handler), body = job["target"], job["arguments"].encode()
+    sent = await node.client.generic_send(
+        service, handler, body, idempotency_key=job["key"], **named
+    )
+    return sent.invocation_id
+
+
+async def _create_if_missing(node: EmbeddedNode, rule: dict[str, Any]) -> None:
+    """A caller may be deployed before its workers. Without the rule, its jobs would all start."""
+    if rule["pattern"] not in _checked_rules:
+        with suppress(restate.HttpError):  # The rule exists, or only workers may create it.
+            new = rule | {"precondition": {"type": "does_not_exist"}}
+            await node.admin("PUT", "/limits/rules", [new])
+        _checked_rules.add(rule["pattern"])
+
+
+async def result(node: EmbeddedNode, job_id: str, timeout_s: float | None) -> Any:
+    return await node.result(job_id, timeout_s)
+
+
+async def journal(node: EmbeddedNode, job_id: str) -> Any:
+    return await node.admin("GET", f"/invocations/{quote(job_id, safe='')}/journal")
+
+
+async def cancel(node: EmbeddedNode, job_id: str) -> bool:
+    return await node.cancel(job_id)
+
+
+async def status(node: EmbeddedNode, job_id: str) -> str | None:
+    try:
+        found = await node.request("GET", f"/restate/invocation/{quote(job_id, safe='')}/status")
+    except restate.HttpError as error:
+        if error.status_code == 404:
+            return None
+        raise
+    if "error" in found:
+        return "cancelled" if found["error"]["code"] == 409 else "failed"
+    return {"created": "waiting", "started": "started", "completed": "succeeded"}[found["stage"]]

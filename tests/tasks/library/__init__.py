@@ -1,0 +1,1 @@
+"""A Django project with tasks of both kinds. `LIBRARY_HOME` is the directory of its data."""

@@ -1,0 +1,31 @@
+from django.contrib.auth.models import Group
+
+import restate_node
+
+try:
+    from django.tasks import task
+except ImportError:
+    from django_tasks import task
+
+jobs = restate_node.Tasks("Library")
+
+
+@jobs.task(time_limit_s=300)
+def rename(group: int, name: str) -> str:
+    Group.objects.filter(pk=group).update(name=name)
+    return count.enqueue().id
+
+
+@task
+def count() -> int:
+    return Group.objects.count()
+
+
+@task(takes_context=True)
+async def describe(context, prefix, *, suffix):
+    return prefix, context.task_result.id, context.attempt, await Group.objects.acount(), suffix
+
+
+@task(queue_name="slow-mail")
+def fail() -> None:
+    raise KeyError("no")

@@ -1,0 +1,66 @@
+"""Tasks for the tests with real processes. Each writes to the file that it is given."""
+
+import os
+import re
+import signal
+import subprocess
+import time
+from pathlib import Path
+from uuid import UUID
+
+import restate
+
+import restate_node
+
+jobs = restate_node.Tasks("Jobs")
+
+
+def write(file: Path, line: object) -> None:
+    with file.open("a") as out:
+        out.write(f"{line}\n")
+
+
+@jobs.task
+async def double(number: int) -> int:
+    return 2 * number
+
+
+@jobs.task
+async def quadruple(number: int) -> int:
+    return 2 * await (await double.adelay(number)).aresult()
+
+
+@jobs.task(concurrency=1)
+def following(id: UUID) -> UUID:
+    return UUID(int=double.delay(id.int).result())
+
+
+@jobs.task(time_limit_s=300)
+def in_a_process(what: str) -> int:
+    match what:
+        case "raise":
+            return {}["missing"]
+        case "refuse":
+            raise restate.TerminalError("no", 422)
+        case "die":
+            os.kill(os.getpid(), signal.SIGKILL)
+        case "term":
+            os.killpg(0, signal.SIGTERM)
+    return double.delay(4).result()
+
+
+def hang(file: Path) -> None:
+    """Holds the GIL. One of its children ignores SIGTERM, and has a session of its own."""
+    child = subprocess.Popen(["sh", "-c", "trap '' TERM; sleep 999"], start_new_session=True)
+    write(file, f"{os.getpid()} {os.getppid()} {child.pid}")
+    re.match(r"(a+)+$", "a" * 99 + "b")
+
+
+hang_briefly = jobs.task(name="hang_briefly", time_limit_s=2)(hang)
+hang_long = jobs.task(name="hang_long", time_limit_s=999)(hang)
+
+
+@jobs.task(rerun_after_crash=False)
+def at_most_once(file: Path) -> None:
+    write(file, "ran")
+    time.sleep(999)

@@ -1,0 +1,178 @@
+"""Tasks under `embedded` and `restate-node worker`, also in processes of their own."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from uuid import UUID
+
+import psutil
+import pytest
+import restate
+
+import restate_node
+from restate_node.embedding import ConfigurationError
+from tests.embedding.embedded_nodes import ROOT, end_node, output_of
+from tests.tasks import sample_jobs as sample
+from tests.waiting import until, whole_lines
+
+pytestmark = pytest.mark.process
+
+
+def is_alive(pid: int) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+@contextmanager
+def worker_of(
+    directory: Path, jobs: str = "tests.tasks.sample_jobs:jobs"
+) -> Iterator[subprocess.Popen[bytes]]:
+    command = ["-m", "restate_node", "worker", jobs, "--stop-timeout", "100ms"]
+    with subprocess.Popen([sys.executable, *command, "--data-dir", directory], cwd=ROOT) as worker:
+        try:
+            yield worker
+        finally:
+            worker.kill()
+
+
+async def test_each_form_of_caller(directory: Path) -> None:
+    """Goal: `delay` finds the node. How: enqueue from loops, threads and jobs, under both forms."""
+    async with restate_node.embedded(sample.jobs, directory):
+        assert await (await sample.quadruple.adelay(1)).aresult() == 4
+        job = await asyncio.to_thread(sample.following.delay, UUID(int=1))
+        assert (await job.aresult(), await job.astatus()) == (UUID(int=2), "succeeded")
+        with pytest.raises(ConfigurationError, match="adelay"):
+            sample.double.delay(1)
+    with restate_node.embedded(sample.jobs, directory):
+        assert sample.following.job(job.id).result() == UUID(int=2)
+        assert sample.jobs.job(job.id).result() == str(UUID(int=2))
+        assert await (await sample.quadruple.adelay(2)).aresult() == 8
+        assert sample.in_a_process.delay("enqueue").result() == 8
+    with pytest.raises(ConfigurationError, match="has not opened a node"):
+        sample.double.delay(1)
+
+
+@pytest.mark.medium
+async def test_a_job_uses_the_node_that_runs_it(directory: Path, tmp_path: Path) -> None:
+    """Goal: no job goes to a guessed node. How: open a second one while a job waits."""
+    try:
+        with restate_node.embedded(sample.jobs, directory) as node:
+            job = sample.quadruple.using(after_s=999).delay(1)
+            with restate_node.embedded(None, tmp_path / "other"):
+                with pytest.raises(ConfigurationError, match="several nodes"):
+                    job.status()
+                assert node.request("POST", "/Jobs/quadruple", {"number": 1}) == 4
+    finally:
+        await end_node(tmp_path / "other")
+
+
+@pytest.mark.medium
+async def test_schedules_and_limits_follow_the_code(directory: Path) -> None:
+    """Goal: a removed `cron` stops running. How: start again without it, beside a user's own."""
+    ticks: list[None] = []
+    for options in ({"cron": "* * * * * *", "rate": "9/second"}, {"concurrency": 3}):
+        jobs = restate_node.Tasks("Jobs")
+        jobs.task(name="tick", **options)(lambda: ticks.append(None))
+        async with restate_node.embedded(restate.app([jobs.service]), directory) as node:
+            await until(lambda: ticks)
+            await node.schedule("own", "Jobs/tick", cron="@yearly")
+            listed = (await node.admin("GET", "/schedules"))["schedules"]
+            rules = await node.admin("POST", "/query", {"query": "SELECT * FROM sys_rules"})
+        scopes = {one["name"]: one.get("scope") for one in listed}
+        assert scopes == {"own": None} | (
+            {"tasks.Jobs.tick": "Jobs.tick"} if "cron" in options else {}
+        )
+        assert [rule.get("concurrency") for rule in rules["rows"]] == [options.get("concurrency")]
+    jobs.task(name="never", cron="61 * * * *")(lambda: None)
+    with pytest.raises(ConfigurationError, match="schedules of Jobs cannot be stored"):
+        async with restate_node.embedded(jobs, directory):
+            pass
+
+
+@pytest.mark.slow
+async def test_the_failures_of_a_job_process(directory: Path) -> None:
+    """Goal: only that job fails, with its reason. How: raise, die, and get systemd's signal."""
+    with restate_node.embedded(sample.jobs, directory) as node:
+        reasons = {"raise": "500.*KeyError", "refuse": "422.*no", "die": "by the signal 9"}
+        for what, reason in reasons.items():
+            with pytest.raises(restate.HttpError, match=reason):
+                sample.in_a_process.delay(what).result()
+        failures = [one.failure or "" for one in node.invocations(status="failed")]
+        assert any('return {}["missing"]' in failure for failure in failures)
+        assert sample.in_a_process.delay("term").result() == 8
+
+
+@pytest.mark.slow
+async def test_what_ends_a_job_process(directory: Path, tmp_path: Path) -> None:
+    """Goal: nothing of it is left. How: its limit, a cancellation, and its worker's death."""
+    file = tmp_path / "pids"
+    file.touch()
+
+    def left() -> list[int]:
+        return list(filter(is_alive, map(int, file.read_text().split())))
+
+    with restate_node.embedded(sample.jobs, directory):
+        with pytest.raises(restate.HttpError, match="time limit of 2 s"):
+            sample.hang_briefly.delay(file).result()
+        assert whole_lines(file) and not left()
+        job = sample.hang_long.delay(file)
+        await until(lambda: len(whole_lines(file)) == 2)
+        assert job.cancel()
+        await until(lambda: job.status() == "cancelled")
+        assert not left()
+    with restate_node.embedded(None, directory), worker_of(directory) as worker:
+        sample.hang_long.delay(file)
+        once = sample.at_most_once.delay(tmp_path / "once")
+        await until(lambda: len(whole_lines(file)) == 3 and (tmp_path / "once").exists())
+        worker.kill()
+        await until(lambda: not left())
+        with worker_of(directory):
+            await until(lambda: len(whole_lines(file)) == 4 and once.status() == "failed")
+        await until(lambda: not left())
+    assert whole_lines(tmp_path / "once") == ["ran"]
+
+
+SCRIPT = """
+import dataclasses, restate_node
+jobs = restate_node.Tasks("Jobs")
+
+@dataclasses.dataclass
+class Page:
+    number: int
+
+@jobs.task(time_limit_s=300)
+async def turn(page: "Page") -> Page:
+    return Page(page.number + 1)
+
+if {guard}:
+    with restate_node.embedded(jobs, "data"):
+        print(turn.delay(Page(1)).result())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("guard", "output"),
+    [('__name__ == "__main__"', "Page(number=2)"), ("True", "below `if __name__")],
+)
+async def test_a_script_with_a_time_limit(directory: Path, guard: str, output: str) -> None:
+    """Goal: a script never enqueues without end. How: run one with and without its guard."""
+    (directory.parent / "script.py").write_text(SCRIPT.format(guard=guard))
+    assert output in (await output_of("script.py", cwd=directory.parent))[1]
+
+
+@pytest.mark.medium
+async def test_tasks_need_no_dependency_of_a_node() -> None:
+    """Goal: they work in the slim installation. How: list what importing them adds to the SDK."""
+    code = (
+        "import sys, restate; top = lambda: {name.split('.')[0] for name in sys.modules}; "
+        "before = top(); import restate_node; restate_node.Tasks('Jobs'); "
+        "print(*top() - before - sys.stdlib_module_names)"
+    )
+    assert (await output_of("-c", code))[1].split() == ["restate_node"]

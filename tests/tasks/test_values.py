@@ -1,0 +1,189 @@
+"""Arguments and results keep their types, or fail at the caller. All in the eager mode."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, NewType, TypedDict
+from uuid import UUID
+
+import pydantic
+import pytest
+
+from restate_node import Tasks
+from restate_node.embedding import ConfigurationError
+from restate_node.tasks.values import ARGUMENTS_BYTES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+ID = UUID(int=7)
+NOON = datetime(2026, 1, 2, 12, tzinfo=UTC)
+
+
+class Color(enum.Enum):
+    RED = 1
+
+
+@dataclass
+class Line:
+    price: Decimal
+    parts: list[Line] = field(default_factory=list)
+
+
+@dataclass
+class LongLine(Line):
+    length: int = 0
+
+
+class Order(pydantic.BaseModel):
+    id: UUID = pydantic.Field(alias="Id")
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+class Point(NamedTuple):
+    at: date
+
+
+class Row(TypedDict):
+    id: UUID
+
+
+def echo_of(hint: object) -> Any:
+    def echo(given):
+        return given
+
+    echo.__annotations__ = {} if hint is None else {"given": hint, "return": hint}
+    return Tasks("Jobs", eager=True).task(echo)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (None, {"a": [1, 2.5, None, True, "é\ud800"]}),
+        (UUID, ID),
+        (NewType("Key", UUID), ID),
+        (Annotated[UUID, "x"], ID),
+        (UUID | None, None),
+        (UUID | int, ID),
+        (UUID | str, str(ID)),
+        (datetime, NOON),
+        (date | datetime, NOON),
+        (date, NOON.date()),
+        (time, time(1, 2)),
+        (timedelta, timedelta(days=1, microseconds=1)),
+        (Decimal, Decimal("0.10")),
+        (Path, Path("/a")),
+        (Color, Color.RED),
+        (Literal["a", 1], 1),
+        (float, 1),
+        (Line, Line(Decimal(1), [Line(Decimal(2))])),
+        (Order, Order(Id=ID)),
+        (Point, Point(NOON.date())),
+        (Row, {"id": ID}),
+        (set[UUID], {ID}),
+        (tuple[int, UUID], (1, ID)),
+        (tuple[UUID, ...], (ID,)),
+        (dict[int, list[date]], {1: [NOON.date()]}),
+        (dict[UUID, Color], {ID: Color.RED}),
+    ],
+)
+def test_a_value_arrives_as_it_was_sent(hint: object, value: object) -> None:
+    """Goal: the annotation restores the type. How: send it as an argument, and as the result."""
+    assert repr(echo_of(hint).delay(value).result()) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "reason"),
+    [
+        (None, ID, "given is a UUID, which JSON lacks"),
+        (None, {"a": [b""]}, r"given\['a'\]\[0\] is a bytes"),
+        (None, {1: 2}, "given has the key 1"),
+        (float, float("nan"), "given is nan"),
+        (int, "7", "given is a str, but its annotation is int"),
+        (int | None, "7", "given is a str, but its annotation is int"),
+        (UUID, None, "given is a NoneType"),
+        (date, NOON, "given is a datetime"),
+        (datetime | date, NOON.date(), "given would arrive as a datetime"),
+        (Line, Line(0.1), "given.price is a float"),
+        (Line, LongLine(Decimal(1)), "given is a LongLine"),
+        (Login, Login(password="x"), "given is no Login: its JSON does not restore it"),
+        (Row, {}, "given is no Row: it lacks 'id'"),
+        (Literal["a"], "b", "given is a str that does not fit"),
+        (list[str], "ab", "given is a str that does not fit"),
+        (tuple[int, int], (1,), "given has 1 items"),
+        (bytes, b"", "given is a bytes, which JSON lacks"),
+    ],
+)
+def test_a_wrong_value_fails_at_the_caller(hint: object, value: object, reason: str) -> None:
+    """Goal: no job gets another value than was sent. How: each error names the argument."""
+    with pytest.raises(TypeError, match=f"echo\\(\\): the argument {reason}"):
+        echo_of(hint).delay(value)
+
+
+def test_each_kind_of_parameter() -> None:
+    """Goal: a job is bound as a call is. How: compare both, and pass wrong arguments."""
+
+    @Tasks("Jobs", eager=True).task
+    def all_kinds(a, b=2, /, c=3, *rest: UUID, self: Sequence[int] = (), **more: date) -> str:
+        return repr((a, b, c, rest, list(self), more))
+
+    for args, kwargs in (
+        ((1,), {}),
+        ((1,), {"c": 4, "self": [1]}),
+        ((1, 5, 6, ID), {"more": NOON.date()}),
+    ):
+        assert all_kinds.delay(*args, **kwargs).result() == all_kinds.__wrapped__(*args, **kwargs)
+    assert all_kinds(1, self=[2]) == "(1, 2, 3, (), [2], {})"
+    with pytest.raises(TypeError, match="missing a required argument: 'a'"):
+        all_kinds.delay()
+    with pytest.raises(ValueError, match="the argument c is too large"):
+        all_kinds.delay(1, c="x" * ARGUMENTS_BYTES_MAX)
+
+
+async def test_eager_jobs_of_async_code() -> None:
+    """Goal: the eager mode needs no node. How: run both kinds of function, then switch it off."""
+    jobs = Tasks("Jobs", eager=True)
+
+    @jobs.task
+    async def inverse(number: int) -> float:
+        return 1 / number
+
+    @jobs.task(time_limit_s=1)
+    def both(number: int) -> float:
+        return number + inverse.delay(number).result()
+
+    job = await both.using(after_s=3600).adelay(2)
+    assert (await job.aresult(), await job.astatus(), job.cancel()) == (2.5, "succeeded", False)
+    with pytest.raises(ZeroDivisionError):
+        await inverse.adelay(0)
+    jobs.eager = False
+    with pytest.raises(ConfigurationError, match="has not opened a node"):
+        both.delay(1)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"retries": -1},
+        {"concurrency": 0},
+        {"time_limit_s": "1"},
+        {"rate": "10/m"},
+        {"name": "a.b"},
+        {"name": "taken"},
+        {"cron": "@daily"},
+        {"retries": 1, "rerun_after_crash": False},
+    ],
+)
+def test_a_wrong_option_fails_at_the_definition(options: dict[str, Any]) -> None:
+    """Goal: no worker starts with it. How: the error names the option."""
+    jobs = Tasks("Jobs")
+    jobs.task(name="taken")(lambda: None)
+    with pytest.raises(ValueError, match=f"{next(iter(options))}="):
+        jobs.task(**{"name": "free"} | options)(lambda needed: None)
