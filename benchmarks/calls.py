@@ -4,6 +4,7 @@ one workload    `calling.comparison`, with several numbers of calls in flight
 --all           the same for each case of the manual's table
     --sdk           `calling.applications`: the real SDK, also beside DBOS
     --sdk --streams `calling.streaming`
+    --sdk --vs celery `calling.jobs`
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from rich.table import Table
 from benchmarks.appending.plot import Point, draw
 from benchmarks.appending.report import print_table
 from benchmarks.appending.world import WorldFailed
-from benchmarks.calling import applications, streaming
+from benchmarks.calling import applications, jobs, streaming
 from benchmarks.calling.cases import COLUMNS, RESTART, Case, all_cases, as_markdown
 from benchmarks.calling.comparison import Comparison
 from benchmarks.calling.local_nodes import PARTITIONS
@@ -34,6 +35,7 @@ from benchmarks.common.host import host_facts
 from restate_node.runtime.real.loop import run
 
 DBOS = ["dbos"]
+CELERY = ["celery"]
 
 
 def as_table(cases: Sequence[Case], workload: str = "noop") -> Table:
@@ -69,12 +71,19 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
         parser.error("--in-flight must be above 0")
     if arguments.running and arguments.members > 1:
         parser.error("--members does not change a node that is --running")
-    if arguments.sdk and arguments.vs not in (None, DBOS):
-        parser.error("--sdk compares only with DBOS: give --vs dbos")
-    if arguments.vs == DBOS and not arguments.sdk:
-        parser.error("DBOS is compared with the real SDK: add --sdk")
-    if arguments.vs == DBOS and find_spec("dbos") is None:
-        parser.error("DBOS is not installed: pip install -c constraints.txt -e '.[dbos]'")
+    if arguments.sdk and arguments.vs not in (None, DBOS, CELERY):
+        parser.error("--sdk compares only with DBOS or Celery: give --vs dbos, or --vs celery")
+    for other, name in ((DBOS, "DBOS"), (CELERY, "Celery")):
+        if arguments.vs == other and not arguments.sdk:
+            parser.error(f"{name} is compared with the real SDK: add --sdk")
+        if arguments.vs == other and find_spec(other[0]) is None:
+            parser.error(
+                f"{name} is not installed: pip install -c constraints.txt -e '.[{other[0]}]'"
+            )
+    if arguments.vs == CELERY and arguments.streams is not None:
+        parser.error("Celery has no streams: omit --streams")
+    if arguments.jobs is not None and not (arguments.vs == CELERY and arguments.jobs > 0):
+        parser.error("--jobs needs --sdk --vs celery, and at least one job")
     if arguments.streams is not None and not (arguments.sdk and arguments.streams > 0):
         parser.error("--streams needs --sdk, and at least one agent")
     if arguments.postgres and arguments.vs != DBOS:
@@ -87,6 +96,11 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
 
 
 def _compare_applications(arguments: argparse.Namespace) -> None:
+    if arguments.vs == CELERY:
+        found = jobs.measure(arguments.jobs or jobs.JOBS, arguments.rounds, keep=arguments.keep)
+        document = json.dumps({"host": host_facts(), "set_ups": found})
+        print(document if arguments.json else jobs.as_markdown(found))
+        return
     with ExitStack() as stack:
         postgres = Postgres(arguments.postgres) if arguments.postgres else None
         if arguments.vs and not postgres:
@@ -158,7 +172,10 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=float, default=3, help="length of one measurement (3)")
     add("--rounds", type=int, default=3, help="the median of the rounds counts (3)")
     add("--running", nargs=2, metavar=("INGRESS", "ADMIN"), help="URLs of a node on this machine")
-    add("--vs", type=shlex.split, metavar="COMMAND", help="another server; with --sdk: dbos")
+    add(
+        "--vs", type=shlex.split, metavar="COMMAND", help="another server; with --sdk: dbos, celery"
+    )
+    add("--jobs", type=int, help=f"with --vs celery: the jobs of a round ({jobs.JOBS})")
     add("--postgres", metavar="URL", help="a database for DBOS (a new server on this machine)")
     add("--plot", type=Path, metavar="FILE", help="draw our rates as SVG")
     add("--keep", action="store_true", help="keep the data and logs of the nodes")

@@ -20,7 +20,14 @@ from restate_node.embedding import ConfigurationError, EmbeddedNode
 from restate_node.tasks import job_process, node_calls
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.job import Job
-from restate_node.tasks.task import Arguments, Result, Task, TaskDecorator, checked_seconds
+from restate_node.tasks.task import (
+    Arguments,
+    EagerMode,
+    Result,
+    Task,
+    TaskDecorator,
+    checked_seconds,
+)
 
 FIRST_RETRY: Final = timedelta(seconds=1)
 RETRY_MAX: Final = timedelta(minutes=10)
@@ -109,9 +116,16 @@ class Tasks:
     def __init__(self, name: str, *, eager: bool = False, **options: Any) -> None:
         self._service = _TaskService(name, **options)
         self._application: Any = restate.app([self._service])
-        self._eager_results: dict[str, Any] = {}
-        self.eager = eager
+        self._eager = EagerMode(eager)
+
+    @property
+    def eager(self) -> bool:
         """If true, `delay` calls the function, and raises its exception. A test may set this."""
+        return self._eager.is_on
+
+    @eager.setter
+    def eager(self, is_on: bool) -> None:
+        self._eager.is_on = is_on
 
     @property
     def service(self) -> restate.Service:
@@ -123,7 +137,7 @@ class Tasks:
 
     def job(self, id: str) -> Job[Any]:
         """The job that has this id. Its result is plain JSON: `Task.job` restores the type."""
-        return Job(id, lambda value: value, self._eager_results)
+        return Job(id, lambda value: value, self._eager.results)
 
     @overload
     def task(  # pyright: ignore[reportOverlappingOverload]
@@ -200,7 +214,7 @@ class Tasks:
             service.rules.append(rule)
         _add_handler(service, name, function, options)
         service.task_names.add(name)
-        return Task(self, name, function, rule, self._eager_results)
+        return Task(service.name, name, function, rule, self._eager)
 
 
 def _rule(scope: str, options: _Options) -> dict[str, Any] | None:

@@ -6,22 +6,26 @@ import asyncio
 import copy
 import math
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial, update_wrapper
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 from uuid import uuid4
 
 from restate_node.tasks import node_calls
 from restate_node.tasks.execution import TaskFunction, child_key
 from restate_node.tasks.job import Job
 
-if TYPE_CHECKING:
-    from restate_node.tasks.registry import Tasks
-
 Arguments = ParamSpec("Arguments")
 Returned = TypeVar("Returned", covariant=True)
 Result = TypeVar("Result", covariant=True)
+
+
+@dataclass(slots=True)
+class EagerMode:
+    is_on: bool
+    results: dict[str, Any] = field(default_factory=dict[str, Any])
 
 
 class Task(Generic[Arguments, Returned, Result]):
@@ -38,19 +42,18 @@ class Task(Generic[Arguments, Returned, Result]):
 
     def __init__(
         self,
-        owner: Tasks,
+        service: str,
         name: str,
         function: TaskFunction,
         rule: dict[str, Any] | None,
-        eager_results: dict[str, Any],
+        eager: EagerMode,
     ) -> None:
         update_wrapper(self, function.function)
         self.name = name
         """The name of its handler."""
-        self._owner = owner
         self._function = function
-        self._eager_results = eager_results
-        self._send: dict[str, Any] = {"target": (owner.service.name, name), "rule": rule}
+        self._eager = eager
+        self._send: dict[str, Any] = {"target": (service, name), "rule": rule}
         self._send |= {"after_s": 0, "at_s": None, "expires_s": None, "key": None}
 
     def __call__(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Returned:
@@ -63,12 +66,12 @@ class Task(Generic[Arguments, Returned, Result]):
     async def adelay(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Job[Result]:
         """`delay` for async code."""
         arguments = self._function.signature.encode(args, kwargs)
-        if not self._owner.eager:
+        if not self._eager.is_on:
             return self.job(await node_calls.aask(node_calls.send, self._prepared(arguments)))
         if not self._function.is_async:
             return await asyncio.to_thread(self._enqueue, arguments)
         job_id = _eager_id()
-        self._eager_results[job_id] = await self._function.acall(job_id, arguments)
+        self._eager.results[job_id] = await self._function.acall(job_id, arguments)
         return self.job(job_id)
 
     def delay_on_commit(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
@@ -115,13 +118,13 @@ class Task(Generic[Arguments, Returned, Result]):
     def job(self, id: str) -> Job[Result]:
         """The job of this task that has this id."""
         restore = partial(self._function.signature.result, encodes=False)
-        return Job(id, restore, self._eager_results)
+        return Job(id, restore, self._eager.results)
 
     def _enqueue(self, arguments: str) -> Job[Result]:
-        if not self._owner.eager:
+        if not self._eager.is_on:
             return self.job(node_calls.ask(node_calls.send, self._prepared(arguments)))
         job_id = _eager_id()
-        self._eager_results[job_id] = self._function.call(job_id, arguments)
+        self._eager.results[job_id] = self._function.call(job_id, arguments)
         return self.job(job_id)
 
     def _prepared(self, arguments: str) -> dict[str, Any]:

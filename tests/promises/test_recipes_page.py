@@ -8,8 +8,9 @@ import re
 from pathlib import Path
 
 import pytest
+from cryptography.fernet import Fernet
 
-from tests.promises.pages import application, manual_page
+from tests.promises.pages import application, manual_page, page_module
 from tests.promises.test_typescript_page import node_js
 
 PAGE = manual_page("recipes")
@@ -79,3 +80,64 @@ async def test_batches_end_by_size_or_by_time(restate) -> None:
     restate.kill(restate.leader("a"))
     await asyncio.sleep(60)
     assert batches == [[0, 1, 2, 3], [4, 5, 6]]
+
+
+async def test_signals_arrive_in_order(restate) -> None:
+    """Goal: one name takes several values. How: bid below, at and after the reserve."""
+    await restate.register(application("recipes", "signals.py"))
+    auction = await restate.send("Auction/run", 10)
+    for amount in (3, 12, 20):
+        await restate.call("Auction/bid", {"auction": auction.id, "amount": amount})
+    assert await auction.attach() == 12
+
+
+async def test_each_tenant_has_its_limit(restate) -> None:
+    """Goal: only a tenant's own export makes it wait. How: two of one tenant, one of another."""
+    recipe = page_module("recipes", "tenants.py")
+    await restate.register(recipe["app"])
+    await restate.set_rule("exports/*", concurrency=1)
+    ids = [await recipe["order_export"](restate, tenant, "x") for tenant in "aab"]
+    await asyncio.sleep(1)
+    statuses = [(await restate.invocation(id).status()).status for id in ids]
+    assert statuses == ["running", "pending", "running"]
+
+
+async def test_a_key_has_one_pending_job(restate, capsys) -> None:
+    """Goal: a burst runs once, and a later change again. How: count what is indexed."""
+    recipe = page_module("recipes", "pending.py")
+    await restate.register(recipe["app"])
+    for burst in ((1, 1, 2, 1), (1,)):
+        for document in burst:
+            recipe["changed"](document)
+        await asyncio.sleep(60)
+    assert sorted(re.findall(r"indexed (\d)", capsys.readouterr().out)) == ["1", "1", "2"]
+
+
+async def test_a_deadline_cancels_the_work(restate) -> None:
+    """Goal: nothing runs past it. How: work that fits, work that does not, and a late start."""
+    await restate.register(application("recipes", "deadline.py"))
+    order = {"deadline": restate.time.now().timestamp() + 600}
+    assert await restate.call("Reports/build_until", order | {"pages": 1}) == "done"
+    for pages in (100, 0):
+        with pytest.raises(Exception, match="the deadline has passed"):
+            await restate.call("Reports/build_until", order | {"pages": pages})
+    await restate.time.idle()
+    assert [one.status for one in await restate.invocations()] == ["completed"] * 5
+
+
+async def test_the_node_sees_no_plain_text(restate, monkeypatch) -> None:
+    """Goal: only the application can read the values. How: search the journal of a job."""
+    monkeypatch.setenv("PAYLOAD_KEYS", Fernet.generate_key().decode())
+    recipe = page_module("recipes", "encrypted.py")
+    await restate.register(recipe["app"])
+    job = recipe["admit"].delay("Lovelace")
+    assert await job.aresult() == "admitted Lovelace"
+    stored = b"".join(row["raw"] or b"" for row in await restate.invocation(job.id).journal())
+    assert stored.count(b"gAAAA") == 3 and b"Lovelace" not in stored
+
+
+async def test_a_step_reads_the_tenant(restate) -> None:
+    """Goal: the variable reaches a `def` step. How: call with the header, and without."""
+    await restate.register(application("recipes", "around.py"))
+    assert await restate.call("Billing/charge", headers={"tenant": "ada"}) == "charged ada"
+    assert await restate.call("Billing/charge") == "charged nobody"

@@ -139,3 +139,22 @@ async def test_the_client_of_the_fixture(restate: testing.Cluster) -> None:
     assert await restate.invocation(sent.invocation_id).attach() == "c: later"
     with pytest.raises(sdk.HttpError, match=r"422.*empty"):
         await restate.client.object_call(send, "c", "")
+
+
+@jobs.task(retries=1)
+def busy(is_final: bool) -> None:
+    seen.append("ran")
+    if is_final:
+        raise sdk.TerminalError("never")
+    raise sdk.exceptions.RetryableError("busy", retry_after=timedelta(hours=5))
+
+
+@pytest.mark.parametrize(("is_final", "runs", "hours"), [(False, 2, 5), (True, 1, 0)])
+async def test_a_job_decides_about_its_retry(
+    restate: testing.Cluster, is_final: bool, runs: int, hours: int
+) -> None:
+    """Goal: the table of the manual holds. How: count the runs, and the time between them."""
+    start = restate.time.now()
+    with pytest.raises(sdk.HttpError):
+        await busy.delay(is_final).aresult()
+    assert (seen.count("ran"), (restate.time.now() - start) // timedelta(hours=1)) == (runs, hours)

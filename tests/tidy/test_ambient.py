@@ -77,6 +77,9 @@ AMBIENT_EXCEPTIONS = {
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
+    "restate_node/tasks/django/backend.py": "any thread of a site may open the node",
+    "restate_node/tasks/guard.py": "a program of its own, which must notice its parent's end",
+    "restate_node/tasks/job_process.py": "it starts the process of a job",
     "restate_node/sdk/step_function.py": "catches an error in the threads of steps",
     "restate_node/dev/supervisor.py": "a program of its own, which must notice its parent's end",
     "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",
@@ -124,7 +127,7 @@ OWNERS = {
     "pyarrow": ("roles/admin/sql", "ctl"),
     "rich": ("ctl",),
     "rocksdict": ("runtime/real",),
-    "socket": ("application", "dev", "runtime/real"),
+    "socket": ("application", "dev", "runtime/real", "tasks"),
     "ssl": ("application", "runtime/real", "runtime/trust_store", "ctl"),
     "starlette": ("runtime/real", "roles/admin"),
     "typer": ("ctl",),

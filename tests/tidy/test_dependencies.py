@@ -20,8 +20,8 @@ NEEDED = [
     Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"] + EXTRAS["clouds"]
 ]
 LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
-OF_THE_USER = {"pytest", "restate"}
-"""Only pytest loads the plugin, and only an application of the SDK embeds a node."""
+OF_THE_USER = {"pytest", "django", "restate"}
+"""Only pytest and Django load their plugins, and only an application of the SDK embeds a node."""
 
 
 def test_each_import_is_declared() -> None:

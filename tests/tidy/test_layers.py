@@ -39,11 +39,13 @@ def test_no_modules_import_each_other() -> None:
 
 
 def test_no_module_imports_the_root() -> None:
-    """Goal: no import goes up to the package, which imports `application`. How: read imports."""
+    """Goal: no import goes up to the package, which imports `application`. How: read imports.
+    Only `tasks` may, which uses the public API as a program does.
+    """
     upward = [
         source.at(node)
         for source in of_package()
-        if source.path != f"{PACKAGE}/__init__.py"
+        if not source.path.startswith((f"{PACKAGE}/__init__.py", f"{PACKAGE}/tasks/"))
         for node, name in imported(source.tree)
         if PACKAGE in (name, name.rpartition(".")[0])
     ]

@@ -87,9 +87,10 @@ class ClientConfig:
                 else:
                     await link.open()
                 try:
-                    if link.process and self.is_lazy:
+                    is_new = link.process and not (self.handlers and self.handlers.offer.process)
+                    if is_new and self.is_lazy:
                         link.spawn(self._set_up_lazily(node))
-                    elif link.process:
+                    elif is_new:
                         await python_sdk.set_up_services(self.application, node)
                     yield node
                 finally:

@@ -1,3 +1,5 @@
+"""One backend, whose worker also runs our own tasks."""
+
 import os
 
 HOME = os.environ["LIBRARY_HOME"]

@@ -1,3 +1,5 @@
+"""Django's tasks, and one of ours."""
+
 from django.contrib.auth.models import Group
 
 import restate_node

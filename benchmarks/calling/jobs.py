@@ -1,0 +1,96 @@
+"""Measures short jobs: `Tasks` on an embedded node, and in turns Celery on Redis.
+
+Each set-up has a server, a worker with its default options, and `job_caller`. Both sync each write,
+keep results, and run a job again if its worker dies.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections import defaultdict
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+import psutil
+
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.applications import Rounds
+from benchmarks.common import processes
+from benchmarks.common.markdown import figure, markdown_table, ratios
+from benchmarks.common.workplace import workplace
+
+JOBS: Final = 10_000
+OURS: Final = "Tasks on an embedded node"
+CELERY: Final = "Celery on Redis"
+COLUMNS: Final = {
+    "jobs_per_s": "jobs/s, one caller",
+    "threads_jobs_per_s": "jobs/s, 8 threads call",
+    "p50_ms": "p50 ms to one result",
+    "processor_ms": "CPU ms per job, one caller",
+    "memory_mb": "memory together, MB",
+}
+MODULES: Final = {
+    OURS: "benchmarks.calling.jobs_on_tasks",
+    CELERY: "benchmarks.calling.jobs_on_celery",
+}
+
+
+def measure(jobs: int, rounds: int, *, keep: bool) -> Rounds:
+    """Run all rounds, and print the progress. Raises WorldFailed."""
+    if shutil.which("redis-server") is None:
+        raise WorldFailed("redis-server is not on the PATH: install Redis")
+    found: Rounds = defaultdict(lambda: defaultdict(list))
+    for number in range(rounds):
+        for name in (OURS, CELERY)[:: -1 if number % 2 else 1]:
+            with workplace("jobs", None, keep=keep) as home:
+                for column, value in _round(name, home, jobs).items():
+                    found[name][column].append(value)
+                    print(f"{name}: {COLUMNS[column]}: {figure(value)}", file=sys.stderr)
+    return found
+
+
+def _round(name: str, home: Path, jobs: int) -> dict[str, float]:
+    module, log = MODULES[name], home / "log"
+    os.environ["JOBS_HOME"] = str(home)
+    if name == OURS:
+        worker = ["restate_node", "worker", f"{module}:jobs", "--data-dir", str(home / "data")]
+        commands = [[sys.executable, "-m", *worker]]
+    else:
+        redis = [
+            "redis-server",
+            "--port",
+            "0",
+            "--unixsocket",
+            str(home / "redis"),
+            "--dir",
+            str(home),
+        ]
+        redis += ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+        commands = [redis, [sys.executable, "-m", "celery", "--app", module, "worker"]]
+    with ExitStack() as stack:
+        for command in commands:
+            stack.callback(processes.stop, [processes.start_program(command, log)])
+        caller = [sys.executable, "-m", "benchmarks.calling.job_caller", module, str(jobs)]
+        done = subprocess.run(caller, capture_output=True, text=True)
+        if done.returncode:
+            raise WorldFailed(f"{name}: {done.stderr.strip().rpartition(chr(10))[2]}")
+        figures, started = json.loads(done.stdout)
+        servers = [psutil.Process(pid) for pid in started]
+    psutil.wait_procs(servers, processes.STOP_WITHIN_S)  # An embedded node ends by itself.
+    return figures
+
+
+def as_markdown(found: Rounds) -> str:
+    """Medians, and then the ratios of each round."""
+    rows = [
+        {"set-up": name} | {title: figure(median(values[key])) for key, title in COLUMNS.items()}
+        for name, values in found.items()
+    ]
+    cells = {title: ratios(found[OURS][key], found[CELERY][key]) for key, title in COLUMNS.items()}
+    return markdown_table([*rows, {"set-up": "Tasks / Celery"} | cells])
