@@ -72,7 +72,7 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
     if arguments.running and arguments.members > 1:
         parser.error("--members does not change a node that is --running")
     if arguments.sdk and arguments.vs not in (None, DBOS, CELERY):
-        parser.error("--sdk compares only with DBOS or Celery: give --vs dbos, or --vs celery")
+        parser.error("--sdk compares only with Celery (--vs celery) or DBOS: give --vs dbos")
     for other, name in ((DBOS, "DBOS"), (CELERY, "Celery")):
         if arguments.vs == other and not arguments.sdk:
             parser.error(f"{name} is compared with the real SDK: add --sdk")

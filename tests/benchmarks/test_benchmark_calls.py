@@ -69,6 +69,8 @@ def test_the_whole_table() -> None:
         ("--vs dbos", "add --sdk"),
         ("--sdk --vs restate-server", "give --vs dbos"),
         ("--sdk --postgres postgresql:///a", "add --sdk --vs dbos"),
+        ("--vs celery", "add --sdk"),
+        ("--sdk --jobs 5", "--vs celery, and at least one job"),
         ("--sdk --all", "omit --all"),
         ("--all --in-flight 3", "omit --in-flight"),
         ("--partitions 0", "--partitions must be above 0"),
@@ -106,6 +108,18 @@ def test_applications(other: str) -> None:
     set_ups = json.loads(done.stdout)["set_ups"]
     assert len(set_ups) == (6 if other else 4)
     assert all(found[key][0] > 0 for found in set_ups.values() for key in applications.COLUMNS)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.needs("celery", "redis-server")
+def test_jobs() -> None:
+    """Goal: both queues run all jobs. How: one round of twenty."""
+    command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--vs", "celery"]
+    command += ["--rounds", "1", "--jobs", "20"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert "| Tasks / Celery |" in done.stdout
 
 
 @pytest.mark.slow
