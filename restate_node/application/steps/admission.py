@@ -40,7 +40,8 @@ class Admission:
     def hold(self, execution: Execution) -> asyncio.Future[None] | None:
         """None if its handler may start now. Otherwise a future for that, or for its end."""
         handler = execution.handler
-        self._wake(execution)  # The attempt that this one replaces.
+        if self.held:
+            self._wake(execution)  # The attempt that this one replaces.
         if execution.steps or execution.jobs or execution.is_cancelled:
             return None
         if handler not in self.held and self._has_room(handler):
@@ -62,14 +63,17 @@ class Admission:
 
     def note_end(self, execution: Execution) -> None:
         """Its attempt has ended."""
-        self._wake(execution)
-        self._needs_no_thread(execution.handler, {execution})
+        if self.held:
+            self._wake(execution)
+        if execution in self._starting[execution.handler]:
+            self._needs_no_thread(execution.handler, {execution})
 
     def _needs_no_thread(self, handler: str, executions: set[Execution]) -> None:
         executions &= self._starting[handler]
         self._starting[handler] -= executions
         self._without_thread[handler] += len(executions)
-        self._start(handler)
+        if handler in self.held:
+            self._start(handler)
 
     def _has_room(self, handler: str) -> bool:
         threads = self._threads

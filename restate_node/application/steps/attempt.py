@@ -41,7 +41,7 @@ class AttemptOwner(Protocol):
         ...
 
     def note_async_step(self, execution: Execution) -> None:
-        """It has just started one."""
+        """It has just started its first step, which is async."""
         ...
 
     def note_step(self, handler: str, took_s: float) -> None: ...
@@ -61,6 +61,7 @@ class Attempt:
     """The `StepHost` of its handler."""
 
     has_task = True
+    _is_starting = True
     _cancellations = 0
 
     def __init__(self, stream: LinkStream, execution: Execution, owner: AttemptOwner) -> None:
@@ -126,8 +127,9 @@ class Attempt:
             else:
                 began_s = self._now_s()
                 self._started[step := execution.start(call, self._cancellations)] = None
-                if call.is_async:
+                if call.is_async and self._is_starting:
                     self._owner.note_async_step(execution)
+                self._is_starting = False
                 await step.ended()
                 del self._started[step]
                 if (took_s := self._now_s() - began_s) > STOP_POLL_S:

@@ -124,7 +124,7 @@ class StepThreadPool:
     def free(self, handler: str) -> int:
         """How many more threads the handler may use now."""
         size, busy = self._size + self._extra, len(self._running)
-        if self._executor is not None:
+        if self._executor is not None or not busy:
             return max(size - busy, 0)
         handlers = len({handler, *+self.busy, *self._queues})
         return free_threads(size, busy, self.busy[handler], handlers)

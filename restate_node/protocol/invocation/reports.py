@@ -1,6 +1,6 @@
 """Decides which entries of an attempt share a record of the log, and how many may be on their way.
 
-Driven by `roles.worker.invoker.attempt` and `roles.worker.invoker.reports`.
+Driven by `roles.worker.invoker.attempt`.
 """
 
 from __future__ import annotations

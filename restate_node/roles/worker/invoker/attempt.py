@@ -34,6 +34,7 @@ from restate_node.protocol.invocation.reports import (
     HELD_S,
     HeldEntry,
     in_pieces,
+    is_ahead,
     may_hold,
     with_waits,
 )
@@ -196,7 +197,7 @@ class Attempt:
             self.server = response.header("x-restate-server")
             if not destination.is_conversation(response):
                 return await self._refusal(response, exchange)
-            if response.header(JOINS_THREAD_HEADER):
+            if self._run.last_failure and response.header(JOINS_THREAD_HEADER):
                 self._run.joins_thread(destination)
             return await self._listen(session, exchange)
         except ServiceError as error:
@@ -341,7 +342,7 @@ class Attempt:
             return None
         if self._memory.size_bytes:
             await asyncio.sleep(0)
-        if self._run.reports.is_ahead:
+        if (reports := self._run.reports).unstored and is_ahead(reports.unstored):
             await self._run.reports.all_stored()
         if self._context.log.is_full:
             await self._context.log.room()

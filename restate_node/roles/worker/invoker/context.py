@@ -126,6 +126,9 @@ class Run(Protocol):
     memory: Reservation
     reports: PendingReports
 
+    @property
+    def last_failure(self) -> AttemptFailure | None: ...
+
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """Begin the exchange. Raises ServiceUnreachable."""
         ...

@@ -1,15 +1,12 @@
 """The reports of one run on their way into the journal.
 
     reported ─▶ written: in the log, and no longer in memory ─▶ stored: in the journal
-
-Drives `protocol.invocation.reports`.
 """
 
 from __future__ import annotations
 
 import asyncio
 
-from restate_node.protocol.invocation.reports import is_ahead
 from restate_node.runtime.memory_budget import Reservation
 
 
@@ -42,11 +39,6 @@ class PendingReports:
         del self.unstored[:1]
         if self._changed is not None:
             self._changed.set()
-
-    @property
-    def is_ahead(self) -> bool:
-        """Whether so many are not stored yet that the next has to wait for `all_stored`."""
-        return bool(self.unstored) and is_ahead(self.unstored)
 
     async def all_stored(self) -> None:
         while self.unstored:
