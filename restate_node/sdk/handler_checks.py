@@ -38,7 +38,7 @@ def _fault_of(name: str, handler: Any) -> str | None:
     function = handler.fn
     if not inspect.iscoroutinefunction(function):  # The SDK's wrapper passes everything through.
         function = getattr(function, "__wrapped__", None)
-    if not isinstance(function, FunctionType):
+    if type(function) is not FunctionType:  # A proxy passes `isinstance`.
         return None
     try:
         arguments = [None] * (2 if handler.arity == 2 else 1)
@@ -60,8 +60,10 @@ def _returns_only_plain_values(function: FunctionType) -> bool:
     """The instruction before a return makes its value, unless a jump leads to the return."""
     if function.__code__.co_flags & inspect.CO_ITERABLE_COROUTINE:
         return False
-    return all(
+    instructions = list(dis.get_instructions(function))
+    may_succeed = any(one.opname.startswith("RETURN_") for one in instructions)  # Or it raises.
+    return may_succeed and all(
         before.opname.startswith(_PLAIN_VALUES) and not instruction.is_jump_target
-        for before, instruction in pairwise(dis.get_instructions(function))
+        for before, instruction in pairwise(instructions)
         if instruction.opname == "RETURN_VALUE"
     )

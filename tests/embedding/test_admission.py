@@ -85,6 +85,24 @@ async def test_a_waiting_call_runs_no_code(directory, gate, quick_jobs, is_async
 
 
 @medium
+async def test_a_slow_input_starts_no_further_handler(directory, gate):
+    """Goal: it may arrive long after the attempt's head. How: middleware delays the first read."""
+    uploads, count = Uploads(gate), 3 * THREADS_MIN
+    inner = uploads.app()
+
+    async def app(scope, receive, send):
+        await asyncio.sleep(0.05)
+        await inner(scope, receive, send)
+
+    async with restate_node.embedded(app, directory, version="1") as node:
+        await uploads.send(node, range(count))
+        await until(partial(are_on_node, node, count - THREADS_MIN), WAIT_S)
+        await until(lambda: len(uploads.worker_of) == THREADS_MIN, WAIT_S)
+        assert len(uploads.starts) == THREADS_MIN
+        gate.set()
+
+
+@medium
 async def test_a_burst_spreads_over_workers_that_join_later(directory, gate):
     """Goal: and no handler starts twice. How: three times the threads, and two further blocks."""
     uploads, count = Uploads(gate), 3 * THREADS_MIN

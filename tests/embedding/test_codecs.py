@@ -65,3 +65,28 @@ def test_a_connected_caller_can_have_a_codec():
     """Goal: it needs no name. Without a codec, no services are a mistake. How: build both."""
     assert not restate_node.connect(with_codec(), "http://127.0.0.1:1").runs_handlers
     assert restate_node.connect(restate.app([]), "http://127.0.0.1:1", name="a").runs_handlers
+
+
+@pytest.mark.medium
+async def test_an_open_hook_fits_the_next_version(directory):
+    """Goal: the check encodes its event, too. How: it waits for an awakeable during a deploy."""
+    bills, waits, pages = restate.Service("Bills", metadata={"on-failure": "Pager/page"}), [], []
+    pager = restate.Service("Pager")
+
+    @bills.handler()
+    async def collect(ctx):
+        raise restate.TerminalError("declined", 402)
+
+    @pager.handler()
+    async def page(ctx, event: dict):
+        name, answer = ctx.awakeable()
+        await ctx.run_typed("ask", lambda: waits.append(name))
+        pages.append(await answer)
+
+    async with restate_node.embedded(with_codec(bills, pager), directory, version="1") as node:
+        await node.client.service_send(collect, None)
+        await until(lambda: waits)
+    async with restate_node.embedded(with_codec(bills, pager), directory, version="2") as node:
+        await node.request("POST", f"/restate/awakeables/{waits[0]}/resolve", "seen")
+        await node.idle()
+    assert pages == ["seen"]

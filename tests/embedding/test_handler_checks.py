@@ -26,6 +26,10 @@ def text(ctx, name):
     return f"hello {name}"
 
 
+def retired(ctx, name):
+    raise restate.TerminalError("gone", 410)
+
+
 async def generator(ctx, name):
     yield name
 
@@ -92,6 +96,7 @@ def test_refused_handlers(function, expected):
         (injects, False),
         (returns_a_coroutine, True),
         (in_thread, True),
+        (retired, True),
     ],
 )
 def test_accepted_handlers(function, warns, caplog):

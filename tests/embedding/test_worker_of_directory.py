@@ -95,15 +95,22 @@ async def test_a_stop_of_all_processes_uses_no_attempt(directory: Path, home: Pa
 
 
 @pytest.mark.slow
-async def test_a_worker_keeps_the_options_of_the_site(directory: Path, worker) -> None:
-    """Goal: whichever starts first, and when it runs alone. How: the site opens a port."""
+async def test_a_worker_keeps_the_options_of_the_site(directory: Path, home: Path, worker) -> None:
+    """Goal: whichever starts first, and when it runs alone. The site does not wait for a step,
+    and that step runs once. How: the site opens a port, while a job runs that never ends.
+    """
     (port,) = free_ports(1)
     call = partial(fetch, port, "POST", "/Jobs/pid")
-    async with worker() as first:
+    async with worker("--stop-timeout=1h") as first:
         await read_until(first, b"serving")
+        async with restate_node.embedded(None, directory) as node:
+            await node.request("POST", "/Jobs/video/send")
+        await until((home / "child").exists, END_S_MAX)
         async with restate_node.embedded(restate.app([]), directory, ingress=port) as node:
             assert json.loads(await node.client.generic_call("Jobs", "pid", b"")) == first.pid
             assert await call() == first.pid
+    assert (home / "begun").read_text() == "."
+    (home / "go").touch()
     await node_has_ended(directory)
     async with worker() as second:
         await read_until(second, b"serving")

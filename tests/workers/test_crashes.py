@@ -8,6 +8,7 @@ import pytest
 import restate
 from structlog.testing import capture_logs
 
+from restate_node.application.steps import admission
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from tests.waiting import until
@@ -54,6 +55,23 @@ async def test_a_single_attempt_has_no_free_crash(lab, with_node):
     await replace_worker(lab, worker, with_node)
     assert all("process has ended" in error.body for error in await calls)
     assert set(lab.starts.values()) == {1}
+
+
+@in_lab
+async def test_a_single_attempt_survives_a_crash_before_its_start(lab, monkeypatch):
+    """Goal: a job that has not begun is not lost. How: kill the worker while it holds the jobs."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), 1)
+
+    await lab.open(handler, (), invocation_retry_policy=ONCE)
+    (worker,) = lab.workers.values()
+    with monkeypatch.context() as patches:
+        patches.setattr(admission, "starts_allowed", lambda *_: 0)
+        calls = asyncio.gather(*map(lab.call, KEYS))
+        await until(lambda: len(worker.link._attempts.runner.executions) == len(KEYS))
+    await replace_worker(lab, worker, with_node=False)
+    assert await calls == KEYS and set(lab.starts.values()) == {1}
 
 
 @pytest.mark.parametrize("error", [OSError("killed"), restate.TerminalError("refused")], ids=repr)

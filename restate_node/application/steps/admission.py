@@ -3,8 +3,8 @@
 Until then its attempt is *held*. None of the user's code has run for a held attempt, so
 `backpressure` may hand it back to the node. A handler that has started stays in this process.
 
-A handler needs some turns of the loop to reach its first step. Meanwhile it counts as using a
-thread. Otherwise a whole burst would start before the first step had to wait.
+A handler needs its input, and then some turns of the loop, to reach its first step. Meanwhile it
+counts as using a thread. Otherwise a whole burst would start before the first step had to wait.
 
 Drives `protocol.workers.backpressure`.
 """
@@ -20,7 +20,9 @@ from restate_node.application.steps.threads import StepThreadPool
 from restate_node.protocol.workers.backpressure import starts_allowed
 
 START_TURNS: Final = 32
-"""A handler that has not asked for a thread after so many turns waits for something else."""
+"""A handler that has not asked for a thread so many turns after its beginning waits for something
+else.
+"""
 
 
 class Admission:
@@ -56,6 +58,16 @@ class Admission:
         self._without_thread[execution.handler] = 0
         self._starting[execution.handler].discard(execution)
 
+    def note_begin(self, execution: Execution) -> None:
+        """Its handler has got the input."""
+        if execution.handler in self.held:
+            self._start(execution.handler)
+
+    def note_silence(self, execution: Execution) -> None:
+        """Its attempt is old, and may be of an SDK that does not report the handler's beginning."""
+        if execution.seed is None and execution in self._starting[execution.handler]:
+            self._needs_no_thread(execution.handler, {execution})
+
     def note_async_step(self, execution: Execution) -> None:
         """It has created the task of that step, which may ask for a thread in its first turn."""
         if execution in self._starting[execution.handler]:
@@ -90,9 +102,10 @@ class Admission:
         while handler in self.held and self._has_room(handler):
             starting.add(oldest := next(iter(self.held[handler])))
             self._wake(oldest)
-        if handler in self.held and starting and handler not in self._expiring:
+        is_waiting = handler in self.held and handler not in self._expiring
+        if is_waiting and (begun := {one for one in starting if one.seed is not None}):
             self._expiring.add(handler)
-            self._expire(handler, set(starting), START_TURNS)
+            self._expire(handler, begun, START_TURNS)
 
     def _expire(self, handler: str, executions: set[Execution], turns: int) -> None:
         if turns and not executions.isdisjoint(self._starting[handler]):

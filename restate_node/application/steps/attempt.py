@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.recycling import RequestLimit
+from restate_node.application.steps.admission import Admission
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.step import CURRENT_STEP, StepTask
@@ -35,13 +36,10 @@ class AttemptOwner(Protocol):
 
     is_ending: bool
     cancel_timeout_s: float | None
+    admission: Admission | None
 
     def abandon_threads(self, execution: Execution) -> None:
         """Nothing waits for its threads any more."""
-        ...
-
-    def note_async_step(self, execution: Execution) -> None:
-        """It has just started its first step, which is async."""
         ...
 
     def note_step(self, handler: str, took_s: float) -> None: ...
@@ -110,6 +108,8 @@ class Attempt:
     def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
         if not self.stream.is_over:
             self.execution.begin(seed, codec, is_cancellable=is_cancellable)
+            if self._owner.admission:
+                self._owner.admission.note_begin(self.execution)
 
     async def run_step(self, call: StepCall) -> bytes:
         execution, stream = self.execution, self.stream
@@ -127,8 +127,8 @@ class Attempt:
             else:
                 began_s = self._now_s()
                 self._started[step := execution.start(call, self._cancellations)] = None
-                if call.is_async and self._is_starting:
-                    self._owner.note_async_step(execution)
+                if call.is_async and self._is_starting and self._owner.admission:
+                    self._owner.admission.note_async_step(execution)
                 self._is_starting = False
                 await step.ended()
                 del self._started[step]

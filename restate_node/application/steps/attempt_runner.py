@@ -24,6 +24,7 @@ from restate_node.application.host.long_steps import LONG_S, Conflict, LongSteps
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.host.tracing import continue_trace, own_error_scope
 from restate_node.application.steps.abandoned_threads import GRACE_S, AbandonedThreads
+from restate_node.application.steps.admission import Admission
 from restate_node.application.steps.attempt import CURRENT, Attempt
 from restate_node.application.steps.backpressure import Backpressure
 from restate_node.application.steps.execution import Execution
@@ -98,6 +99,7 @@ class AttemptRunner:
         self.abandoned = AbandonedThreads(self._threads, on_slots, may_replace=not self._limit)
         self.cancel_timeout_s = handlers.cancel_timeout_s
         self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
+        self.admission: Admission | None = self._backpressure and self._backpressure.admission
         self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}
         self._calls: dict[asyncio.Timeout, Execution] = {}
@@ -156,11 +158,6 @@ class AttemptRunner:
         self._threads.submit(execution.handler, job)
         if self._backpressure is not None:
             self._backpressure.note_job(execution, job)
-
-    def note_async_step(self, execution: Execution) -> None:
-        """See `AttemptOwner`."""
-        if self._backpressure is not None:
-            self._backpressure.note_async_step(execution)
 
     def abandon_threads(self, execution: Execution) -> None:
         """See `AttemptOwner`."""

@@ -25,6 +25,8 @@ INTERVAL_S: Final = 0.05
 DELAYED_S: Final = 0.1
 HAND_BACK_S: Final = 0.5
 """After a second without an answer, the node would take the process for stalled."""
+INPUT_S_MAX: Final = 2.0
+"""For the input of an attempt to arrive. Sessions never report that it has."""
 QUICK_S: Final = 0.5
 UNSTORED_S: Final = 5.0
 """An older attempt counts as waiting for the world; the second if it has results to store."""
@@ -37,8 +39,7 @@ class Backpressure:
         self._threads = threads
         self._on_limits = on_limits
         self._loop = asyncio.get_running_loop()
-        self._admission = Admission(threads)
-        self.note_async_step = self._admission.note_async_step
+        self.admission = Admission(threads)
         self.limits: dict[str, int] = {}
         """Those that differ from `FIRST_LIMIT`."""
         self._open = defaultdict[str, dict[Execution, float]](dict)
@@ -47,7 +48,7 @@ class Backpressure:
 
     async def admit(self, execution: Execution, stream: LinkStream) -> None:
         """Wait until the attempt's handler may start, or the attempt has ended."""
-        if not stream.is_over and (start := self._admission.hold(execution)) is not None:
+        if not stream.is_over and (start := self.admission.hold(execution)) is not None:
             if not execution.is_leased:  # Its node takes no attempt back.
                 stream.note(WAITING)
             self._check_soon(execution.handler)
@@ -55,7 +56,7 @@ class Backpressure:
 
     def note_job(self, execution: Execution, job: Job) -> None:
         """It has given this job to the threads."""
-        self._admission.note_job(execution)
+        self.admission.note_job(execution)
         if job.thread is None:
             self._check_soon(execution.handler)
 
@@ -65,13 +66,13 @@ class Backpressure:
         if execution.stream is not None:
             attempts.setdefault(execution, self._loop.time())
         elif attempts.pop(execution, None) is not None:
-            self._admission.note_end(execution)
+            self.admission.note_end(execution)
         if len(attempts) > FIRST_LIMIT // 2 or execution.handler in self.limits:
             self._check_soon(execution.handler)
 
     def hand_back_held(self) -> None:
         """The process ends, so it starts no further handler."""
-        _hand_back([one for held in self._admission.held.values() for one in held])
+        _hand_back([one for held in self.admission.held.values() for one in held])
 
     def _check_soon(self, handler: str) -> None:
         if not self._due:
@@ -89,13 +90,15 @@ class Backpressure:
     def _adjust(self, handler: str) -> list[Execution]:
         """Set its limit. Returns the attempts to hand back."""
         threads, now_s = self._threads, self._loop.time()
-        attempts, held = self._open[handler], self._admission.held.get(handler, {})
+        attempts, held = self._open[handler], self.admission.held.get(handler, {})
         delayed = waiting = 0
         for one, arrived_s in attempts.items():
             if (queued_s := arrived_s if one in held else one.queued_s) is not None:
                 delayed += now_s - queued_s >= DELAYED_S
             else:
                 waiting += _waits_for_world(one, now_s - arrived_s)
+                if now_s - arrived_s > INPUT_S_MAX:
+                    self.admission.note_silence(one)
         busy, free = threads.busy[handler], threads.free(handler)
         former = self.limits.pop(handler, FIRST_LIMIT)
         limit = next_limit(former, HandlerLoad(len(attempts), delayed, busy, free, waiting))

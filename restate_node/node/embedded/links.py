@@ -76,6 +76,10 @@ class _LocalRegistrar:
         self.worker, accepted = await self._code.add(process, offer, self._origin)
         return self.worker, accepted
 
+    @property
+    def is_leaving(self) -> bool:
+        return bool(self.worker and self.worker.process and self.worker.process.is_leaving)
+
     def withdraw(self, worker: Worker) -> None:
         self._code.remove(worker)
 
@@ -126,10 +130,12 @@ class LinkServer:
             respond(stream, *self._last_answer)
 
     async def drain(self) -> None:
-        """Begin no further attempt, and give the running steps a grace period."""
+        """Begin no further attempt, and give the steps of processes that end a grace period. Those
+        of the others go on, and the next node gets their leases.
+        """
         for session, _ in self._sessions.values():
             session.withdraw()
-        registrars = [registrar for _, registrar in self._sessions.values()]
+        registrars = [registrar for _, registrar in self._sessions.values() if registrar.is_leaving]
         time_s = max((registrar.stop_timeout_s for registrar in registrars), default=0)
         drains = (registrar.worker.drain() for registrar in registrars if registrar.worker)
         await wait_at_most(time_s, asyncio.gather(*drains))
@@ -187,7 +193,6 @@ class LinkServer:
         joining = msgspec.json.decode(body, type=LocalJoinRequest)
         if joining.lock_inode != self._lock_inode:
             raise AdmissionError(NOT_NOW, "this is the node of another directory")
-        is_in_use = any(user.options is not None for user in self._users.values())
         if link.is_open:
             self._users[link] = joining
         self.first.set(self.first.value or joining)
@@ -196,7 +201,8 @@ class LinkServer:
         if not link.is_open:
             raise StreamBroken
         if joining.options is not None and not serving.runs_with(joining.options):
-            if not is_in_use:
+            # Another process with options has a session only if this node runs with them.
+            if not any(self._users[one].options is not None for one in self._sessions):
                 raise self._step_down("the application has other options")
             if joining.options != EmbeddedOptions():
                 logger.warning(

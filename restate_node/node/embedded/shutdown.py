@@ -2,7 +2,7 @@
 
     no link for a while                 it stops; at once if it has a port that the next one needs
     SIGTERM or SIGINT                   it stops after the last link
-    … again, or the application stays   running steps end, and it stops
+    … again, or the application stays   it stops, after the steps of processes that end
 
 A service manager sends its signal to the application and to the node at once. The application
 needs the node to store the results of its last steps.

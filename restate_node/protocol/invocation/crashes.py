@@ -31,10 +31,12 @@ class Crash(msgspec.Struct, frozen=True):
 
     failure: AttemptFailure
     uses_retry: bool
+    has_started: bool = True
+    """False if the worker has not answered the attempt, so that no step of it has run."""
 
     def is_free(self, attempts_max: int | None) -> bool:
         """Whether it uses up none of the attempts that the handler's policy allows."""
-        return not self.uses_retry and attempts_max != 1
+        return not self.uses_retry and (attempts_max != 1 or not self.has_started)
 
 
 def crash_of(reason: str, suspicion: int, *, is_shared: bool) -> Crash:

@@ -49,6 +49,8 @@ class Journal(msgspec.Struct, frozen=True, array_like=True):
     awaiting: AwaitPoint | None = None
     """What it waits for after its last entry, if its partition knows that."""
     last_wait: LastWait | None = None
+    is_event: bool = False
+    """Its input is the event of a failure hook."""
 
 
 class MismatchCause(StrEnum):

@@ -60,6 +60,7 @@ from restate_node.types.execution.replays import (
 )
 from restate_node.types.execution.schema import Deployment, InputRules, Schema
 from restate_node.types.ids import Version
+from restate_node.types.workers.link import HOOK_HEADER
 from restate_node.wire import replay_entries, service_commands, service_control
 from restate_node.wire.journal_files import has_hidden_header
 
@@ -218,7 +219,8 @@ class Replayer:
 
     async def _ask(self, journal: Journal, entries: Sequence[Entry], to: Destination) -> Answer:
         """One exchange. Raises InvalidSdkResponse."""
-        head = to.head(journal.invocation, journal.target.key, ((CHECK_HEADER, "true"),))
+        marks = ((HOOK_HEADER, "1"),) if journal.is_event else ()
+        head = to.head(journal.invocation, journal.target.key, ((CHECK_HEADER, "true"), *marks))
         session = Session(_beginning(journal, entries, to.protocol_version), service_control)
         try:
             async with asyncio.timeout(self._timeout_s):

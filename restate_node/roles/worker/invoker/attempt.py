@@ -133,6 +133,7 @@ class Attempt:
     """Its worker, if that keeps steps beyond the attempt."""
     server: str | None = None
     """Name and version of the SDK."""
+    is_answered = False
     has_reported = False
     _exchange: Exchange | None = None
     _sender: FrameSender | None = None
@@ -194,6 +195,7 @@ class Attempt:
                 await exchange.drained()
                 self._memory.clear()
             response = await exchange.response()
+            self.is_answered = True
             self.server = response.header("x-restate-server")
             if not destination.is_conversation(response):
                 return await self._refusal(response, exchange)

@@ -1,6 +1,6 @@
 """The reports of one run on their way into the journal.
 
-    reported ─▶ written: in the log, and no longer in memory ─▶ stored: in the journal
+reported ─▶ written: in the log, and no longer in memory ─▶ stored: in the journal
 """
 
 from __future__ import annotations

@@ -135,6 +135,8 @@ class InvocationRun:
     _dispatcher: Dispatcher | None = None
     _worker: ProcessId | None = None
     """That of the last attempt, if it can hold leases."""
+    _was_answered = False
+    """Whether that worker has begun the attempt."""
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
     is_inherited = False
@@ -354,7 +356,8 @@ class InvocationRun:
         if result.cause is FailureCause.DECLINED:
             return await dispatcher.declined()
         assert self._worker is not None, "the attempt had a worker"
-        return await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
+        loss = await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
+        return replace(loss, has_started=self._was_answered) if isinstance(loss, Crash) else loss
 
     def _dispatcher_for(self, leases: TermLeases) -> Dispatcher:
         self._dispatcher = self._dispatcher or Dispatcher(
@@ -391,7 +394,7 @@ class InvocationRun:
             if not self.reports.unwritten:
                 self.memory.clear()
             self.attempt = None
-            self._worker = attempt.worker
+            self._worker, self._was_answered = attempt.worker, attempt.is_answered
             self.server = attempt.server or self.server
             point, read = attempt.machine.awaiting, attempt.machine.entries_read
             # A session starts over, whatever it has reported.

@@ -10,6 +10,7 @@ from restate_node.protocol.invocation.await_points import (
     notifications,
     still_awaited,
 )
+from restate_node.protocol.partition.invocations.incidents import is_event
 from restate_node.protocol.partition.invocations.journal_events import (
     failure_of_pause,
     last_transient_error,
@@ -64,6 +65,7 @@ def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | No
         paused_by(record),
         _awaited(tables, invocation, record, run and run.attempt),
         _last_wait(tables, invocation, record, run),
+        is_event(invocation, record),
     )
     large = (large_value_in(tables, entry.payload) for entry in entries)
     return JournalPage(journal, record.entries, tuple(filter(None, large)))
