@@ -81,6 +81,15 @@ async def result(node: EmbeddedNode, job_id: str, timeout_s: float | None) -> An
     return await node.result(job_id, timeout_s)
 
 
+async def id_of_key(node: EmbeddedNode, service: str, handler: str, key: str) -> str:
+    """The id that a job without limits gets, if it is sent with this key."""
+    named = {"service": service, "handler": handler, "idempotencyKey": key}
+    found = await node.request(
+        "POST", "/restate/lookup", named | {"target": "idempotentInvocation"}
+    )
+    return found["invocationId"]
+
+
 async def journal(node: EmbeddedNode, job_id: str) -> Any:
     return await node.admin("GET", f"/invocations/{quote(job_id, safe='')}/journal")
 

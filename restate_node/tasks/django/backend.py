@@ -21,6 +21,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from pkgutil import resolve_name
 from typing import Any, Final
+from uuid import uuid4
 
 import restate
 from django.conf import settings
@@ -38,6 +39,7 @@ RECORD: Final = "\nrecord: "
 TRACEBACK_CHARACTERS_MAX: Final = 16_000
 INPUT_VALUE_FIELD: Final = 14
 
+_transaction: Final[Any] = import_module("django.db.transaction")
 _opening: Final = threading.Lock()
 
 
@@ -96,10 +98,21 @@ class Backend(_BaseBackend):
         at = task.run_after and task.run_after.astimezone()
         call |= {"enqueued_at": _now(), "run_after": task.run_after and task.run_after.isoformat()}
         self._open_node()
-        job = queue.using(at=at, key=key).delay(**call)
-        result = self._result(task, job.id, call, "READY", {})
-        _signals.task_enqueued.send(type(self), task_result=result)
-        return result
+
+        def send(key: str | None) -> Any:
+            job = queue.using(at=at, key=key).delay(**call)
+            sent = self._result(task, job.id, call, "READY", {})
+            _signals.task_enqueued.send(type(self), task_result=sent)
+            return sent
+
+        if not _transaction.get_connection().in_atomic_block:
+            return send(key)
+        # Libraries such as Wagtail count on the rows of their transaction, as with a queue in the
+        # database.
+        key = key or uuid4().hex
+        job_id = node_calls.ask(node_calls.id_of_key, self.jobs.service.name, queue.name, key)
+        _transaction.on_commit(lambda: send(key))
+        return self._result(task, job_id, call, "READY", {})
 
     def get_result(self, result_id: str) -> Any:
         self._open_node()
@@ -125,8 +138,11 @@ class Backend(_BaseBackend):
             text, is_ours, record = (
                 json.loads(error.body or "{}").get("message", "").rpartition(RECORD)
             )
-            run = json.loads(record) if is_ours else {"error": "restate.exceptions.TerminalError"}
-            return self._result(task, job.id, call, "FAILED", run | {"traceback": text or record})
+            run: dict[str, Any] = (
+                json.loads(record) if is_ours else {"error": "restate.exceptions.TerminalError"}
+            )
+            run["traceback"] = text.partition("\n")[2] or record
+            return self._result(task, job.id, call, "FAILED", run)
 
     def run(self, call: dict[str, Any]) -> dict[str, Any]:
         """The body of a job. Returns the record of the run, or raises a TerminalError with it."""
@@ -152,7 +168,8 @@ class Backend(_BaseBackend):
             }
             failed = self._result(task, job.id, call, "FAILED", run | {"traceback": text})
             _signals.task_finished.send(type(self), task_result=failed)
-            raise restate.TerminalError(f"{text}{RECORD}{json.dumps(run)}") from error
+            headline = f"{call['task']}: {repr(error)[:200]}".replace("\n", " ")
+            raise restate.TerminalError(f"{headline}\n{text}{RECORD}{json.dumps(run)}") from error
         run["finished_at"] = _now()
         result = self._result(task, job.id, call, "SUCCESSFUL", run)
         _signals.task_finished.send(type(self), task_result=result)

@@ -50,6 +50,14 @@ for unknown in ("123", "", renamed.id):
         count.get_result(unknown)
     assert raised.typename == "TaskResultDoesNotExist"
 
+with suppress(OSError), transaction.atomic():
+    rolled_back = count.enqueue()
+    raise OSError
+with transaction.atomic():
+    committed = count.enqueue()
+    assert [jobs.job(one.id).status() for one in (rolled_back, committed)] == [None, None]
+assert ended(committed).return_value == 1
+
 jobs.eager = True
 with suppress(OSError), transaction.atomic():
     rename.delay_on_commit(group.pk, "rolled back")
