@@ -107,4 +107,10 @@ async def status(node: EmbeddedNode, job_id: str) -> str | None:
         raise
     if "error" in found:
         return "cancelled" if found["error"]["code"] == 409 else "failed"
-    return {"created": "waiting", "started": "started", "completed": "succeeded"}[found["stage"]]
+    if found["stage"] != "started":
+        return "waiting" if found["stage"] == "created" else "succeeded"
+    # That stage includes the backlog. The journal gets a second entry soon after the job begins.
+    with suppress(restate.HttpError):  # The token may lack the role `read`.
+        if len((await journal(node, job_id))["entries"]) == 1:
+            return "waiting"
+    return "started"

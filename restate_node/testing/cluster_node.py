@@ -155,6 +155,8 @@ class ClusterNode:
                     if "precondition" not in rule:  # The registration has created the rule.
                         await self._put_rule(rule["pattern"], **rule["limits"])
                 return None
+            case "GET", _ if path.endswith("/journal"):
+                return {"entries": await self._cluster.invocation(path.split("/")[2]).journal()}
             case _:
                 raise NotPossible(f"the cluster of a test has no route {method} {path}")
 

@@ -6,7 +6,7 @@ import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from uuid import UUID
 
@@ -126,10 +126,13 @@ async def test_what_ends_a_job_process(directory: Path, tmp_path: Path) -> None:
         assert job.cancel()
         await until(lambda: job.status() == "cancelled")
         assert not left()
-    with restate_node.embedded(None, directory), worker_of(directory) as worker:
-        sample.hang_long.delay(file)
+    with restate_node.embedded(None, directory), ExitStack() as stack:
+        job = sample.hang_long.delay(file)
+        assert job.status() == "waiting"
+        worker = stack.enter_context(worker_of(directory))
         once = sample.at_most_once.delay(tmp_path / "once")
         await until(lambda: len(whole_lines(file)) == 3 and (tmp_path / "once").exists())
+        await until(lambda: job.status() == "started")
         worker.kill()
         await until(lambda: not left())
         with worker_of(directory):
