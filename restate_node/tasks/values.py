@@ -18,6 +18,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cache, cached_property
+from importlib import import_module
 from pathlib import Path
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, Literal, Union, get_args, get_origin
@@ -52,7 +53,11 @@ class Signature:
     def __init__(self, function: Callable[..., Any], name: str) -> None:
         self._function = function
         self._name = name
-        self._signature = inspect.signature(function)
+        try:
+            self._signature = inspect.signature(function)
+        except NameError:  # From Python 3.14 on, an annotation may name what is not defined yet.
+            as_text: Any = {"annotation_format": import_module("annotationlib").Format.STRING}
+            self._signature = inspect.signature(function, **as_text)
 
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Raises ValueError, too, for arguments that are too large."""
