@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import inspect
 import json
 import re
 from collections.abc import Callable, Coroutine
@@ -220,6 +221,8 @@ class Tasks:
 def _rule(scope: str, options: _Options) -> dict[str, Any] | None:
     if options.concurrency is None and options.rate is None:
         return None
+    if "scope" not in inspect.signature(restate.RestateClient.generic_send).parameters:
+        raise ValueError("concurrency= and rate= need scopes: pip install --upgrade restate-sdk")
     if len(scope) > SCOPE_CHARACTERS_MAX:
         scope = (
             f"{scope[: SCOPE_CHARACTERS_MAX - 9]}-{hashlib.sha256(scope.encode()).hexdigest()[:8]}"
