@@ -110,7 +110,7 @@ async def status(node: EmbeddedNode, job_id: str) -> str | None:
     if found["stage"] != "started":
         return "waiting" if found["stage"] == "created" else "succeeded"
     # That stage includes the backlog. The journal gets a second entry soon after the job begins.
-    with suppress(restate.HttpError):  # The token may lack the role `read`.
+    with suppress(restate.HttpError):  # No role `read`, or a test, which has no backlog.
         if len((await journal(node, job_id))["entries"]) == 1:
             return "waiting"
     return "started"

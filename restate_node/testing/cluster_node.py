@@ -155,10 +155,8 @@ class ClusterNode:
                     if "precondition" not in rule:  # The registration has created the rule.
                         await self._put_rule(rule["pattern"], **rule["limits"])
                 return None
-            case "GET", _ if path.endswith("/journal"):
-                return {"entries": await self._cluster.invocation(path.split("/")[2]).journal()}
             case _:
-                raise NotPossible(f"the cluster of a test has no route {method} {path}")
+                raise SdkResponse(404, f"the cluster of a test lacks {path}".encode()).error()
 
     async def _put_rule(self, pattern: str, concurrency: int | None, rate: Any) -> None:
         rated: dict[str, Any] = {"rate": rate["count"], "per": rate["per"]} if rate else {}

@@ -105,7 +105,7 @@ async def test_a_cancellation(restate: testing.Cluster) -> None:
     """Goal: it needs only the id. How: cancel a running job and a waiting one."""
     running = await two_at_a_time_with_a_name_beyond_a_scope.adelay()
     waiting = await note.using(after_s=3600).adelay()
-    await asyncio.sleep(10)
+    await asyncio.sleep(1)
     assert await running.astatus() == "started"
     assert [await jobs.job(job.id).acancel() for job in (running, waiting)] == [True, True]
     await asyncio.sleep(7200)
