@@ -36,6 +36,12 @@ LEFT_OUT = {
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
+REVERSED = {
+    "test_a_call_without_a_step_passes_the_backlog": "no handler runs to find that out",
+    "test_calls_end_while_all_threads_are_busy": "a handler's timer does not run in the backlog",
+    "(test_hung_threads_take_no_slot and not None)": "`concurrency=` is a hard limit",
+}
+"""Behaviour that harmed other programs. `docs/upgrading.md` lists each change."""
 
 
 @pytest.mark.slow
@@ -51,7 +57,7 @@ def test_programs_of_the_release_still_work(tmp_path: Path, release: str, suite:
     command = [
         *(sys.executable, "-m", "pytest", "--tb=short", "-m", ""),
         *("-W", "ignore::DeprecationWarning"),
-        *("-k", f"not ({' or '.join(LEFT_OUT)})"),
+        *("-k", f"not ({' or '.join(LEFT_OUT | REVERSED)})"),
         *(path for found in paths for path in found),
     ]
     assert subprocess.run(command, cwd=tree).returncode == 0
