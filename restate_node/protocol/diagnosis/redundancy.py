@@ -71,6 +71,8 @@ def replication_too_high(cluster: ClusterAnalysis) -> Iterator[Finding]:
         return
     servers, wanted = _log_servers(cluster), cluster.layout.log_replication
     missing, hosts = cluster.nodes.keys() - cluster.storing, cluster.host_count(servers)
+    if missing and missing <= cluster.full:
+        return  # The finding about their disks names what helps, without a loss of redundancy.
     able = counted(hosts, "log server" if hosts == len(servers) else "host")
     action = f"Bring {nodes_listed(missing)} back" if missing else "Add a log server"
     yield FindingCode.REPLICATION_TOO_HIGH.finding(

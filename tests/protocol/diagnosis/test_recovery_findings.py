@@ -54,3 +54,10 @@ def test_an_unread_backup_is_not_called_empty() -> None:
     assert "has nothing yet" in proof_text(f.BackupFacts("s3://b", 5000))
     unread = f.BackupFacts("s3://b", 5000, is_unread=True)
     assert proof_text(unread) == "The backup at s3://b was not read yet."
+
+
+def test_full_disks_are_no_reason_to_lower_the_replication() -> None:
+    """Goal: the first finding is the one that frees space. How: two of three disks are full."""
+    full = f.DiskFacts(0, GIB, is_full=True)
+    codes = [one.code for one in judge(node(2, disk=full)(node(3, disk=full)(sound()))).findings]
+    assert codes[0] == "disk-full" and "replication-too-high" not in codes
