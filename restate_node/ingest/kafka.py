@@ -55,6 +55,11 @@ DEFAULT_PROPERTIES: Final = {
     "queued.min.messages": "10000",
     "fetch.queue.backoff.ms": "10",
 }
+SMALL_FETCHES: Final = {
+    # librdkafka unpacks a whole fetch at once. A broker sends a larger batch all the same, alone.
+    "fetch.max.bytes": "131072",
+    "message.max.bytes": "131072",  # librdkafka refuses a smaller fetch
+}
 FIXED_PROPERTIES: Final = {
     # librdkafka commits in the background, but only the offsets that the feeds store.
     "enable.auto.offset.store": "false",
@@ -111,7 +116,21 @@ def _with_defaults(given: Mapping[str, str]) -> dict[str, str]:
     reconnects = {} if "reconnect.backoff.ms" in given else {"reconnect.backoff.max.ms": "1000"}
     # Only this event shows the offsets of transaction markers at the end of a partition.
     ends = {"enable.partition.eof": "true"}
-    return {**DEFAULT_PROPERTIES, **reconnects, **given, **FIXED_PROPERTIES, **ends}
+    fetches = {} if given.keys() & SMALL_FETCHES else SMALL_FETCHES
+    return {**DEFAULT_PROPERTIES, **reconnects, **fetches, **given, **FIXED_PROPERTIES, **ends}
+
+
+def check_recovers(error: KafkaError) -> None:
+    """For an error of `poll`. Raises KafkaException unless the consumer recovers by itself. The
+    exception is fatal unless a new consumer can recover.
+    """
+    text = error.str()
+    if error.fatal() or error.code() == _Code._FATAL:
+        # The former consumer of this program keeps a static member's id until its session ends.
+        is_early = KafkaError(_Code.UNRELEASED_INSTANCE_ID).str() in text
+        raise KafkaException(KafkaError(error.code(), text, fatal=not is_early))
+    if text.startswith("Failed to fetch committed offset"):  # It never starts these partitions.
+        raise KafkaException(error)
 
 
 async def consume(
@@ -213,6 +232,7 @@ class _GroupConsumer:
                 self._first_topics,
                 self._reset,
                 self._hidden_policies,
+                subscription.skips_bad_records,
             )
             skips = subscription.skips_bad_records
             context = ConsumerContext(consumer, self._cluster, resolver, group.create_task, skips)
@@ -315,9 +335,8 @@ class _GroupConsumer:
                 inbox = self._inboxes.get(Partition(message.topic(), message.partition()), [])
                 inbox.append(message)
                 held_bytes += len(message) + len(message.key() or b"")
-            elif error.fatal():
-                raise KafkaException(error)
-            else:  # librdkafka recovers by itself
+            else:
+                check_recovers(error)
                 logger.warning("Kafka reports an error", reason=error.str())
         return True
 

@@ -145,14 +145,23 @@ def decide(
     return LogContinuity.SAME_LOG if bookmark or has_group_offset else LogContinuity.UNCERTAIN
 
 
-def resume_offset(delivered: LastDelivered, offsets: Offsets, following: int) -> int | None:
+def resume_offset(
+    delivered: LastDelivered, offsets: Offsets, following: int, skips_bad_records: bool = False
+) -> int | None:
     """Where the same log continues. None if only an operator can know.
 
     `following` is the offset of the first record after the delivered one, or any offset between the
     two. The group's offset counts only if it skips no record and repeats none before the series.
+
+    If the group has passed records, the cluster may have been restored to the middle of a round, so
+    that round is repeated. With `skips_bad_records` it is not: the group then passes records in
+    normal operation, and after a change of the route a repeated record would run twice.
     """
     group, bookmark = offsets.group, delivered.bookmark
     if group is not None and group > delivered.offset:
+        below = bookmark.acknowledged_below if bookmark and not skips_bad_records else None
+        if group > following and below is not None and below < delivered.offset:
+            return max(offsets.oldest, below)
         return max(offsets.oldest, min(group, following))
     if not delivered.knows_first_offset and max(group or 0, offsets.oldest) < delivered.offset:
         # A reset to the earliest offset may lead to records from before the series.

@@ -75,12 +75,14 @@ class ResumePointResolver:
         first_topics: Mapping[str, Topic],
         reset: OffsetReset = OffsetReset.EARLIEST,
         hidden_policies: set[str] | None = None,
+        skips_bad_records: bool = False,
     ) -> None:
         """`new_from` has the decisions of an operator: the first new offset of each partition.
         `first_topics` has the topics as they were when the program started. `hidden_policies`
         collects the topics about which the program has warned.
         """
         self._reset = reset
+        self._skips_bad_records = skips_bad_records
         self._hidden_policies = set[str]() if hidden_policies is None else hidden_policies
         self._first_topics = first_topics
         self._brokers = brokers
@@ -157,14 +159,15 @@ class ResumePointResolver:
         name, group = str(partition), offsets.group
         if self._reset is OffsetReset.ERROR and not offsets.is_group_valid:
             raise FatalIngestError(f"{partition}: the group has no valid offset; {RESET_ADVICE}")
-        start = resume_offset(last, offsets, later.offset if later else last.offset + 1)
+        following = later.offset if later else last.offset + 1
+        start = resume_offset(last, offsets, following, self._skips_bad_records)
         if start is None:
             if (start := self._new_from.get(partition)) is None:
                 return None
             start = min(max(offsets.oldest, start), offsets.end)
         elif not last.knows_first_offset and start < last.offset:
             logger.warning("repeating from the group's offset", partition=name, offset=start)
-        _report_removed(partition, max(group or 0, last.offset + 1), offsets.oldest)
+        _report_removed(partition, last.offset + 1, offsets)
         if group is None or start < group:
             logger.warning("resuming at the bookmark", partition=name, offset=start, group=group)
         series = last.series if last.knows_first_offset else ProducerEpoch(0, start)
@@ -248,9 +251,11 @@ def _first_start(offsets: Offsets | None) -> ResumePoint:
     return ResumePoint(ProducerEpoch(), seek_to, is_new=True)
 
 
-def _report_removed(partition: Partition, next_offset: int, oldest_offset: int) -> None:
-    if next_offset < oldest_offset:
-        offsets = f"{next_offset} to {oldest_offset - 1}"
+def _report_removed(partition: Partition, next_offset: int, offsets: Offsets) -> None:
+    """The group may have passed records that the cluster lacks. A single offset is a marker."""
+    first = next_offset + 1 if offsets.group == next_offset + 1 else next_offset
+    if first < offsets.oldest:
+        removed = f"{first} to {offsets.oldest - 1}"
         logger.warning(
-            "Kafka has deleted unread records", partition=str(partition), offsets=offsets
+            "Kafka has deleted unread records", partition=str(partition), offsets=removed
         )

@@ -139,6 +139,17 @@ def test_all_brokers_are_down(topic: Topic, broker: Broker) -> None:
     topic.stop(program)
 
 
+def test_a_static_member_is_replaced(topic: Topic) -> None:
+    """Goal: the fenced copy exits, and does not idle. How: a second copy takes its id."""
+    first = topic.ingest("-X", "group.instance.id=one")
+    topic.produce(range(10))
+    topic.check_once_and_in_order(10)
+    topic.ingest("-X", "group.instance.id=one")
+    assert first.wait(WITHIN_S) == 1 and "fenced" in topic.log.read_text()
+    topic.produce(range(10, 20))
+    topic.check_once_and_in_order(20)
+
+
 def test_a_file_is_renewed_during_an_outage(topic: Topic, broker: Broker, tmp_path: Path) -> None:
     """Goal: only the first start needs a broker. How: the new clients time out once."""
     (file := tmp_path / "properties").write_text("client.id=first")
@@ -157,15 +168,23 @@ def test_a_file_is_renewed_during_an_outage(topic: Topic, broker: Broker, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("records", "size"), [(700_000, 1), (200_000, 500), (300, 900_000), (10, 30_000_000)]
+    ("records", "size", "codec"),
+    [
+        (700_000, 1, "none"),
+        (200_000, 500, "none"),
+        (300, 900_000, "none"),
+        (10, 30_000_000, "none"),
+        (1_200_000, 1, "zstd"),
+        (4_000, 100_000, "gzip"),
+    ],
 )
-def test_memory_with_a_frozen_node(topic: Topic, records: int, size: int) -> None:
+def test_memory_with_a_frozen_node(topic: Topic, records: int, size: int, codec: str) -> None:
     """Goal: the program stays under 250 MiB. How: Kafka has much more than the program may hold.
-    Read the peak once the program uses no more memory.
+    The program is frozen meanwhile, so its fetches are full. Read the peak once it has settled.
     """
     topic.delete()
     topic.create(6, {"max.message.bytes": "40000000"})
-    program = topic.ingest(*QUICK_COMMITS)
+    program = topic.ingest(*QUICK_COMMITS, *ENDLESS_SESSION)
     topic.produce(range(10))
     topic.wait(lambda: topic.committed() == 10, "the partitions are open")
     peaks: list[int] = []
@@ -177,11 +196,13 @@ def test_memory_with_a_frozen_node(topic: Topic, records: int, size: int) -> Non
 
     topic.node.running.send_signal(signal.SIGSTOP)
     try:
+        program.send_signal(signal.SIGSTOP)
         limits = {"queue.buffering.max.messages": "0", "message.max.bytes": "40000000"}
-        writer, value = topic.producer(**limits), b"1".ljust(size)
+        writer, value = topic.producer(**limits, **{"compression.type": codec}), b"1".ljust(size)
         for number in range(records):
             writer.produce(topic.name, value, str(number % 1000))
         assert writer.flush(WITHIN_S) == 0
+        program.send_signal(signal.SIGCONT)
         topic.wait(has_settled, "the memory has settled")
         assert program.poll() is None, topic.log.read_text()
     finally:

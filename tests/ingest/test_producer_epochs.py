@@ -103,8 +103,10 @@ FORMER = Bookmark(OLD, 0, 500, 77)
         (CURRENT, 48, None, 51, 48),
         (CURRENT, 60, 51, 51, 60),
         (CURRENT, 0, 53, 53, 53),  # markers
-        (CURRENT, 0, 70, 53, 53),  # the group has passed records
-        (CURRENT, 0, 200, 100, 100),  # the group is beyond the end
+        (CURRENT, 0, 70, 53, 45),  # the group has passed records
+        (CURRENT, 48, 70, 53, 48),
+        (Bookmark(OLD, 20, 500, 77, acknowledged_below=50), 0, 70, 53, 53),
+        (CURRENT, 0, 200, 100, 45),  # the group is beyond the end
         (FORMER, 0, 51, 51, 51),
         (FORMER, 0, 30, 51, 30),
         (FORMER, 0, 70, 51, 51),
@@ -125,3 +127,9 @@ def test_where_a_log_continues(
     """
     delivered = LastDelivered(0, 50, OLD, bookmark)
     assert resume_offset(delivered, Offsets(oldest, 100, group), following) == expected
+
+
+def test_skipped_records_cause_no_repeat() -> None:
+    """Goal: the route may change once there is no lag. How: the group has passed bad records."""
+    delivered, offsets = LastDelivered(0, 50, OLD, CURRENT), Offsets(0, 100, 70)
+    assert resume_offset(delivered, offsets, 51, skips_bad_records=True) == 51

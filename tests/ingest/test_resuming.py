@@ -5,11 +5,14 @@ from __future__ import annotations
 import shutil
 import signal
 from pathlib import Path
+from time import time_ns
 
+import msgspec
 import pytest
 
+from restate_node.ingest.producer_epochs import Bookmark, checksum_of
 from tests.ingest.apache_kafka import Broker
-from tests.ingest.topics import NO_COMMITS, QUICK_COMMITS, Topic
+from tests.ingest.topics import NO_COMMITS, QUICK_COMMITS, WITHIN_S, Topic
 from tests.process.node_processes import run
 from tests.process.released import unpack_release
 
@@ -93,6 +96,39 @@ def test_the_group_is_ahead_of_the_cluster(topic: Topic) -> None:
     topic.ingest()
     topic.check_once_and_in_order(range(0, 30, 2))
     assert "resuming at the bookmark" in topic.log.read_text()
+
+
+def test_a_restore_to_the_middle_of_a_round(topic: Topic) -> None:
+    """Goal: the rest of the round runs, though the group is ahead. How: the node has only the last
+    record of a round.
+    """
+    topic.produce(range(0, 8, 2))
+    key, writer = f"{topic.name}-8", topic.producer()
+    writer.produce(topic.name, "8", key, 0, timestamp=(time_ms := time_ns() // 1_000_000))
+    assert writer.flush(WITHIN_S) == 0
+    topic.produce(range(10, 40, 2))
+    bookmark = Bookmark(topic.id(), 0, time_ms, checksum_of(key.encode(), b"8"), 0)
+    topic.deliver_directly([8], msgspec.msgpack.encode(bookmark))
+    topic.commit(20)
+    topic.ingest()
+    topic.check_once_and_in_order(range(8, 40, 10))
+    # The node's partition of that record would have the earlier ones of its other keys, too.
+    topic.wait(lambda: any(n in topic.numbers(n) for n in range(0, 8, 2)), "the round is complete")
+
+
+def test_passed_records_are_deleted(topic: Topic) -> None:
+    """Goal: the log names them, but not a deleted marker. How: retention reaches the group."""
+    topic.transact(range(0, 10, 2))
+    deliver(topic, 6)
+    topic.remove_below(6)
+    topic.produce([10])
+    deliver(topic, 7)
+    assert "deleted unread" not in topic.log.read_text()
+    topic.produce(range(12, 30, 2))
+    topic.commit(15)
+    topic.remove_below(15)
+    deliver(topic, 16)
+    assert "7 to 14" in topic.log.read_text()
 
 
 def test_bookmarks_of_the_former_release(topic: Topic, tmp_path: Path) -> None:
