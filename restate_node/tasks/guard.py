@@ -30,12 +30,13 @@ PR_SET_CHILD_SUBREAPER: Final = 36
 
 def main(lifeline: int, channel: int, worker: int) -> None:
     # systemd signals all processes of a unit, but only the worker decides when its jobs end.
-    signal.signal(signal.SIGTERM, lambda _number, _frame: None)
+    signal.signal(signal.SIGTERM, _ignore)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     if (job := os.fork()) == 0:
         os.close(lifeline)
+        _let_sigterm_end_forks()
         os.set_inheritable(channel, False)
         stream = socket.socket(fileno=channel).makefile("rw")
         order = json.loads(stream.readline())
@@ -53,6 +54,28 @@ def main(lifeline: int, channel: int, worker: int) -> None:
     with suppress(OSError):
         os.write(lifeline, str(os.waitstatus_to_exitcode(ended[1])).encode())
     os.killpg(0, signal.SIGKILL)
+
+
+def _ignore(_number: int, _frame: object) -> None:
+    """Unlike SIG_IGN, a handler does not pass to the programs that the job starts."""
+
+
+def _let_sigterm_end_forks() -> None:
+    """`multiprocessing` ends its processes with SIGTERM, which may come right after the fork."""
+    forking = threading.local()
+
+    def block() -> None:
+        forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+    def reset() -> None:
+        if signal.getsignal(signal.SIGTERM) is _ignore:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
 
 
 def _kill_when_asked(job: int, lifeline: int, worker: int) -> None:

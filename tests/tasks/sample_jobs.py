@@ -1,5 +1,6 @@
 """Tasks for the tests with real processes. Each writes to the file that it is given."""
 
+import multiprocessing
 import os
 import re
 import signal
@@ -44,6 +45,12 @@ def in_a_process(what: str) -> int:
             raise restate.TerminalError("no", 422)
         case "die":
             os.kill(os.getpid(), signal.SIGKILL)
+        case "fork":
+            child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(999,))
+            child.start()
+            child.terminate()
+            child.join(30)
+            return child.exitcode or 0
         case "term":
             os.killpg(0, signal.SIGTERM)
     return double.delay(4).result()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -106,6 +107,7 @@ async def test_the_failures_of_a_job_process(directory: Path) -> None:
         failures = [one.failure or "" for one in node.invocations(status="failed")]
         assert any('return {}["missing"]' in failure for failure in failures)
         assert sample.in_a_process.delay("term").result() == 8
+        assert sample.in_a_process.delay("fork").result() == -signal.SIGTERM
 
 
 @pytest.mark.slow
