@@ -261,18 +261,19 @@ def _hints_of_class(kind: type) -> dict[str, Any]:
 
 
 def _one_of(value: Any, hints: tuple[Any, ...], where: str, encodes: bool) -> Any:
-    """The first alternative that fits. Text stays text, if that is an alternative."""
+    """The first alternative that fits. Text and numbers stay so, if that is an alternative."""
     errors: list[_MismatchError] = []
-    for hint in sorted(hints, key=lambda hint: hint is not str):
+    for hint in sorted(hints, key=lambda hint: hint not in (str, int, float)):
         try:
             result = _walk(value, hint, where, encodes)
         except _MismatchError as error:
             errors.append(error)
             continue
-        if encodes and not isinstance(value, str | int | float | list | tuple | dict | None):
-            arrives = _type_of(_one_of(result, hints, where, False))
-            if arrives not in (_type_of(value), "str"):
-                raise _MismatchError(f"{where} would arrive as a {arrives}: annotate one type")
+        if encodes and not isinstance(value, str | int | float | list | tuple | None):
+            arrived = _one_of(result, hints, where, False)
+            if not isinstance(arrived, str) and not isinstance(value, type(arrived)):
+                kind = _type_of(arrived)
+                raise _MismatchError(f"{where} would arrive as a {kind}: annotate one type")
         return result
     raise next((one for one in errors if "NoneType" not in str(one)), errors[0])
 
