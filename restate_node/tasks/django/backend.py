@@ -92,26 +92,26 @@ class Backend(_BaseBackend):
         self.validate_task(task)
         call = {"task": task.module_path, "queue": task.queue_name, "backend": self.alias}
         result = self._result(task, "", {"args": args, "kwargs": kwargs}, "READY", {})
-        call |= {"args": result.args, "kwargs": result.kwargs}
+        call |= _stored({"args": result.args, "kwargs": result.kwargs})
         queue = self._served[1][_handler_of(task.queue_name if self.queues else "default")]
         key = child_key((self.jobs.service.name, queue.name), json.dumps(call))
         at = task.run_after and task.run_after.astimezone()
         call |= {"enqueued_at": _now(), "run_after": task.run_after and task.run_after.isoformat()}
         self._open_node()
 
-        def send(key: str | None) -> Any:
-            job = queue.using(at=at, key=key).delay(**call)
-            sent = self._result(task, job.id, call, "READY", {})
+        def announce(job_id: str) -> Any:
+            sent = self._result(task, job_id, call, "READY", {})
             _signals.task_enqueued.send(type(self), task_result=sent)
             return sent
 
         if not _transaction.get_connection().in_atomic_block:
-            return send(key)
+            return announce(queue.using(at=at, key=key).delay(**call).id)
         # Libraries such as Wagtail count on the rows of their transaction, as with a queue in the
         # database.
         key = key or uuid4().hex
         job_id = node_calls.ask(node_calls.id_of_key, self.jobs.service.name, queue.name, key)
-        _transaction.on_commit(lambda: send(key))
+        queue.using(at=at, key=key).delay_on_commit(**call)
+        _transaction.on_commit(lambda: announce(job_id))
         return self._result(task, job_id, call, "READY", {})
 
     def get_result(self, result_id: str) -> Any:
@@ -157,9 +157,8 @@ class Backend(_BaseBackend):
         context = [_base.TaskContext(task_result=running)] if task.takes_context else []
         try:
             value = task.call(*context, *call["args"], **call["kwargs"])
-            run["value"] = self._result(
-                task, "", {"args": [value], "kwargs": {}}, "READY", {}
-            ).args[0]
+            checked = self._result(task, "", {"args": [value], "kwargs": {}}, "READY", {})
+            run["value"] = _stored(checked.args[0])
         except BaseException as error:
             text = traceback.format_exc()[-TRACEBACK_CHARACTERS_MAX:]
             run |= {
@@ -236,6 +235,11 @@ def _task_of(call: dict[str, Any]) -> Any:
     found: Any = task
     run_after = _time_of(call["run_after"])
     return found.using(backend=call["backend"], queue_name=call["queue"], run_after=run_after)
+
+
+def _stored(value: Any) -> Any:
+    """Django accepts numbers as keys. They become text, as in a backend with a database."""
+    return json.loads(json.dumps(value, allow_nan=False))
 
 
 def _handler_of(queue: str) -> str:

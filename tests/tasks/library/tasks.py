@@ -23,6 +23,11 @@ def count() -> int:
     return Group.objects.count()
 
 
+@task
+def by_length(names: dict[str, str]) -> dict[int, str]:
+    return {len(name): key for key, name in names.items()}
+
+
 @task(takes_context=True)
 async def describe(context, prefix, *, suffix):
     return prefix, context.task_result.id, context.attempt, await Group.objects.acount(), suffix

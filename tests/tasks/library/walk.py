@@ -13,7 +13,7 @@ django.setup()
 
 from django.contrib.auth.models import Group  # noqa: E402
 
-from tests.tasks.library.tasks import count, describe, fail, jobs, rename  # noqa: E402
+from tests.tasks.library.tasks import by_length, count, describe, fail, jobs, rename  # noqa: E402
 
 
 def ended(result):
@@ -30,6 +30,7 @@ assert ended(sent).return_value == ["é" * 200, sent.id, 1, 1, [1]]
 found = describe.get_result(sent.id)
 assert (found.args, found.kwargs, found.attempts) == (["é" * 200], {"suffix": [1]}, 1)
 assert found.enqueued_at <= found.started_at <= found.finished_at
+assert ended(by_length.enqueue({7: "ab"})).return_value == {"2": "7"}
 
 failed = ended(fail.enqueue())
 assert (failed.status, failed.task.queue_name) == ("FAILED", "slow-mail")
@@ -55,6 +56,8 @@ with suppress(OSError), transaction.atomic():
     raise OSError
 with transaction.atomic():
     committed = count.enqueue()
+    with pytest.raises(ValueError, match="too large"):
+        by_length.enqueue({"long": "x" * 2**24})
     assert [jobs.job(one.id).status() for one in (rolled_back, committed)] == [None, None]
 assert ended(committed).return_value == 1
 
