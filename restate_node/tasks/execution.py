@@ -67,6 +67,8 @@ class TaskFunction:
         token = RUNNING.set(RunningJob(job_id))
         try:
             yield decoded
+        except SystemExit as error:  # In an async step, it would repeat the job without end.
+            raise RuntimeError(f"the job has called sys.exit({error.code!r})") from error
         finally:
             RUNNING.reset(token)
 

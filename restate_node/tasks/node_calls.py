@@ -18,6 +18,8 @@ from restate_node.embedding import ConfigurationError, EmbeddedNode, current_nod
 
 EXPIRY_HEADER: Final = "job-expires-at"
 """Seconds since 1970."""
+STOPS: Final = ("canceled", "cancelled", "killed")
+"""The messages of node and SDK. A job may use the status 409 for a failure of its own."""
 
 Call = Callable[..., Awaitable[Any]]
 
@@ -106,7 +108,8 @@ async def status(node: EmbeddedNode, job_id: str) -> str | None:
             return None
         raise
     if "error" in found:
-        return "cancelled" if found["error"]["code"] == 409 else "failed"
+        error = found["error"]
+        return "cancelled" if error["code"] == 409 and error["message"] in STOPS else "failed"
     if found["stage"] != "started":
         return "waiting" if found["stage"] == "created" else "succeeded"
     # That stage includes the backlog. The journal gets a second entry soon after the job begins.

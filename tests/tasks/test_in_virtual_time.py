@@ -158,3 +158,18 @@ async def test_a_job_decides_about_its_retry(
     with pytest.raises(sdk.HttpError):
         await busy.delay(is_final).aresult()
     assert (seen.count("ran"), (restate.time.now() - start) // timedelta(hours=1)) == (runs, hours)
+
+
+@jobs.task
+async def give_up(exits: bool) -> None:
+    seen.append("ran")
+    raise SystemExit(1) if exits else sdk.TerminalError("the order exists", 409)
+
+
+@pytest.mark.parametrize(("exits", "reason"), [(True, r"sys.exit\(1\)"), (False, "409.*exists")])
+async def test_an_unusual_failure(restate: testing.Cluster, exits: bool, reason: str) -> None:
+    """Goal: it is neither repeated nor taken for a cancellation. How: exit, and raise a 409."""
+    job = await give_up.adelay(exits)
+    with pytest.raises(sdk.HttpError, match=reason):
+        await job.aresult(timeout_s=60)
+    assert (seen.count("ran"), await job.astatus()) == (1, "failed")
