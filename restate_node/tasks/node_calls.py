@@ -46,6 +46,12 @@ def now_s() -> float:
     return time.time()
 
 
+def has_real_node() -> bool:
+    with suppress(ConfigurationError):
+        return not current_node().is_virtual
+    return False
+
+
 def is_virtual() -> bool:
     with suppress(ConfigurationError):
         return current_node().is_virtual
@@ -90,6 +96,15 @@ async def id_of_key(node: EmbeddedNode, service: str, handler: str, key: str) ->
         "POST", "/restate/lookup", named | {"target": "idempotentInvocation"}
     )
     return found["invocationId"]
+
+
+async def record_start(node: EmbeddedNode, service: str, handler: str, job_id: str) -> None:
+    """The record is a call of an empty handler, with the job's id as its key. A step before the
+    job's own would also mark the jobs that still wait for a thread.
+    """
+    if await status(node, await id_of_key(node, service, handler, job_id)) is not None:
+        raise restate.TerminalError("the job was interrupted, and has rerun_after_crash=False")
+    await node.client.generic_send(service, handler, b"", idempotency_key=job_id)
 
 
 async def journal(node: EmbeddedNode, job_id: str) -> Any:

@@ -184,7 +184,7 @@ class Tasks:
             rate: The most starts in the whole cluster, such as `10/minute`.
             cron: A cron expression. The function is then called without arguments.
             time_zone: That of `cron`. By default UTC.
-            rerun_after_crash: If false, a job fails when its worker dies.
+            rerun_after_crash: If false, a job fails when a crash or a stop interrupts it.
 
         Raises:
             ValueError: An option is wrong, or the name is taken.
@@ -236,6 +236,7 @@ def _add_handler(
     service: restate.Service, name: str, function: TaskFunction, options: _Options
 ) -> None:
     target, limit_s = f"{service.name}/{name}", options.time_limit_s
+    is_once, started = not options.rerun_after_crash, f"{name}__started"
     retried = restate.RunOptions[bytes](
         serde=BytesSerde(),
         max_attempts=options.retries + 1,
@@ -245,12 +246,16 @@ def _add_handler(
 
     def run(job_id: str, arguments: str, expires_at: str | None) -> bytes:
         _check_expiry(expires_at)
+        if is_once and node_calls.has_real_node():
+            node_calls.ask(node_calls.record_start, service.name, started, job_id)
         if limit_s is None or node_calls.is_virtual():
             return json.dumps(function.call(job_id, arguments)).encode()
         return json.dumps(job_process.run(target, limit_s, job_id, arguments)).encode()
 
     async def arun(job_id: str, arguments: str, expires_at: str | None) -> bytes:
         _check_expiry(expires_at)
+        if is_once and node_calls.has_real_node():
+            await node_calls.aask(node_calls.record_start, service.name, started, job_id)
         return json.dumps(await function.acall(job_id, arguments)).encode()
 
     async def handler(ctx: restate.Context, body: bytes) -> bytes:
@@ -263,13 +268,19 @@ def _add_handler(
         )
         return await ctx.run_typed(name, step, retried, request.id, arguments, expires_at)
 
+    async def record(ctx: restate.Context) -> None:
+        """Records that a job has started, so that an interrupted job does not run again."""
+
     # The version of the code is a digest of the source tree that has this module.
     handler.__module__, handler.__doc__ = function.function.__module__, function.function.__doc__
+    record.__module__ = handler.__module__
     further: dict[str, Any] = {}
     if limit_s is not None:
         job_process.FUNCTIONS[target] = function
         further["abort_timeout"] = timedelta(seconds=limit_s) + START_MAX
-    if not options.rerun_after_crash:
+    if is_once:
+        # The policy covers crashes. An orderly stop uses no attempt, so it needs the record.
+        service.handler(started)(record)
         once = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
         further["invocation_retry_policy"] = once
     raw = BytesSerde()

@@ -1,5 +1,6 @@
 """Tasks for the tests with real processes. Each writes to the file that it is given."""
 
+import asyncio
 import multiprocessing
 import os
 import re
@@ -71,3 +72,9 @@ hang_long = jobs.task(name="hang_long", time_limit_s=999)(hang)
 def at_most_once(file: Path) -> None:
     write(file, "ran")
     time.sleep(999)
+
+
+@jobs.task(rerun_after_crash=False)
+async def at_most_once_async(file: Path, seconds: int) -> None:
+    write(file, "ran")
+    await asyncio.sleep(seconds)

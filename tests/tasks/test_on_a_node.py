@@ -143,6 +143,26 @@ async def test_what_ends_a_job_process(directory: Path, tmp_path: Path) -> None:
     assert whole_lines(tmp_path / "once") == ["ran"]
 
 
+@pytest.mark.slow
+async def test_a_deploy_repeats_no_job_that_forbids_it(directory: Path, tmp_path: Path) -> None:
+    """Goal: a stop counts like a crash. How: SIGTERM during two jobs, then another worker."""
+    file = tmp_path / "runs"
+    file.touch()
+    with restate_node.embedded(sample.jobs, directory):
+        sample.at_most_once_async.delay(file, 0).result()
+    with restate_node.embedded(None, directory):
+        jobs = sample.at_most_once.delay(file), sample.at_most_once_async.delay(file, 999)
+        with worker_of(directory) as worker:
+            await until(lambda: len(whole_lines(file)) == 3)
+            worker.terminate()
+            await until(lambda: worker.poll() is not None)
+        with worker_of(directory):
+            for job in jobs:
+                with pytest.raises(restate.HttpError, match="interrupted"):
+                    job.result(timeout_s=60)
+    assert len(whole_lines(file)) == 3
+
+
 SCRIPT = """
 import dataclasses, restate_node
 jobs = restate_node.Tasks("Jobs")
