@@ -241,7 +241,9 @@ class LogletState:
         persist = self._adopt(store.sequencer) if self.sequencer is None else None
         first = store.first_offset
         assert store.repair or not self.sealed, "a sealed loglet took a store of its sequencer"
-        assert self.sequencer == store.sequencer, "a loglet has two sequencers"
+        assert self.sequencer is store.sequencer or self.sequencer == store.sequencer, (
+            "a loglet has two sequencers"
+        )
         assert self.local_tail <= self.staged_tail > self.trim_point, "the tails are out of order"
         if first > self.staged_tail:  # a jump
             assert store.repair or first <= self.known_global_tail, "it skips uncommitted offsets"
