@@ -18,7 +18,10 @@ def parent(ledger: Path, batch: int) -> None:
     for row in range(ROWS):
         job = (stoppable if row % 4 == 0 else plain).delay(ledger, f"{batch}.{row}")
         write(ledger / "sent", f"{batch}.{row} {job.id}")
-        time.sleep(0.1)
+        if row == ROWS // 2:  # Under load, the parent would end before its fault.
+            write(ledger / "parents", f"{batch} {os.getpid()}")
+            while not (ledger / f"fault-{batch}").exists():
+                time.sleep(0.05)
 
 
 @jobs.task

@@ -26,32 +26,42 @@ async def test_no_job_is_lost_or_doubled(directory: Path, tmp_path: Path) -> Non
     """Goal: each child exists once, no stopped job overlaps its retry, and no process is left.
     How: 20 faults, each while a parent enqueues and a stoppable job runs.
     """
-    for name in ("sent", "done", "overlaps", "pids"):
+    for name in ("sent", "done", "overlaps", "pids", "parents"):
         (tmp_path / name).touch()
 
     def lines(name: str) -> list[str]:
         return whole_lines(tmp_path / name)
+
+    def worker_of_parent(batch: int) -> int | None:
+        pids = {int(line.split()[0]): int(line.split()[1]) for line in lines("parents")}
+        return pids.get(batch)
 
     with ExitStack() as stack:
         node = stack.enter_context(restate_node.embedded(None, directory))
         workers = [stack.enter_context(worker_of(directory, JOBS)) for _ in range(2)]
         await until(lambda: node.admin("GET", "/services")["services"])
         for batch, fault in enumerate(FAULTS):
+            (tmp_path / f"fault-{batch - 1}").touch()
             started = len(lines("pids"))
             ledger_jobs.parent.delay(tmp_path, batch)
+            await until(lambda n=batch: worker_of_parent(n))
             await until(lambda n=started: len(lines("pids")) > n)
-            await until(lambda n=batch: any(line.startswith(f"{n}.") for line in lines("sent")))
             number = signal.SIGKILL if fault.startswith("kill") else signal.SIGTERM
             if fault.endswith("node"):
                 os.kill(node.pid, number)
                 continue
-            victim = workers.pop(_index_of_busy([one.pid for one in workers]))
+            pids = [one.pid for one in workers]
+            hits_parent = batch % 2 == 0 and worker_of_parent(batch) in pids
+            victim = workers.pop(
+                pids.index(worker_of_parent(batch)) if hits_parent else _index_of_busy(pids)
+            )
             family = psutil.Process(victim.pid).children(recursive=True) if "all" in fault else []
             victim.send_signal(number)
             for process in family:
                 with suppress(psutil.NoSuchProcess):
                     process.send_signal(number)
             workers.append(stack.enter_context(worker_of(directory, JOBS)))
+        (tmp_path / f"fault-{len(FAULTS) - 1}").touch()
         node.idle(timeout_s=600)
         children = [one for one in node.invocations(limit=1000) if one.handler != "parent"]
         assert not node.invocations(status="failed") and not node.invocations(status="paused")
