@@ -24,6 +24,7 @@ MERGED: Final = {
 MOVED: Final = {
     "access/changing-tokens": "access/rotating-tokens",
     "access/tokens-of-an-identity-provider": "access/jwt-and-oidc",
+    "background-jobs/what-to-expect": "background-jobs/failures",
     "backup/how-the-cluster-proves-its-backup": "backup/backup-verification",
     "changing-code/go-back": "changing-code/roll-back",
     "embedded/what-it-cannot-do": "embedded/limitations",

@@ -28,7 +28,7 @@ WITHIN_S = 120.0
 
 def build(language: str, directory: Path) -> tuple[list[str], dict[str, str]]:
     """Write the files, and run all commands but the last. Returns that one, and its variables."""
-    text = section(manual_page("other-languages"), language)
+    text = section(manual_page("languages"), language)
     for content, name in FILE.findall(text):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(content)
