@@ -16,7 +16,7 @@ lack space, it waits for replicas that are down or behind: they would need a who
 
 While the logs are about to fill a disk, both steps run every second, and there is no delay. The
 newest snapshot then counts as archived, not the oldest. If the repository fails as well, the
-default mode becomes that of a cluster without one.
+default mode also allows what it would allow in a cluster without one.
 
 Drives `protocol.log.durability`; `run` is one task per worker node. It writes nothing while nothing
 is new.
@@ -70,6 +70,8 @@ class LeaderPartition(msgspec.Struct, frozen=True):
     propose: Callable[[UpdateDurability], object]
     newest_snapshot: Lsn | None = None
     repository_fails: bool = False
+    note_needs_snapshots: Callable[[bool], None] | None = None
+    """Tells the partition whether its trims wait for snapshots."""
 
 
 class _Bounds(msgspec.Struct, frozen=True):
@@ -180,7 +182,11 @@ class LogTrimmer:
 
     async def _propose(self) -> dict[PartitionId, _Bounds]:
         """Returns how far each log may be trimmed now."""
-        led = [(led, epoch) for led, epoch in self._led() if self._may_have_point(led, epoch)]
+        led = self._led()
+        for one, epoch in led:
+            if one.note_needs_snapshots is not None:
+                one.note_needs_snapshots(self._mode(epoch) in NEEDS_ARCHIVE)
+        led = [(one, epoch) for one, epoch in led if self._may_have_point(one, epoch)]
         statuses = await self._ask({node for _, epoch in led for node in epoch.replicas})
         now_ms, me = self._context.clock.unix_ms(), self._context.me.id
         points: dict[PartitionId, _Bounds] = {}
@@ -191,7 +197,9 @@ class LogTrimmer:
                 *(None if status is None else status.durable_lsn for status in others),
             ]
             archived = one.newest_snapshot if self._context.needs_trim() else one.archived
-            point = durable_point(self._mode(epoch, one), archived, known)
+            modes = self._mode(epoch), self._mode(epoch, one)
+            allowed = (durable_point(mode, archived, known) for mode in modes)
+            point = max(filter(None, allowed), default=None)
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
             if point is not None and not any(status and status.transfer for status in others):

@@ -295,6 +295,7 @@ class PartitionProcessor:
             life.elector.propose,
             newest and newest.min_applied_lsn,
             life.snapshots is not None and life.snapshots.failure is not None,
+            life.snapshots and life.snapshots.note_needed_by_trims,
         )
 
     async def create_snapshot(self, request: CreateSnapshot) -> SnapshotCreated:

@@ -12,7 +12,8 @@ report how far the partition is archived, and a new leader knows the latest snap
 
 Snapshots can vanish, with their bucket or by a lifecycle rule. The partition then counts as not
 archived, and its leader publishes a new one, whatever the policy says. It also does so while the
-logs are about to fill a disk.
+logs are about to fill a disk, but only if their trims wait for snapshots: the repository may be on
+that disk.
 
 Drives `protocol.snapshot_policy`; `run` is a task of one life of a processor, and goes on after
 every failure of a snapshot, also an unexpected one.
@@ -103,6 +104,7 @@ class Snapshotter:
         self._creating = asyncio.Lock()
         self._status: LatestSnapshot | None = None
         self._is_known = False
+        self._is_needed_by_trims = False
         self._expected = INVALID_LSN
         """The repository should have a snapshot that reaches this LSN."""
         self._asked_at_s: float | None = None
@@ -128,6 +130,10 @@ class Snapshotter:
     def newest(self) -> RetainedSnapshot | None:
         """None if there is none, or the repository was not read yet."""
         return None if self._status is None else self._status.newest
+
+    def note_needed_by_trims(self, is_needed: bool) -> None:
+        """Whether the durability mode in effect trims only up to a snapshot."""
+        self._is_needed_by_trims = is_needed
 
     async def create(self, at_least: Lsn | None) -> RetainedSnapshot:
         """Take a snapshot of what is applied now. Returns an existing one if it is as new or
@@ -210,8 +216,9 @@ class Snapshotter:
             policy, applied, newest, now_ms=now_ms, jitter=self._jitter
         ):
             return True
+        is_urgent = self._is_needed_by_trims and context.needs_trim()
         # The log servers are asked only if their answer decides.
-        if not context.needs_trim() or not allows_trim(applied, newest, applied, now_ms=now_ms):
+        if not is_urgent or not allows_trim(applied, newest, applied, now_ms=now_ms):
             return False
         try:
             trim_point = await context.log.trim_point(self._partition.log_id)

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 import structlog
 
+from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
@@ -111,6 +112,50 @@ def test_a_log_that_fills_a_disk_is_trimmed_at_once(records: int | None, retaine
 
     snapshots = SnapshotOptions(snapshot_interval_num_records=records, num_retained=retained)
     run(main, options=replace(options(None), snapshots=snapshots))
+
+
+@pytest.mark.parametrize(
+    ("workers", "mode"), [(1, None), (2, DurabilityMode.REPLICA_SET_ONLY), (2, DurabilityMode.NONE)]
+)
+def test_a_full_disk_causes_no_snapshot_that_no_trim_needs(
+    workers: int, mode: DurabilityMode | None
+) -> None:
+    """Goal: a repository on the same disk does not fill it. How: modes without snapshots."""
+
+    async def main(world: World) -> None:
+        bucket = world.add_bucket()
+        one, *_ = await world.add_workers(workers)
+        await world.elect(one)
+        await write(one, 20)
+        one.needs_trim = True
+        await asyncio.sleep(30)
+        assert not bucket.objects
+        assert (world.log.trimmed > 20) == (mode is not DurabilityMode.NONE)
+
+    run(main, options=options(mode))
+
+
+def test_a_snapshot_still_counts_while_the_repository_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Goal: a replica that is down does not keep what a snapshot has. How: on a filling disk."""
+
+    async def main(world: World) -> None:
+        bucket = world.add_bucket()
+        one, two = await world.add_workers(2)
+        await world.elect(one)
+        await write(one, 10)
+        two.kill()
+        snapshot = await one.snapshot()
+        bucket.outage = True
+        await asyncio.sleep(45)
+        assert world.log.trimmed == 0
+        one.needs_trim = True
+        await asyncio.sleep(15)
+        assert world.log.trimmed == snapshot.min_applied_lsn
+
+    monkeypatch.setattr(LogTrimmer, "_why_not_from_peers", lambda _: None)  # There is no fabric.
+    run(main, options=options(None))
 
 
 def test_no_snapshots_follow_each_other_for_a_log_that_stays() -> None:
