@@ -175,9 +175,9 @@ class FindingCode(Enum):
         "the background. That needs enough log servers.",
     )
     ONE_MORE_FAILURE = (
-        "The loss of one node would stop a log, a partition or the metadata store. This is a note "
-        "if the configuration allows no better, and a warning while logs are about to use more "
-        "log servers.",
+        "The loss of one node would stop a log, a partition or the metadata store. If the "
+        "configured replication or the number of nodes allows nothing better, this finding is "
+        "only a note. It is a warning while logs have yet to move to further log servers.",
         "To survive [the loss of any node](reliability.md#what-each-replication-survives), run "
         "three nodes with all roles and a replication of 2.",
     )
@@ -197,9 +197,10 @@ class FindingCode(Enum):
         "attempt; [Errors](errors.md) explains the code.",
     )
     NO_WORKER = (
-        "Attempts wait, because their version has no worker for their service. For a minute this "
-        "is a warning, or a note for an old version: workers may be starting, or the cluster is "
-        "about to move the invocations.",
+        "Attempts wait, because their version has no worker for their service. In the first "
+        "minute, this finding is only a warning, because workers may be starting. For an old "
+        "version it is only a note in that minute, because the cluster is about to move the "
+        "invocations.",
         "Start [a worker](workers.md). If one runs, its log says why it cannot connect. The "
         "attempts use up no retries. If a version has dropped their handler, deploy it again, or "
         "delete its schedules and cancel its calls.",
@@ -211,7 +212,8 @@ class FindingCode(Enum):
     )
     THREADS_ABANDONED = (
         "Threads of `def` steps still run, although their invocations have ended. A worker "
-        "replaces up to 256 of them. Further ones keep their slots.",
+        "without `concurrency=` replaces up to 256 such threads. Any thread that is not replaced "
+        "leaves less room for other steps.",
         "Give the step's blocking calls a timeout. A restart of the worker ends the threads.",
     )
     WORKER_STALLED = (
@@ -306,8 +308,9 @@ class FindingCode(Enum):
     RESTORE_SLOW = (
         "The records since the newest full backup would take longer to replay than "
         "`backup.max-replay-time`.",
-        "A full backup must take less than half of the time in which the cluster writes that many "
-        "records. See [the time to restore](backup.md#the-time-to-restore).",
+        "The cluster keeps writing records during a full backup. So the backup must take less "
+        "than half of the time in which the cluster writes as many records as a restore may "
+        "replay. See [the time to restore](backup.md#the-time-to-restore).",
     )
     BACKUP_GAP = (
         "Some past times cannot be restored, because the backup lacks their records, or because "
@@ -358,8 +361,9 @@ class FindingCode(Enum):
         "Set a `cluster-secret`, or require client certificates; see [Security](security.md).",
     )
     FILE_MOUNTED_ALONE = (
-        "The configuration, the tokens or a certificate is a file that is mounted by itself. The "
-        "node does not see a new file that takes its name outside. A warning if that has happened.",
+        "The configuration, the tokens or a certificate is mounted into the container as a single "
+        "file. If you replace that file on the host, the node still sees the old one. This "
+        "finding is a warning if the file has been replaced already.",
         "Mount the directory of the file, in Kubernetes without `subPath`, and restart the node.",
     )
     PORTS_OPEN = (
