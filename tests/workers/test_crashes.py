@@ -74,6 +74,26 @@ async def test_a_single_attempt_survives_a_crash_before_its_start(lab, monkeypat
     assert await calls == KEYS and set(lab.starts.values()) == {1}
 
 
+@in_lab
+async def test_reboots_end_only_the_single_attempts_that_have_begun(lab, monkeypatch):
+    """Goal: also in a step's first second. How: worker and node die twice, with five held jobs."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), 20)
+
+    await lab.open(handler, (), invocation_retry_policy=ONCE)
+    first = asyncio.gather(lab.call("first"), return_exceptions=True)
+    await lab.begun()
+    with monkeypatch.context() as patches:
+        patches.setattr(admission, "starts_allowed", lambda *_: 0)
+        calls = asyncio.gather(*map(lab.call, KEYS))
+        for pause_s in (0.3, 3):
+            await asyncio.sleep(pause_s)
+            await replace_worker(lab, [*lab.workers.values()][-1], with_node=True)
+    assert await calls == KEYS and "process has ended" in (await first)[0].body
+    assert set(lab.starts.values()) == {1}
+
+
 @pytest.mark.parametrize("error", [OSError("killed"), restate.TerminalError("refused")], ids=repr)
 @in_lab
 async def test_a_step_that_fails_during_a_stop_uses_no_attempt(lab, error):

@@ -9,6 +9,7 @@ link exists before the node does: it needs no polling, and gets the reason if th
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
 import os
 import socket
@@ -40,6 +41,10 @@ from restate_node.version import __version__
 NODE_PROGRAM: Final = "restate_node.node.embedded"
 STARTS_MAX: Final = 3
 """This many nodes in a row may end without a reason before the start has failed."""
+YIELD_S: Final = 0.3
+"""A process without options leaves the restart of its node to one with options for so long. That
+process would replace the new node again.
+"""
 
 
 class LocalDialer:
@@ -55,10 +60,14 @@ class LocalDialer:
         self._options = options
         self._failed_starts = 0
         self._node_pid = 0
+        self._may_start = True
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
         """See `Dialer`."""
         try:
+            if not self._may_start and _is_free(prepare_home(self._directory)):
+                self._may_start = True
+                await asyncio.sleep(YIELD_S)
             near, lock_inode, launcher = _dial(prepare_home(self._directory))
         except OSError as error:
             raise ConfigurationError(
@@ -84,6 +93,7 @@ class LocalDialer:
                 launcher.wait()
         self._reap_former_node()
         self._failed_starts, self._node_pid = 0, answer["pid"]
+        self._may_start = self._options is not None
         return link, self._node_pid
 
     async def watch(self, link: LinkConnection) -> None:
@@ -115,6 +125,14 @@ class LocalDialer:
         if self._node_pid and os.getpid() == 1:
             with suppress(ChildProcessError):
                 os.waitpid(self._node_pid, os.WNOHANG)
+
+
+def _is_free(home: Path) -> bool:
+    """Whether no node runs. Raises OSError."""
+    with open(home / START_LOCK, "ab") as lock, suppress(BlockingIOError):
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return True
+    return False
 
 
 def _dial(home: Path) -> tuple[socket.socket | None, int, subprocess.Popen[bytes] | None]:

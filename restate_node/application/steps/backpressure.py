@@ -26,7 +26,7 @@ DELAYED_S: Final = 0.1
 HAND_BACK_S: Final = 0.5
 """After a second without an answer, the node would take the process for stalled."""
 INPUT_S_MAX: Final = 2.0
-"""For the input of an attempt to arrive. Sessions never report that it has."""
+"""For the input of an attempt to arrive. An unsupported SDK never reports that it has."""
 QUICK_S: Final = 0.5
 UNSTORED_S: Final = 5.0
 """An older attempt counts as waiting for the world; the second if it has results to store."""

@@ -32,7 +32,7 @@ class Crash(msgspec.Struct, frozen=True):
     failure: AttemptFailure
     uses_retry: bool
     has_started: bool = True
-    """False if the worker has not answered the attempt, so that no step of it has run."""
+    """False if no step of the attempt can have been running."""
 
     def is_free(self, attempts_max: int | None) -> bool:
         """Whether it uses up none of the attempts that the handler's policy allows."""

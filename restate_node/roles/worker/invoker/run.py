@@ -345,6 +345,8 @@ class InvocationRun:
             or leases.may_have(self.invocation)
         ):
             chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
+            if isinstance(chosen, Crash):  # Only the journal shows whether its step was running.
+                return replace(chosen, has_started=self._journal.may_have_open_step())
             if not isinstance(chosen, Destination):
                 return chosen
             destination = chosen

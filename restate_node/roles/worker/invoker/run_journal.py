@@ -87,6 +87,13 @@ class RunJournal:
         """More entries are stored, so the kept record is out of date."""
         self._known_record = None
 
+    def may_have_open_step(self) -> bool:
+        """Whether a step has begun, and has no result. A long journal is not read."""
+        if self._record().entries > ENTRIES_PER_TURN_MAX:
+            return True
+        kinds = [entry.kind for entry in self._page(0)]
+        return kinds.count(MessageType.RUN_COMMAND) > kinds.count(MessageType.RUN_COMPLETION)
+
     def trace_headers(self) -> Headers:
         """For a node without a tracer: those that the caller sent with the input, or else those of
         the handler that waits for this call.
