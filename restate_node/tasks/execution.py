@@ -1,7 +1,7 @@
 """Calls the function of a task, and derives the keys of the jobs that it enqueues.
 
 A parent that runs again enqueues its children again. Each child then gets the idempotency key that
-it had before: the parent's id, a digest of task and arguments, and the number of equal sends.
+it had before: the parent's unique id, a digest of task and arguments, and the count of equal sends.
 """
 
 from __future__ import annotations
@@ -24,8 +24,13 @@ from restate_node.tasks.values import Signature
 
 @dataclass(frozen=True, slots=True)
 class RunningJob:
-    id: str
+    unique_id: str
+    """`ID/UUID`. The id alone comes from the job's key, so a later job with that key has it too."""
     sends: dict[str, Iterator[int]] = field(default_factory=dict[str, Iterator[int]])
+
+    @property
+    def id(self) -> str:
+        return self.unique_id.partition("/")[0]
 
 
 RUNNING: Final[ContextVar[RunningJob | None]] = ContextVar("job", default=None)
@@ -37,7 +42,7 @@ def child_key(target: tuple[str, str], arguments: str) -> str | None:
         return None
     text = json.dumps([target, json.loads(arguments)], sort_keys=True)
     digest = hashlib.sha256(text.encode()).hexdigest()[:32]
-    return f"{parent.id}/{digest}/{next(parent.sends.setdefault(digest, itertools.count()))}"
+    return f"{parent.unique_id}/{digest}/{next(parent.sends.setdefault(digest, itertools.count()))}"
 
 
 class TaskFunction:
@@ -48,23 +53,25 @@ class TaskFunction:
         self.signature = Signature(function, name)
         self.is_async = inspect.iscoroutinefunction(function)
 
-    def call(self, job_id: str, arguments: str) -> Any:
-        with self._running(job_id, arguments) as (args, kwargs):
+    def call(self, unique_id: str, arguments: str) -> Any:
+        with self._running(unique_id, arguments) as (args, kwargs):
             result = self.function(*args, **kwargs)
             # An async task outside of a worker's loop, or one behind a plain decorator.
             return self._encoded(asyncio.run(result) if inspect.iscoroutine(result) else result)
 
-    async def acall(self, job_id: str, arguments: str) -> Any:
-        with self._running(job_id, arguments) as (args, kwargs):
+    async def acall(self, unique_id: str, arguments: str) -> Any:
+        with self._running(unique_id, arguments) as (args, kwargs):
             return self._encoded(await self.function(*args, **kwargs))
 
     @contextmanager
-    def _running(self, job_id: str, arguments: str) -> Generator[tuple[list[Any], dict[str, Any]]]:
+    def _running(
+        self, unique_id: str, arguments: str
+    ) -> Generator[tuple[list[Any], dict[str, Any]]]:
         try:
             decoded = self.signature.decode(arguments)
         except TypeError as error:
             raise restate.TerminalError(str(error), 400) from None
-        token = RUNNING.set(RunningJob(job_id))
+        token = RUNNING.set(RunningJob(unique_id))
         try:
             yield decoded
         except SystemExit as error:  # In an async step, it would repeat the job without end.

@@ -52,9 +52,9 @@ class JobProcessError(Exception):
 # ---------------------------------------------------------------- in the worker
 
 
-def run(target: str, limit_s: float, job_id: str, arguments: str) -> Any:
+def run(target: str, limit_s: float, unique_id: str, arguments: str) -> Any:
     """Call this in a `def` step. When it returns or raises, no process of the job is left."""
-    order = _order(FUNCTIONS[target]) | {"target": target, "id": job_id, "arguments": arguments}
+    order = _order(FUNCTIONS[target]) | {"target": target, "id": unique_id, "arguments": arguments}
     (lifeline, its_lifeline), (channel, its_channel) = socket.socketpair(), socket.socketpair()
     with lifeline, channel:
         with its_lifeline, its_channel:

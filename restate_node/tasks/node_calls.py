@@ -18,6 +18,7 @@ from restate_node.embedding import ConfigurationError, EmbeddedNode, current_nod
 
 EXPIRY_HEADER: Final = "job-expires-at"
 """Seconds since 1970."""
+JSON: Final = {"content-type": "application/json"}
 STOPS: Final = ("canceled", "cancelled", "killed")
 """The messages of node and SDK. A job may use the status 409 for a failure of its own."""
 
@@ -60,7 +61,7 @@ def is_virtual() -> bool:
 
 async def send(node: EmbeddedNode, job: dict[str, Any]) -> str:
     """Enqueue what `Task` has prepared. Returns the id."""
-    named: dict[str, Any] = {"headers": {"content-type": "application/json"}}
+    named: dict[str, Any] = {"headers": dict(JSON)}
     delay_s = job["after_s"] if job["at_s"] is None else max(0, job["at_s"] - now_s())
     if delay_s:
         named["send_delay"] = timedelta(seconds=delay_s)
@@ -98,13 +99,13 @@ async def id_of_key(node: EmbeddedNode, service: str, handler: str, key: str) ->
     return found["invocationId"]
 
 
-async def record_start(node: EmbeddedNode, service: str, handler: str, job_id: str) -> None:
-    """The record is a call of an empty handler, with the job's id as its key. A step before the
-    job's own would also mark the jobs that still wait for a thread.
+async def record_start(node: EmbeddedNode, service: str, handler: str, key: str) -> None:
+    """The record is a call of an empty handler, with the job's unique id as its key. A step before
+    the job's own would also mark the jobs that still wait for a thread.
     """
-    if await status(node, await id_of_key(node, service, handler, job_id)) is not None:
+    if await status(node, await id_of_key(node, service, handler, key)) is not None:
         raise restate.TerminalError("the job was interrupted, and has rerun_after_crash=False")
-    await node.client.generic_send(service, handler, b"", idempotency_key=job_id)
+    await node.client.generic_send(service, handler, b"{}", idempotency_key=key, headers=dict(JSON))
 
 
 async def journal(node: EmbeddedNode, job_id: str) -> Any:

@@ -244,19 +244,19 @@ def _add_handler(
         max_retry_interval=RETRY_MAX,
     )
 
-    def run(job_id: str, arguments: str, expires_at: str | None) -> bytes:
+    def run(unique_id: str, arguments: str, expires_at: str | None) -> bytes:
         _check_expiry(expires_at)
         if is_once and node_calls.has_real_node():
-            node_calls.ask(node_calls.record_start, service.name, started, job_id)
+            node_calls.ask(node_calls.record_start, service.name, started, unique_id)
         if limit_s is None or node_calls.is_virtual():
-            return json.dumps(function.call(job_id, arguments)).encode()
-        return json.dumps(job_process.run(target, limit_s, job_id, arguments)).encode()
+            return json.dumps(function.call(unique_id, arguments)).encode()
+        return json.dumps(job_process.run(target, limit_s, unique_id, arguments)).encode()
 
-    async def arun(job_id: str, arguments: str, expires_at: str | None) -> bytes:
+    async def arun(unique_id: str, arguments: str, expires_at: str | None) -> bytes:
         _check_expiry(expires_at)
         if is_once and node_calls.has_real_node():
-            await node_calls.aask(node_calls.record_start, service.name, started, job_id)
-        return json.dumps(await function.acall(job_id, arguments)).encode()
+            await node_calls.aask(node_calls.record_start, service.name, started, unique_id)
+        return json.dumps(await function.acall(unique_id, arguments)).encode()
 
     async def handler(ctx: restate.Context, body: bytes) -> bytes:
         request = ctx.request()
@@ -266,24 +266,25 @@ def _add_handler(
             body.decode(errors="replace"),
             request.headers.get(node_calls.EXPIRY_HEADER),
         )
-        return await ctx.run_typed(name, step, retried, request.id, arguments, expires_at)
+        unique_id = f"{request.id}/{ctx.uuid()}"
+        return await ctx.run_typed(name, step, retried, unique_id, arguments, expires_at)
 
-    async def record(ctx: restate.Context) -> None:
+    async def record(ctx: restate.Context, _body: bytes) -> None:
         """Records that a job has started, so that an interrupted job does not run again."""
 
     # The version of the code is a digest of the source tree that has this module.
     handler.__module__, handler.__doc__ = function.function.__module__, function.function.__doc__
     record.__module__ = handler.__module__
     further: dict[str, Any] = {}
+    raw = BytesSerde()
     if limit_s is not None:
         job_process.FUNCTIONS[target] = function
         further["abort_timeout"] = timedelta(seconds=limit_s) + START_MAX
     if is_once:
         # The policy covers crashes. An orderly stop uses no attempt, so it needs the record.
-        service.handler(started)(record)
+        service.handler(started, "*/*", input_serde=raw)(record)  # A codec fills an empty body.
         once = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
         further["invocation_retry_policy"] = once
-    raw = BytesSerde()
     service.handler(name, "*/*", input_serde=raw, output_serde=raw, **further)(handler)
 
 

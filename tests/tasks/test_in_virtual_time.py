@@ -173,3 +173,17 @@ async def test_an_unusual_failure(restate: testing.Cluster, exits: bool, reason:
     with pytest.raises(sdk.HttpError, match=reason):
         await job.aresult(timeout_s=60)
     assert (seen.count("ran"), await job.astatus()) == (1, "failed")
+
+
+@jobs.task
+def remind(user: int) -> None:
+    note.using(after_s=3 * 86400).delay(user)
+
+
+async def test_a_later_parent_with_the_same_key(restate: testing.Cluster) -> None:
+    """Goal: it has children of its own. How: use a key again while the first child still waits."""
+    for _ in range(2):
+        await remind.using(key="k").delay(7).aresult()
+        await asyncio.sleep(2 * 86400)
+    await asyncio.sleep(2 * 86400)
+    assert seen == [7, 7]

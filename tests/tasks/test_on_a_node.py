@@ -14,6 +14,7 @@ from uuid import UUID
 import psutil
 import pytest
 import restate
+from restate.entry_codec import JournalValueCodec
 
 import restate_node
 from restate_node.embedding import ConfigurationError
@@ -161,6 +162,26 @@ async def test_a_deploy_repeats_no_job_that_forbids_it(directory: Path, tmp_path
                 with pytest.raises(restate.HttpError, match="interrupted"):
                     job.result(timeout_s=60)
     assert len(whole_lines(file)) == 3
+
+
+class Marked(JournalValueCodec):
+    def encode(self, buf: bytes) -> bytes:
+        return b"#" + buf
+
+    async def decode(self, buf: bytes) -> bytes:
+        return buf[1:]
+
+
+@pytest.mark.medium
+async def test_the_record_of_a_start_refuses_no_new_job(directory: Path, tmp_path: Path) -> None:
+    """Goal: only an interrupted job fails. How: use a codec, and a key again after a purge."""
+    file, app = tmp_path / "runs", restate.app([sample.jobs.service], journal_value_codec=Marked())
+    with restate_node.embedded(app, directory) as node:
+        for _ in range(2):
+            job = sample.at_most_once_async.using(key="k").delay(file, 0)
+            job.result(timeout_s=60)
+            node.admin("PATCH", f"/invocations/{job.id}/purge")
+    assert len(whole_lines(file)) == 2
 
 
 SCRIPT = """
