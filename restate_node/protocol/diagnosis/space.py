@@ -11,7 +11,7 @@ from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
 from restate_node.protocol.diagnosis.formatting import node_ids, size, span
 from restate_node.protocol.diagnosis.trends import is_filling
 from restate_node.protocol.disk_space import reserve_bytes
-from restate_node.types.diagnosis.facts import DiskFacts, DiskUsage
+from restate_node.types.diagnosis.facts import UNFINISHED, DiskFacts, DiskUsage
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 
@@ -35,7 +35,7 @@ def disk_full(cluster: ClusterAnalysis) -> Iterator[Finding]:
         if cluster.severity is not Severity.ERROR:
             effect = "new calls fail there, and continue through other nodes"
         summary = f"The disk of {cluster.named(disks)} is full: {effect}."
-        yield _finding(FindingCode.DISK_FULL, Severity.ERROR, summary, disks)
+        yield _finding(cluster, FindingCode.DISK_FULL, Severity.ERROR, summary, disks)
 
 
 def disk_filling(cluster: ClusterAnalysis) -> Iterator[Finding]:
@@ -47,15 +47,23 @@ def disk_filling(cluster: ClusterAnalysis) -> Iterator[Finding]:
     summary = (
         f"The disk of {cluster.named(disks)} {state}: on a full disk, a node refuses new calls."
     )
-    yield _finding(FindingCode.DISK_FILLING, Severity.WARNING, summary, disks)
+    yield _finding(cluster, FindingCode.DISK_FILLING, Severity.WARNING, summary, disks)
 
 
 def _finding(
-    code: FindingCode, severity: Severity, summary: str, disks: Mapping[PlainNodeId, DiskFacts]
+    cluster: ClusterAnalysis,
+    code: FindingCode,
+    severity: Severity,
+    summary: str,
+    disks: Mapping[PlainNodeId, DiskFacts],
 ) -> Finding:
     fullest = min(disks, key=lambda node: disks[node].free_bytes)
-    evidence = [*_contents(fullest, disks[fullest]), *(_space(*one) for one in disks.items())]
-    return code.finding(severity, node_ids(disks), summary, evidence, _remedy(disks[fullest]))
+    # A paused log store is closed: it has no known size, and stores neither a trim nor a purge.
+    is_paused = (store := cluster.present[fullest].log_store) is not None and store.is_paused
+    contents = _contents(fullest, disks[fullest], is_log_paused=is_paused)
+    evidence = [*contents, *(_space(*one) for one in disks.items())]
+    remedy = ENLARGE if is_paused else _remedy(disks[fullest])
+    return code.finding(severity, node_ids(disks), summary, evidence, remedy)
 
 
 def _space(node: PlainNodeId, disk: DiskFacts) -> str:
@@ -65,14 +73,17 @@ def _space(node: PlainNodeId, disk: DiskFacts) -> str:
     return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
 
 
-def _contents(node: PlainNodeId, disk: DiskFacts) -> Iterable[str]:
+def _contents(node: PlainNodeId, disk: DiskFacts, *, is_log_paused: bool) -> Iterable[str]:
     if (usage := disk.usage) is None:
         return
     other_bytes = max(0, disk.size_bytes - disk.free_bytes - _store_bytes(usage))
-    yield (
-        f"the disk of N{node} holds {size(usage.log_bytes)} of log, "
-        f"{size(usage.partition_bytes)} of partitions, and {size(other_bytes)} of other files"
-    )
+    holds, partitions = f"the disk of N{node} holds", f"{size(usage.partition_bytes)} of partitions"
+    if is_log_paused:
+        rest = size(usage.log_bytes + other_bytes)
+        yield f"{holds} {partitions}, and {rest} of log and other files"
+    else:
+        log, other = size(usage.log_bytes), size(other_bytes)
+        yield f"{holds} {log} of log, {partitions}, and {other} of other files"
     if usage.rows:
         large = (one for one in usage.rows if 100 * one.size_bytes >= usage.rows[0].size_bytes)
         parts = (f"{size(one.size_bytes)} of {one.kind} of {one.service}" for one in large)
@@ -93,8 +104,15 @@ def _remedy(disk: DiskFacts) -> Remediation:
         return Remediation(f"{action} To wait for it, run", WAIT, ENLARGE.risk)
     if not usage.rows:
         return ENLARGE
-    purgeable = [one for one in usage.rows if one.kind != "state"]
+    purgeable = [one for one in usage.rows if one.kind not in ("state", UNFINISHED)]
     if 4 * sum(one.size_bytes for one in purgeable) < sum(one.size_bytes for one in usage.rows):
+        if (largest := usage.rows[0]).kind == UNFINISHED:
+            return Remediation(
+                "Enlarge the disk, or end invocations that you no longer need, and then purge "
+                "them. To see them, run",
+                f"restatectl invocations list --service {shlex.quote(largest.service)} "
+                "--status unfinished",
+            )
         action = f"Enlarge the disk, or clear state. {COMPACTION} To see the largest objects, run"
         return Remediation(action, f'restatectl sql "{LARGEST_OBJECTS}"')
     return Remediation(

@@ -237,11 +237,14 @@ class RestoreFacts(_Facts, frozen=True):
 # ---------------------------------------------------------------- nodes
 
 
+UNFINISHED: Final = "unfinished invocations"
+
+
 class StoredRows(_Facts, frozen=True):
     """An estimate for one kind of rows of one service, before compression."""
 
     kind: str
-    """`state`, `journals`, `results` or `streams`."""
+    """`state`, `journals`, `results`, `streams`, or UNFINISHED."""
     service: str
     size_bytes: int
 

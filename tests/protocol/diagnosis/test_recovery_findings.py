@@ -18,6 +18,10 @@ def filled(log_gib: int, partition_gib: int, **rows_gib: int) -> Change:
     return node(3, disk=f.DiskFacts(GIB, 100 * GIB, usage=usage))
 
 
+def paused(change: Change) -> Change:
+    return lambda facts: node(3, log_store=f.LogStoreFacts(is_paused=True))(change(facts))
+
+
 def receiving(transfer: StoreTransfer) -> Change:
     start = f.ReplicaPosition(0, 0)
     return replica(2, 0, is_active=False, progress=start, earlier=start, transfer=transfer)
@@ -47,6 +51,20 @@ def test_the_first_finding(change: Change, code: str, words: str) -> None:
     """Goal: it names the cause, and the command that helps. How: one change of a sound cluster."""
     first = judge(change(sound())).findings[0]
     assert first.code == code and words in msgspec.json.encode(first).decode()
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (filled(1, 90, **{f.UNFINISHED: 85, "results": 5}), "--service Cart --status unfinished"),
+        (paused(filled(0, 40, journals=40)), "40.0 GiB of partitions, and 59.0 GiB of log and"),
+    ],
+)
+def test_no_purge_is_advised_that_cannot_help(change: Change, words: str) -> None:
+    """Goal: a purge needs completed invocations, and a log that takes its records."""
+    (finding,) = (one for one in judge(change(sound())).findings if one.code == "disk-filling")
+    text = msgspec.json.encode(finding).decode()
+    assert words in text and "invocations purge" not in text
 
 
 def test_an_unread_backup_is_not_called_empty() -> None:
