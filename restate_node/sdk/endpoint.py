@@ -30,6 +30,18 @@ def endpoint_of(application: object) -> Any:
     return None
 
 
+def session_paths(application: object) -> frozenset[str]:
+    """The paths at which a node invokes the handlers of its sessions."""
+    has_sessions = "restate.sessions" in sys.modules
+    endpoint = endpoint_of(application) if has_sessions else None
+    return frozenset(
+        f"/invoke/{name}/{handler_name}"
+        for name, service in (endpoint.services.items() if endpoint else ())
+        for handler_name, handler in service.handlers.items()
+        if getattr(handler, "attempt_runner", None)
+    )
+
+
 def is_codec_defined() -> bool:
     """Whether this process has a class of journal codec."""
     base = getattr(sys.modules.get("restate.entry_codec"), "JournalValueCodec", None)

@@ -104,8 +104,6 @@ def _begin_attempt(machine: Any, *arguments: Any, **named: Any) -> None:
     # With explicit recovery, an attempt skips the steps of earlier ones.
     machine.hooked = HookedAttempt(has_positions=not named.get("explicit_recovery"))
     ATTEMPT.set(machine.hooked)  # The handler runs in this task.
-    if not machine.hooked.has_positions and (host := STEP_HOST.get()) is not None:
-        host.begin(0)  # It gives the host no steps, so its seed does not matter.
 
 
 def _add_step(machine: Any, name: str, *more: Any) -> Any:

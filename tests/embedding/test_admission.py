@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -11,8 +12,10 @@ from functools import partial
 
 import pytest
 import restate
+from restate import sessions
 
 import restate_node
+from restate_node.application.steps import backpressure
 from restate_node.application.steps.threads import THREADS_MIN
 from tests.waiting import until
 
@@ -100,6 +103,25 @@ async def test_a_slow_input_starts_no_further_handler(directory, gate):
         await until(lambda: len(uploads.worker_of) == THREADS_MIN, WAIT_S)
         assert len(uploads.starts) == THREADS_MIN
         gate.set()
+
+
+@medium
+async def test_sessions_that_need_no_thread_all_begin(directory, monkeypatch):
+    """Goal: although they report no input. How: a burst that awaits, and no limit for the input."""
+    monkeypatch.setattr(backpressure, "INPUT_S_MAX", math.inf)
+    chat, begun, count = sessions.SessionObject("Chat", migrations=[]), set(), 3 * THREADS_MIN
+    answer = asyncio.Event()
+
+    @chat.handler
+    async def ask(ctx: sessions.SessionContext, key: str) -> None:
+        begun.add(key)
+        await answer.wait()
+
+    async with restate_node.embedded(restate.app([chat]), directory, version="1") as node:
+        keys = map(str, range(count))
+        await asyncio.gather(*(node.client.object_send(ask, key, key) for key in keys))
+        await until(lambda: len(begun) == count, WAIT_S)
+        answer.set()
 
 
 @medium

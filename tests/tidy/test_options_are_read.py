@@ -38,7 +38,7 @@ LIVE_READERS = {
     "node/releases.py": ("workers.move-after",),
     "roles/admin/rest/views.py": ("default-retry-policy.",),
     "roles/http_ingress/ingestion.py": ("ingress.ingestion-api.",),
-    "roles/worker/invoker/attempt.py": ("default-retry-policy.",),  # Resolved for each attempt.
+    "roles/worker/invoker/": ("default-retry-policy.",),  # Resolved for each attempt.
     "roles/worker/backup/": ("backup.",),
     "protocol/backup/scheduling.py": ("backup.",),
     "roles/worker/leader/log_trimmer.py": (

@@ -40,6 +40,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.waiters import Waiters, wait_at_most
+from restate_node.sdk.endpoint import session_paths
 from restate_node.sdk.step_host import STEP_HOST
 from restate_node.types.workers.link import (
     BUSY,
@@ -98,7 +99,10 @@ class AttemptRunner:
         self._threads = StepThreadPool(self._limit)
         self.abandoned = AbandonedThreads(self._threads, on_slots, may_replace=not self._limit)
         self.cancel_timeout_s = handlers.cancel_timeout_s
-        self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
+        sessions = session_paths(handlers.application)
+        self._backpressure = (
+            None if self._limit else Backpressure(self._threads, sessions, on_slots)
+        )
         self.admission: Admission | None = self._backpressure and self._backpressure.admission
         self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}

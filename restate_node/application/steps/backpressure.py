@@ -27,6 +27,8 @@ HAND_BACK_S: Final = 0.5
 """After a second without an answer, the node would take the process for stalled."""
 INPUT_S_MAX: Final = 2.0
 """For the input of an attempt to arrive. An unsupported SDK never reports that it has."""
+SESSION_INPUT_S: Final = 0.1
+"""The same for a session, which never reports it."""
 QUICK_S: Final = 0.5
 UNSTORED_S: Final = 5.0
 """An older attempt counts as waiting for the world; the second if it has results to store."""
@@ -35,8 +37,12 @@ UNSTORED_S: Final = 5.0
 class Backpressure:
     """It runs no timer while all handlers are far from their limits."""
 
-    def __init__(self, threads: StepThreadPool, on_limits: Callable[[], None]) -> None:
+    def __init__(
+        self, threads: StepThreadPool, sessions: frozenset[str], on_limits: Callable[[], None]
+    ) -> None:
+        """`sessions` are the handlers of sessions."""
         self._threads = threads
+        self._sessions = sessions
         self._on_limits = on_limits
         self._loop = asyncio.get_running_loop()
         self.admission = Admission(threads)
@@ -91,13 +97,14 @@ class Backpressure:
         """Set its limit. Returns the attempts to hand back."""
         threads, now_s = self._threads, self._loop.time()
         attempts, held = self._open[handler], self.admission.held.get(handler, {})
+        input_s = SESSION_INPUT_S if handler in self._sessions else INPUT_S_MAX
         delayed = waiting = 0
         for one, arrived_s in attempts.items():
             if (queued_s := arrived_s if one in held else one.queued_s) is not None:
                 delayed += now_s - queued_s >= DELAYED_S
             else:
                 waiting += _waits_for_world(one, now_s - arrived_s)
-                if now_s - arrived_s > INPUT_S_MAX:
+                if now_s - arrived_s > input_s:
                     self.admission.note_silence(one)
         busy, free = threads.busy[handler], threads.free(handler)
         former = self.limits.pop(handler, FIRST_LIMIT)

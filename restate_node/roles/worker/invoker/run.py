@@ -345,7 +345,9 @@ class InvocationRun:
             or leases.may_have(self.invocation)
         ):
             chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
-            if isinstance(chosen, Crash):  # Only the journal shows whether its step was running.
+            handler = destination.handler
+            is_single = handler.retry.attempts_max == 1 and not handler.is_session
+            if isinstance(chosen, Crash) and is_single:  # A session would start over.
                 return replace(chosen, has_started=self._journal.may_have_open_step())
             if not isinstance(chosen, Destination):
                 return chosen
