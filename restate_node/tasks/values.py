@@ -269,13 +269,25 @@ def _one_of(value: Any, hints: tuple[Any, ...], where: str, encodes: bool) -> An
         except _MismatchError as error:
             errors.append(error)
             continue
-        if encodes and not isinstance(value, str | int | float | list | tuple | None):
-            arrived = _one_of(result, hints, where, False)
-            if not isinstance(arrived, str) and not isinstance(value, type(arrived)):
-                kind = _type_of(arrived)
-                raise _MismatchError(f"{where} would arrive as a {kind}: annotate one type")
+        if encodes and not isinstance(value, str | int | float | None):
+            _check_arrival(value, _one_of(result, hints, where, False), where)
         return result
     raise next((one for one in errors if "NoneType" not in str(one)), errors[0])
+
+
+def _check_arrival(value: Any, arrived: Any, where: str) -> None:
+    """The JSON of a union's value may also fit an earlier alternative."""
+    sent: Any = value
+    if arrived.__class__ is dict and isinstance(value, Mapping):
+        pairs = zip(sent.values(), arrived.values(), strict=False)
+    elif arrived.__class__ in (list, tuple) and isinstance(value, list | tuple):
+        pairs = zip(sent, arrived, strict=False)
+    elif isinstance(arrived, str) or isinstance(value, arrived.__class__):
+        return
+    else:
+        raise _MismatchError(f"{where} would arrive as a {_type_of(arrived)}: annotate one type")
+    for one, other in pairs:
+        _check_arrival(one, other, where)
 
 
 def _type_of(value: Any) -> str:

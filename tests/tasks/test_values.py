@@ -98,6 +98,8 @@ def echo_of(hint: object) -> Any:
         (tuple[UUID, ...], (ID,)),
         (dict[int, list[date]], {1: [NOON.date()]}),
         (dict[UUID, Color], {ID: Color.RED}),
+        (list[float | None] | None, [1, 0.5, None]),
+        (dict[str, list[Line]] | None, {"a": [Line(Decimal(1))]}),
     ],
 )
 def test_a_value_arrives_as_it_was_sent(hint: object, value: object) -> None:
@@ -119,6 +121,8 @@ def test_a_value_arrives_as_it_was_sent(hint: object, value: object) -> None:
         (datetime | date, NOON.date(), "given would arrive as a datetime"),
         (timedelta | float, timedelta(seconds=5), "given would arrive as a float"),
         (Line | dict, {"price": "1"}, "given would arrive as a Line"),
+        (list[Line] | list[dict], [{"price": "1"}], "given would arrive as a Line"),
+        (dict[str, UUID] | dict[str, str], {"a": str(ID)}, "given would arrive as a UUID"),
         (Line, Line(0.1), "given.price is a float"),
         (Line, LongLine(Decimal(1)), "given is a LongLine"),
         (Login, Login(password="x"), "given is no Login: its JSON does not restore it"),
