@@ -128,11 +128,9 @@ async def new_client(
     async def post(*arguments: object, **named: Any) -> Any:
         if endpoint is None and application is not None and is_codec_defined():
             raise refusal(HIDDEN_CODEC)
-        for name in ("key", "limit_key", "scope"):
-            if isinstance(
-                named.get(name), int | UUID
-            ):  # A primary key, but the SDK takes only text.
-                named[name] = str(named[name])
+        for name in ("key", "limit_key", "scope"):  # The SDK takes a primary key only as text.
+            if (key := named.get(name)) is not None and isinstance(key, int | UUID):
+                named[name] = str(key)
         if named.get("delay"):
             named["delay"] = max(0, named["delay"])
         async with nullcontext() if named.get("send", True) else calling():

@@ -50,7 +50,7 @@ def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
 
 def may_hold(entries: list[ProposedEntry], held: int) -> bool:
     """Whether these only begin steps, and fit into one report with so many others."""
-    for entry in entries:
+    for entry in reversed(entries):  # The result of a quick step comes last.
         if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
             return False
     return held + len(entries) < REPORT_ENTRIES_MAX

@@ -240,7 +240,7 @@ class LogletState:
     def _stage(self, store: Store, tail: LogletOffset) -> Admit:
         persist = self._adopt(store.sequencer) if self.sequencer is None else None
         first = store.first_offset
-        assert store.repair or not self.sealed, "a sealed loglet took a store of its sequencer"
+        assert not self.sealed or store.repair, "a sealed loglet took a store of its sequencer"
         assert self.sequencer is store.sequencer or self.sequencer == store.sequencer, (
             "a loglet has two sequencers"
         )
