@@ -57,6 +57,36 @@ async def test_a_single_attempt_has_no_free_crash(lab, with_node):
     assert set(lab.starts.values()) == {1}
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("node", "worker_dies"),
+    [("node-1", True), ("node-2", True), ("node-1", False)],
+    ids=["with its node", "with a leader", "only its node"],
+)
+@in_lab
+async def test_a_single_attempt_runs_once_when_a_machine_is_lost(lab, node, worker_dies):
+    """Goal: no step runs twice, and none fails while its worker lives. How: three nodes."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), 20)
+
+    await lab.open(handler, ("node-1", "node-3"), size=3, invocation_retry_policy=ONCE)
+    (worker,) = lab.workers.values()
+    keys = [f"k{number}" for number in range(12)]
+    calls = asyncio.gather(*map(lab.call, keys), return_exceptions=True)
+    await lab.begun(len(keys))
+    await asyncio.sleep(2)
+    lab.world.kill(node)
+    if worker_dies:
+        worker.kill()
+    await lab.add_worker("node-3")
+    if worker_dies:
+        assert all("process has ended" in error.body for error in await calls)
+    else:
+        assert await calls == keys
+    assert set(lab.starts.values()) == {1}
+
+
 @in_lab
 async def test_a_single_attempt_survives_a_crash_before_its_start(lab, monkeypatch):
     """Goal: a job that has not begun is not lost. How: kill the worker while it holds the jobs."""

@@ -64,8 +64,16 @@ class LeaseTable:
 
     def has_unseen_crash(self, uris: Container[str]) -> bool:
         """Whether a worker of these deployments has crashed together with its node."""
+        return any(one.invocations is None and one.uri in uris for one in self._crashed())
+
+    def has_crashed_holder(self, invocation: str, process: str) -> bool:
+        """Whether a worker has crashed with a lease on the invocation. `process` is the worker of
+        its last attempt, whose report may lack the lease.
+        """
         return any(
-            holder.state in GONE and holder.invocations is None and holder.uri in uris
-            for holder in self.holders.values()
-            if not holder.is_stopping
+            one.process == process or invocation in (one.invocations or ())
+            for one in self._crashed()
         )
+
+    def _crashed(self) -> list[LeaseHolder]:
+        return [one for one in self.holders.values() if one.state in GONE and not one.is_stopping]

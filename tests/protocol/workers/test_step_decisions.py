@@ -44,6 +44,23 @@ def test_the_report_that_counts(reports, is_held, is_complete, has_crash):
 
 
 @pytest.mark.parametrize(
+    ("report", "last_process", "expected"),
+    [
+        ((EXPIRED, ("i",)), "", True),
+        ((DEAD, None), "p", True),
+        ((DEAD, None), "", False),
+        ((EXPIRED, ("other",)), "q", False),
+        ((DISCONNECTED, ("i",)), "p", False),
+        ((EXPIRED, ("i",), True), "p", False),
+    ],
+)
+def test_a_crashed_holder(report, last_process, expected):
+    """Goal: by its lease or by the last attempt, and not after an orderly stop. How: a table."""
+    table = LeaseTable([(None, LeaseHolder("p", 1, "v1", *report))])
+    assert table.has_crashed_holder("i", last_process) is expected
+
+
+@pytest.mark.parametrize(
     ("limit", "load", "expected"),
     [
         (128, (128, 0, 0, 6, 128), 256),

@@ -94,6 +94,11 @@ class TermLeases:
         process, _ = self.unreleased.get(invocation, ("", 0))
         return table.living(process) or table.holder_of(id_text(invocation), self._uris(service))
 
+    def has_crashed_holder(self, invocation: RawInvocationId) -> bool:
+        """Whether a worker that may have had steps of the invocation has crashed."""
+        process, _ = self.unreleased.get(invocation, ("", 0))
+        return self.table.value.has_crashed_holder(id_text(invocation), process)
+
     def is_cancelled(self, invocation: RawInvocationId) -> bool:
         return read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None
 

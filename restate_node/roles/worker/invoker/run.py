@@ -23,7 +23,7 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from restate_node.cluster.destination import Destination
-from restate_node.protocol.invocation.crashes import Crash
+from restate_node.protocol.invocation.crashes import Crash, unseen_crash
 from restate_node.protocol.invocation.interruptions import Interrupted
 from restate_node.protocol.invocation.retry import (
     Kill,
@@ -137,6 +137,8 @@ class InvocationRun:
     """That of the last attempt, if it can hold leases."""
     _was_answered = False
     """Whether that worker has begun the attempt."""
+    _was_interrupted = False
+    """Whether its last trouble was an interruption, such as the loss of a relay."""
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
     is_inherited = False
@@ -349,6 +351,8 @@ class InvocationRun:
             is_single = handler.retry.attempts_max == 1 and not handler.is_session
             if isinstance(chosen, Crash) and is_single:  # A session would start over.
                 return replace(chosen, has_started=self._journal.may_have_open_step())
+            if is_single and self._has_lost_step(leases):
+                return unseen_crash(self._suspicion)
             if not isinstance(chosen, Destination):
                 return chosen
             destination = chosen
@@ -362,6 +366,14 @@ class InvocationRun:
         assert self._worker is not None, "the attempt had a worker"
         loss = await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
         return replace(loss, has_started=self._was_answered) if isinstance(loss, Crash) else loss
+
+    def _has_lost_step(self, leases: TermLeases) -> bool:
+        """Whether the worker of an open step has crashed while this run had no link to it."""
+        return (
+            (self.is_inherited or self._was_interrupted)
+            and leases.has_crashed_holder(self.invocation)
+            and self._journal.may_have_open_step()
+        )
 
     def _dispatcher_for(self, leases: TermLeases) -> Dispatcher:
         self._dispatcher = self._dispatcher or Dispatcher(
@@ -494,6 +506,7 @@ class InvocationRun:
         return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
     async def _wait_after(self, trouble: Interrupted | AttemptFailure | Crash) -> None:
+        self._was_interrupted = isinstance(trouble, Interrupted)
         match trouble:
             case Interrupted():
                 decision = self.machine.interrupted(trouble, self._context.loop.time())
