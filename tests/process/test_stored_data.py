@@ -18,6 +18,9 @@ holds versions, stranded and stopped invocations, and streams.
 
 `stored/format-6-killed.tar.gz` was written by aaa0e3f1, in the same way. It also holds leases,
 crashes, a pinned version, amended streams, and a schedule with a detached run.
+
+`stored/format-7-killed.tar.gz` was written by 7bb5ef8f. It holds values in blob files, overwritten
+and deleted values, the index of objects, and the starts of steps.
 """
 
 from __future__ import annotations
@@ -110,6 +113,7 @@ def test_everything_of_format_1_is_there(opened: NodeProcess) -> None:
     assert http(f"{opened.ingress}/restate/workflow/Flow/w1/attach") == (200, b'"flow of Ada"')
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "without"), [("format-2-stopped", ""), ("format-2-killed", "data/n1/db")]
 )
@@ -146,6 +150,7 @@ def check_format_2(node: NodeProcess, expected: dict[str, Any]) -> None:
     assert (code, json.loads(large)) == (200, "".join(parts))
 
 
+@pytest.mark.medium
 def test_everything_of_format_3_is_there(tmp_path: Path) -> None:
     """Goal: the same for release 0.3.0. How: as above, with both members."""
     keys = ('cluster-name = "data-v3"', "members = 2", "worker.disable-scheduler = true")
@@ -169,6 +174,7 @@ def check_format_3(node: NodeProcess, expected: dict[str, Any]) -> None:
         assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", pytest.param("data/embedded/db", marks=pytest.mark.slow)])
 def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.4.0, from its stores, and from its log. How: as above."""
@@ -190,6 +196,7 @@ def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
         assert [str(journal.target) for journal in read_journals(file)] == ["Fragile/change"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
 def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.5.0. How: as above."""
@@ -206,6 +213,7 @@ def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
         assert deployments >= {version["deployment"] for version in expected["versions"]}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
 def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.6.0. How: as above."""
@@ -220,3 +228,18 @@ def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
         versions = json.loads(http(f"{node.admin}/workers")[1])["versions"]
         for former in expected["versions"]:
             assert any(former.items() <= version.items() for version in versions), former
+
+
+@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+def test_everything_of_format_7_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.7.0. How: as above."""
+    with started("format-7-killed", tmp_path, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = query(node, "SELECT service_key, value_length FROM state WHERE service_name = 'Box'")
+        sizes = {row["service_key"]: row["value_length"] - len('""') for row in rows}
+        assert sizes == {key: size for key, size in expected["sizes"].items() if size}
+        entries = {
+            (row["id"], row["index"]): row for row in query(node, "SELECT * FROM sys_journal")
+        }
+        for former in expected["journals"]:
+            assert former.items() <= entries[former["id"], former["index"]].items()
