@@ -156,7 +156,7 @@ def test_each_former_name_leads_to_the_current_one() -> None:
     [
         (lambda: __import__(PACKAGE + "types.schema"), "types.execution.schema"),
         (lambda: import_module(PACKAGE + "types.options").NodeOptions, "NodeOptions"),
-        (lambda: import_module(PACKAGE + "protocol.rule_mistakes").slip_in, "mistake_in"),
+        (lambda: import_module(PACKAGE + "protocol.rule_validation").slip_in, "mistake_in"),
         (
             lambda: import_module(PACKAGE + "types.messages.formation").FormationState.MEMBER,
             "JOINED",
