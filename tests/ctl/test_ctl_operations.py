@@ -254,6 +254,7 @@ def test_metadata_servers(ctl: Ctl) -> None:
 # ---------------------------------------------------------------- why
 
 
+@pytest.mark.medium
 def test_why_merges_what_the_nodes_remember(ctl: Ctl) -> None:
     """Goal: decisions by time with inputs and alternatives, silent nodes are named, and the
     present is judged. How: one node of three answers."""
@@ -314,6 +315,7 @@ def test_compaction_says_what_failed(ctl: Ctl) -> None:
 # ---------------------------------------------------------------- snapshots
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "code", "asked", "said"),
     [

@@ -85,6 +85,7 @@ def test_retire_as_json(ctl: Ctl) -> None:
     assert list(retirement.STEPS) == [step.value for step in RetirementStep]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("point", "durable", "archived", "typed", "trims", "warning"),
     [

@@ -58,6 +58,7 @@ def test_workers_are_added_to_a_running_cluster() -> None:
     assert len(addresses) == 3 and f"--connect={','.join(addresses)}" in added["shop"]["command"]
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.needs("curl")
 def test_the_image_checks_its_own_node(tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -18,6 +18,7 @@ from tests.tidy.sources import ROOT
 UNIT = ROOT / "config/systemd/restate-node.service"
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_a_node_reports_to_its_manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: it is ready only when it serves, feeds the watchdog all the time, and announces its

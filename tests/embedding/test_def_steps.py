@@ -192,6 +192,7 @@ async def test_a_loop_within_a_step_keeps_no_slot(directory):
             assert await asyncio.wait_for(node.client.service_call(run, None), WAIT_S) == "done"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "new_loop",
     [asyncio.new_event_loop, pytest.param(uvloop.new_event_loop, marks=pytest.mark.slow)],
@@ -261,6 +262,7 @@ async def test_hung_threads_count_against_concurrency(directory, gate, monkeypat
     assert len(begun) == 2
 
 
+@pytest.mark.medium
 async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog):
     """Goal: within a bound, and `doctor` names their handler. How: kill two rounds of hung jobs."""
     monkeypatch.setattr(attempt_runner, "GRACE_S", 0)
@@ -289,6 +291,7 @@ async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog):
         await node.idle()
 
 
+@pytest.mark.medium
 async def test_a_cancellation_may_overtake_its_step(directory, gate):
     """Goal: after `cancel_timeout_s`. How: only the clean-up ends steps that hold all threads."""
     video, begun = restate.Service("Video"), []

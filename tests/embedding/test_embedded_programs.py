@@ -39,6 +39,7 @@ async def expect(process: Process, *texts: str) -> None:
                 assert lines[-1], lines
 
 
+@pytest.mark.medium
 async def test_a_plain_script_stays_light(directory: Path) -> None:
     """Goal: the blocking form works, loads no library of the server, and leaves signals, collector
     and logging as they were. How: a script prints all that, and no warning.
@@ -101,6 +102,7 @@ def test_other_hosts_and_bad_disks(tmp_path: Path) -> None:
     assert "the disk of this node is full" in done.stderr
 
 
+@pytest.mark.medium
 async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
     """Goal: the others go on. How: calls beside a process whose loop is blocked. All but one are
     answered, and the last one after that process was killed.

@@ -89,6 +89,7 @@ async def row_of(cluster: testing.Cluster, key: str) -> dict[str, Any]:
     return next(row for row in rows if row["target"] == f"Order/{key}/run")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kind", "result"), [("plain", [8, 4]), ("answered", [8, 4]), ("large", [len(LARGE)] * 2)]
 )

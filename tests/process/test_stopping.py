@@ -79,6 +79,7 @@ def register(node: NodeProcess) -> None:
     eventually(lambda: http(f"{node.admin}/deployments", body)[0] == 201, 60, "registered", [node])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("members", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
     """Goal: a call gets its result; one that goes on gets its id, and the node ends in time.

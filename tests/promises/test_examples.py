@@ -76,6 +76,7 @@ def run_the_shop(shell: Shell, directory: Path) -> None:
     run_once(approve, paid)
 
 
+@pytest.mark.medium
 def test_the_first_example_goes_on_after_its_crash(in_clone: Shell) -> None:
     """Goal: the first commands that users paste work. How: paste them."""
     run_the_first_example(in_clone)

@@ -130,6 +130,7 @@ async def test_a_silent_address_delays_no_other(site: Site, monkeypatch) -> None
             assert select.select([silent], [], [], 0)[0], "it was dialled"
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_mistakes_get_one_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: with the remedy. How: a wrong token, name, authority, scheme and port."""
@@ -181,6 +182,7 @@ async def test_the_log_tells_of_the_return(site: Site, caplog: pytest.LogCapture
         await until(lambda: "the link to the cluster is open again" in caplog.messages)
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_a_lazy_block_raises_in_its_requests(site: Site, tmp_path: Path) -> None:
     """Goal: it begins without a cluster, and serves without a call once it is admitted."""
