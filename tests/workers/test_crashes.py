@@ -57,34 +57,69 @@ async def test_a_single_attempt_has_no_free_crash(lab, with_node):
     assert set(lab.starts.values()) == {1}
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    ("node", "worker_dies"),
-    [("node-1", True), ("node-2", True), ("node-1", False)],
-    ids=["with its node", "with a leader", "only its node"],
-)
-@in_lab
-async def test_a_single_attempt_runs_once_when_a_machine_is_lost(lab, node, worker_dies):
-    """Goal: no step runs twice, and none fails while its worker lives. How: three nodes."""
+async def call_a_cluster(lab):
+    """Three nodes, and a worker that prefers the first. The jobs begin at the next `await`."""
 
     async def handler(ctx):
         return await lab.step(ctx, ctx.key(), 20)
 
     await lab.open(handler, ("node-1", "node-3"), size=3, invocation_retry_policy=ONCE)
     (worker,) = lab.workers.values()
-    keys = [f"k{number}" for number in range(12)]
-    calls = asyncio.gather(*map(lab.call, keys), return_exceptions=True)
-    await lab.begun(len(keys))
+    return asyncio.gather(*map(lab.call, KEYS), return_exceptions=True), worker
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("node", ["node-1", "node-2"], ids=["its node", "a leader"])
+@in_lab
+async def test_a_single_attempt_runs_once_when_a_machine_is_lost(lab, node):
+    """Goal: no step runs twice. How: kill the worker together with one of three nodes."""
+    calls, worker = await call_a_cluster(lab)
+    await lab.begun(len(KEYS))
     await asyncio.sleep(2)
     lab.world.kill(node)
-    if worker_dies:
-        worker.kill()
+    worker.kill()
     await lab.add_worker("node-3")
-    if worker_dies:
-        assert all("process has ended" in error.body for error in await calls)
-    else:
-        assert await calls == keys
+    assert all("process has ended" in error.body for error in await calls)
     assert set(lab.starts.values()) == {1}
+
+
+@pytest.mark.medium
+@in_lab
+async def test_a_single_attempt_runs_once_when_its_worker_dies_after_a_reconnection(lab):
+    """Goal: the same. How: the worker dies before it answers the attempts that join its steps."""
+    calls, worker = await call_a_cluster(lab)
+    await lab.begun(len(KEYS))
+    await asyncio.sleep(2)
+    await lab.add_worker("node-3")
+    attempts, arrived = worker.link._attempts, []
+    accept = attempts.accept
+    attempts.accept = lambda link, stream, is_late: (
+        arrived.append(stream) if "/invoke/" in stream.head[1] else accept(link, stream, is_late)
+    )
+    lab.world.kill("node-1")
+    await until(lambda: arrived)
+    await asyncio.sleep(0.3)
+    worker.kill()
+    assert all("process has ended" in error.body for error in await calls)
+    assert set(lab.starts.values()) == {1}
+
+
+@pytest.mark.medium
+@in_lab
+async def test_a_single_attempt_goes_on_while_its_worker_lives(lab, monkeypatch):
+    """Goal: the crash of a former holder ends no job. How: one worker dies before it starts the
+    jobs, a second one starts them, and then its node dies.
+    """
+    with monkeypatch.context() as patches:
+        patches.setattr(admission, "starts_allowed", lambda *_: 0)
+        calls, worker = await call_a_cluster(lab)
+        await until(lambda: len(worker.link._attempts.runner.executions) == len(KEYS))
+        worker.kill()
+    await lab.add_worker("node-2", "node-3")
+    await lab.begun(len(KEYS))
+    await asyncio.sleep(2)
+    lab.world.kill("node-2")
+    assert await calls == KEYS and set(lab.starts.values()) == {1}
 
 
 @in_lab

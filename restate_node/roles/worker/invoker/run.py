@@ -351,10 +351,10 @@ class InvocationRun:
             is_single = handler.retry.attempts_max == 1 and not handler.is_session
             if isinstance(chosen, Crash) and is_single:  # A session would start over.
                 return replace(chosen, has_started=self._journal.may_have_open_step())
-            if is_single and self._has_lost_step(leases):
-                return unseen_crash(self._suspicion)
             if not isinstance(chosen, Destination):
                 return chosen
+            if is_single and self._has_lost_step(leases, record.target.service):
+                return unseen_crash(self._suspicion)
             destination = chosen
         result = await self._drive(record, destination, leases.dispatch)
         if not isinstance(result, ServiceError):
@@ -365,12 +365,17 @@ class InvocationRun:
             return await dispatcher.declined()
         assert self._worker is not None, "the attempt had a worker"
         loss = await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
-        return replace(loss, has_started=self._was_answered) if isinstance(loss, Crash) else loss
+        if not isinstance(loss, Crash):
+            return loss
+        # The holder of the lease may have been running a step of an earlier attempt.
+        has_joined = bool(dispatcher.dispatch.holder) and self._journal.may_have_open_step()
+        return replace(loss, has_started=self._was_answered or has_joined)
 
-    def _has_lost_step(self, leases: TermLeases) -> bool:
+    def _has_lost_step(self, leases: TermLeases, service: str) -> bool:
         """Whether the worker of an open step has crashed while this run had no link to it."""
         return (
             (self.is_inherited or self._was_interrupted)
+            and leases.holder_of(self.invocation, service) is None
             and leases.has_crashed_holder(self.invocation)
             and self._journal.may_have_open_step()
         )
