@@ -175,7 +175,7 @@ class LeaderServices:
             self.requests.readers.applied(effects)
         self._timers.applied()
         self.requests.unknown.applied()
-        if not self._is_behind:
+        if not self._caught_up.is_set() and not self._is_behind:
             self._caught_up.set()
 
     def _react(self, effect: RareEffect) -> None:
