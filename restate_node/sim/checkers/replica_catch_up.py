@@ -7,13 +7,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import FaultsHealed, History, ObservationEnded, ReplicaProgress
+from restate_node.sim.history.events import (
+    FaultsHealed,
+    History,
+    ObservationEnded,
+    ReplicaProgress,
+    ReplicaStopped,
+)
 
 CAUGHT_UP_SECONDS_MAX = 20.0
 
 
 def find(history: History) -> Iterator[str]:
-    """After the healing, each living replica must once have applied its whole log."""
+    """After the healing, each living replica must once have applied its whole log, unless the
+    controller has withdrawn it before.
+    """
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:
         return
@@ -27,6 +35,10 @@ def find(history: History) -> Iterator[str]:
         newest[replica] = progress
         if progress.applied + 1 >= progress.tail > 0:
             reached.add(replica)
+    for stop in history.of(ReplicaStopped):
+        last = newest.get(replica := (stop.partition, stop.node))
+        if last is not None and last.at <= stop.at <= deadline:
+            del newest[replica]
     for replica in sorted(newest.keys() - reached):
         last = newest[replica]
         yield (

@@ -318,6 +318,16 @@ class ReplicaProgress(Event, frozen=True):
         return self.node, "progress", f"{replica}: {self.applied} of {self.tail - 1}"
 
 
+class ReplicaStopped(Event, frozen=True):
+    """A living node no longer runs the partition."""
+
+    node: str
+    partition: int
+
+    def line(self) -> Line:
+        return self.node, "progress", f"partition {self.partition} stopped"
+
+
 class PatchAcknowledged(PartitionEvent, frozen=True):
     """A client got the acknowledgement that its write is in the partition's log, at this LSN."""
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.sim.history.events import LeaderObserved, ReplicaProgress
+from restate_node.sim.history.events import LeaderObserved, ReplicaProgress, ReplicaStopped
 from restate_node.sim.workloads.workload import WorkloadContext
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.messages.processors import ProcessorStatus, RunMode
@@ -24,7 +24,11 @@ async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     last: dict[int, tuple[object, ...]] = {}
     worker = life.node.partitions
     while worker is not None:
-        for status in worker.statuses():
+        statuses = worker.statuses()
+        for partition in sorted(last.keys() - {status.partition for status in statuses}):
+            del last[partition]
+            life.record(ReplicaStopped, partition)
+        for status in statuses:
             interval = int(life.recorder.now() / REPEAT_SECONDS)
             seen = (interval, status.effective_mode, status.observed_epoch, status.applied_lsn)
             if last.get(status.partition) != seen:

@@ -25,6 +25,7 @@ from restate_node.sim.history.events import (
     RegisterCalled,
     RegisterReturned,
     ReplicaProgress,
+    ReplicaStopped,
     SegmentAcknowledged,
     SegmentObserved,
     StateObserved,
@@ -177,7 +178,16 @@ GOOD: dict[str, list[list[Event]]] = {
     ],
     "P3": [[CommandApplied(1.0, "n1#1", 0, 7, "c1"), CommandApplied(2.0, "n2#1", 0, 7, "c1")]],
     "V1": [LIVE],
-    "V2": [LIVE, [FaultsHealed(10.0), progress(12.0, 4, 9), ObservationEnded(15.0)]],
+    "V2": [
+        LIVE,
+        [FaultsHealed(10.0), progress(12.0, 4, 9), ObservationEnded(15.0)],
+        [
+            FaultsHealed(10.0),
+            progress(12.0, 4, 9),
+            ReplicaStopped(13.0, "n1#1", 0),
+            ObservationEnded(40.0),
+        ],
+    ],
 }
 
 BAD: dict[str, list[list[Event]]] = {
@@ -259,6 +269,12 @@ BAD: dict[str, list[list[Event]]] = {
             ObservationEnded(40.0),
         ],
         [FaultsHealed(10.0), progress(12.0, 0, 0), progress(29.0, 0, 0), ObservationEnded(40.0)],
+        [
+            FaultsHealed(10.0),
+            ReplicaStopped(11.0, "n1#1", 0),
+            progress(12.0, 4, 9),
+            ObservationEnded(40.0),
+        ],
     ],
 }
 
