@@ -114,11 +114,15 @@ class BrokerClient:
             ending = asyncio.get_running_loop().run_in_executor(None, admin.__exit__, *[None] * 3)
             ending.add_done_callback(forget)
 
-    async def cluster_id(self) -> str:
-        cluster = await self._hedged(
-            lambda admin: asyncio.wrap_future(admin.describe_cluster(request_timeout=TIMEOUT_S))
-        )
-        return cluster.cluster_id or ""
+    async def cluster_id(self, topic: str | None = None) -> str:
+        """The id comes with the metadata of any topic. The admin client's `describe_cluster` aborts
+        the process if the answer lists no broker, as it does while all brokers are fenced.
+        """
+
+        def ask(reader: Any) -> str:
+            return reader.list_topics(topic, TIMEOUT_S).cluster_id or ""
+
+        return await self._with_reader(ask, {"allow.auto.create.topics": "false"})
 
     async def topics(self, names: Collection[str]) -> dict[str, Topic]:
         """Those of the topics that exist."""

@@ -223,7 +223,8 @@ class _GroupConsumer:
     async def _consume_until_doubt(self, consumer: Consumer, group: asyncio.TaskGroup) -> str:
         subscription = self._subscription
         try:
-            cluster_id = await self._brokers.cluster_id()
+            await self._brokers.topics(subscription.routes)  # If no broker answers, this says why.
+            cluster_id = await self._brokers.cluster_id(min(subscription.routes))
             resolver = ResumePointResolver(
                 self._brokers,
                 self._cluster,
