@@ -108,21 +108,17 @@ def test_threads_rest_by_turns() -> None:
 
 
 async def test_the_loop_is_known_by_its_thread() -> None:
-    """Goal: another thread sees what this one computes. How: compute until it rests, then idle
-    until it does not.
+    """Goal: another thread sees what this one computes. How: compute for a span, and then idle.
+    Only the thread's clock is real, since a busy machine stretches the span.
     """
     rests: list[float] = []
-    throttle = IoThrottle(rest=rests.append)
+    now_s, span_s = 1e6, 2 * POLL_SECONDS_MIN
+    throttle = IoThrottle(monotonic=lambda: now_s, rest=rests.append)
     throttle.observe()
-    async with asyncio.timeout(20):
-        while not rests:
-            end = time.thread_time() + 2 * POLL_SECONDS_MIN
-            while time.thread_time() < end:
-                pass
-            await asyncio.to_thread(throttle.wait, PIECE_BYTES)
-        rested = 0
-        while rested < len(rests):
-            rested = len(rests)
-            await asyncio.sleep(4 * POLL_SECONDS_MIN)
-            await asyncio.to_thread(throttle.wait, PIECE_BYTES)
-    assert set(rests) == {PIECE_BYTES / BUSY_BYTES_PER_S_MAX}
+    end = time.thread_time() + span_s
+    while time.thread_time() < end:
+        pass
+    for passed_s in (span_s, 1000):
+        now_s += passed_s
+        await asyncio.to_thread(throttle.wait, PIECE_BYTES)
+    assert rests == [PIECE_BYTES / BUSY_BYTES_PER_S_MAX]

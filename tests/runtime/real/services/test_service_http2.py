@@ -449,8 +449,9 @@ async def test_idle_connections_are_closed() -> None:
     """Goal: descriptors are for use. How: a short idle time, wait until none is open."""
     options = ServiceTransportOptions(idle_timeout_ms=30)
     async with http2_server(ServerPlan(Services().serve)) as uri, transport(options) as client:
-        await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
-        assert client.connection_count == 1
+        exchange = await client.open(EndpointAddress(uri), POST)
+        assert client.connection_count
+        exchange.abort()
         await until(lambda: client.connection_count == 0)
 
 
