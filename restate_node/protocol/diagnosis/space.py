@@ -113,8 +113,12 @@ def _remedy(disk: DiskFacts) -> Remediation:
                 f"restatectl invocations list --service {shlex.quote(largest.service)} "
                 "--status unfinished",
             )
-        action = f"Enlarge the disk, or clear state. {COMPACTION} To see the largest objects, run"
-        return Remediation(action, f'restatectl sql "{LARGEST_OBJECTS}"')
+        return Remediation(  # A node without SQL must be able to run the command.
+            "Enlarge the disk, or clear state. To see the largest objects on a node with SQL, run "
+            f'`restatectl sql "{LARGEST_OBJECTS}"`. The node frees the space of cleared state by '
+            "itself. To free it at once, run",
+            "restatectl storage compact",
+        )
     return Remediation(
         f"Enlarge the disk, or purge completed invocations. {COMPACTION} To purge, run",
         f"restatectl invocations purge --service {shlex.quote(purgeable[0].service)}",
