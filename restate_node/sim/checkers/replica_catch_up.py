@@ -19,8 +19,8 @@ CAUGHT_UP_SECONDS_MAX = 20.0
 
 
 def find(history: History) -> Iterator[str]:
-    """After the healing, each living replica must once have applied its whole log, unless the
-    controller has withdrawn it before.
+    """After the healing, each living replica must once have applied its whole log, unless its
+    node has stopped the replica before, as after a move of the partition.
     """
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:

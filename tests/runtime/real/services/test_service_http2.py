@@ -453,6 +453,8 @@ async def test_idle_connections_are_closed() -> None:
         assert client.connection_count
         exchange.abort()
         await until(lambda: client.connection_count == 0)
+        await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
+        await until(lambda: client.connection_count == 0)
 
 
 async def _cut(call: ServiceCall, plan: ServerPlan) -> None:
