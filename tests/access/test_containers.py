@@ -97,6 +97,7 @@ async def test_links_that_kubernetes_replaces(tmp_path: Path) -> None:
         wait_for_line(node, "certificates reloaded")
 
 
+@pytest.mark.medium
 async def test_signed_tokens_at_the_ports(tmp_path: Path) -> None:
     """Goal: the longest token logs in, a short one replaces it, and refusals explain themselves.
     How: a client with a jar of cookies, and one with headers.

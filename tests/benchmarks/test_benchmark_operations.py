@@ -181,6 +181,7 @@ async def test_a_plain_copy_leaves_nothing(tmp_path: Path, what: str) -> None:
     assert len(list(source.iterdir())) == 2
 
 
+@pytest.mark.medium
 async def test_strain_sees_a_block_and_memory() -> None:
     """Goal: a blocked loop is detected. How: compute for a while, and keep some memory."""
     gc.collect()  # What earlier tests have left must not be freed meanwhile.

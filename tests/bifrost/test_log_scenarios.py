@@ -535,6 +535,7 @@ async def writers_under_chaos(world: World) -> None:
     assert sum(len(writer.written.lsns) for writer in chaos.writers) > 0
 
 
+@pytest.mark.medium
 def test_writers_under_chaos() -> None:
     """Goal: L1, L2, L5 and the order of each writer, whatever dies. How: writers on all hosts, a
     few strikes, then every host reads the whole log and all must have read the same."""

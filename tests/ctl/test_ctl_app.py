@@ -261,6 +261,7 @@ def test_every_command_works_against_a_node(
     json.loads(document.stdout)
 
 
+@pytest.mark.medium
 def test_failures_end_with_1_and_one_line(ctl: Ctl) -> None:
     """Goal: scripts notice every failure. How: dead address, no cluster, unknown ids."""
     with full_node() as node, FakeNode(None) as fresh:

@@ -68,6 +68,7 @@ class Chains:
         return Empty()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "stdin", "code", "calls", "said"),
     [
@@ -148,6 +149,7 @@ def test_leadership(ctl: Ctl) -> None:
         assert "partition 7 not found" in run("unpin", "7")
 
 
+@pytest.mark.medium
 def test_placement(ctl: Ctl) -> None:
     """Goal: replica sets are set, also of a partition that has none; freezes are shown."""
     with Operable() as fake:

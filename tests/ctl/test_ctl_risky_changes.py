@@ -30,6 +30,7 @@ ELECTION = Refusal(grpc.StatusCode.INTERNAL, "no metadata server leads")
 TOO_FEW = RetireNodeResponse(steps=PLAN.steps, refusal="too few")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "answers", "code", "steps_asked", "said"),
     [

@@ -96,6 +96,7 @@ def test_snapshots_are_listed(ctl: Ctl) -> None:
     assert document["snapshots"][0]["size_bytes"] == 2150
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("command", ["list", "verify"])
 def test_a_repository_that_nobody_can_list_is_a_failure(command: str, ctl: Ctl) -> None:
     """Goal: the reason and exit code 1. How: nodes without a repository."""
@@ -155,12 +156,14 @@ def test_what_cannot_be_verified(status: grpc.StatusCode, code: int, result: str
     assert json.loads(ended.stdout)["snapshots"][0]["result"] == result
 
 
+@pytest.mark.medium
 def test_an_unknown_id_is_named(ctl: Ctl) -> None:
     """Goal: a typing error is not taken for success."""
     ended = Repository().run(ctl, "verify", "snap_1none")
     assert (ended.code, "snap_1none is not in the repository" in ended.stderr) == (1, True)
 
 
+@pytest.mark.medium
 def test_a_stream_that_falls_silent_is_given_up(ctl: Ctl) -> None:
     """Goal: a dead node does not hold the command. How: a stream that says nothing more."""
     repository = Repository()

@@ -65,6 +65,7 @@ async def are_on_node(node, count: int) -> bool:
     return len(await node.invocations(status="ready")) == count
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("quick_jobs", "is_async"),
     [(0, False), pytest.param(0, True, marks=medium), pytest.param(200, False, marks=medium)],

@@ -27,6 +27,7 @@ WAIT_S = 60
 SECOND = timedelta(seconds=1)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "offload", [None, pytest.param(anyio.to_thread.run_sync, marks=pytest.mark.slow)]
 )

@@ -55,6 +55,7 @@ async def run_program(directory: Path, rest: str) -> str:
     return printed
 
 
+@pytest.mark.medium
 async def test_a_late_import_stalls_no_call(directory: Path) -> None:
     """Goal: what the start leaves for later is imported beside the loop. How: make a call while
     the import of the admin API hangs.
@@ -100,6 +101,7 @@ with embedding as node:
     assert await run_program(directory, rest) == "restart the node"
 
 
+@pytest.mark.medium
 async def test_the_sources_are_read_while_the_node_starts(directory: Path) -> None:
     """Goal: the digest of a large project does not delay the node. How: the read of the program's
     file and the node's first `bind` wait for each other, at a pipe.

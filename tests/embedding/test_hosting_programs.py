@@ -214,6 +214,7 @@ def program(directory: Path, text: str, options: str = "") -> Path:
     return directory.parent
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "method",
     [

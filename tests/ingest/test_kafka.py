@@ -233,6 +233,7 @@ def test_mistakes_end_the_program(topic: Topic) -> None:
         assert text in outcome.err.splitlines()[-1]
 
 
+@pytest.mark.medium
 def test_failed_calls_spare_their_connection(node: NodeProcess) -> None:
     """Goal: streams of one connection are independent. How: one stays open while the node rejects
     others whose client goes on sending.

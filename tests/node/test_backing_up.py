@@ -318,6 +318,7 @@ async def test_what_a_restore_refuses(case: Case) -> None:
         await new.restore(NEWEST)
 
 
+@pytest.mark.medium
 @simulated
 async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
     """Goal: new nodes provision nothing; the restored cluster has its own history and snapshots;

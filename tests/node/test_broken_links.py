@@ -257,6 +257,7 @@ def test_restarts_and_overload_raise_no_alarm(seed: int) -> None:
 # ---------------------------------------------------------------- a stuck partition
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: all nodes learn that it has no leader. How: a record raises, and later not."""

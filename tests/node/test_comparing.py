@@ -102,6 +102,7 @@ def test_replicas_are_equal_while_records_arrive() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("page_bytes", [1, 100_000])
 def test_a_difference_names_keys_and_replicas(page_bytes: int, monkeypatch) -> None:
     """Goal: exactly the wrong rows, however many pages that takes. How: one value is another,

@@ -127,6 +127,7 @@ def test_a_node_that_has_trimmed_its_log_grows() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("victim", ["node-1", "node-2"])
 def test_a_transfer_survives_the_death_of_either_side(victim: str, monkeypatch) -> None:
     """Goal: it begins again, and the source deletes its checkpoint. How: a kill midway."""
@@ -228,6 +229,7 @@ def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
     run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None:
     """Goal: no operator is needed. How: damage shows at a read, or when the store is opened."""

@@ -240,6 +240,7 @@ def test_old_records_get_their_copies(trim_point: int) -> None:
 # ---------------------------------------------------------------- retirement
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("copies", [1, 2])
 def test_the_first_node_retires_during_writes(copies: int) -> None:
     """Goal: nothing needs the node afterwards. How: grow, retire, read log and partition."""

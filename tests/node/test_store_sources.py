@@ -76,6 +76,7 @@ def test_peers_replace_a_silent_repository(is_downloading: bool) -> None:
     after_lost_stores(case, ("n1", "n2"))
 
 
+@pytest.mark.medium
 def test_a_slow_repository_serves_if_it_is_the_only_source(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: the short limit does not lock a node out. How: each request takes four seconds."""
 

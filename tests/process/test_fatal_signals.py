@@ -15,6 +15,7 @@ from tests.process.node_processes import NodeProcess, end
 pytestmark = pytest.mark.process
 
 
+@pytest.mark.medium
 def test_a_node_prints_its_stacks(tmp_path: Path) -> None:
     """Goal: the log says where it was. How: send it the signal."""
     node = NodeProcess(tmp_path, "node-1", ["default-num-partitions = 1"])
@@ -28,6 +29,7 @@ def test_a_node_prints_its_stacks(tmp_path: Path) -> None:
     assert "real/loop.py" in node.log.read_text("utf-8").partition("Segmentation fault")[2]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("code", "is_enabled"),
     [

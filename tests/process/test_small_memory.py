@@ -19,6 +19,7 @@ pytestmark = [
 LIMIT_BYTES = 2 * 1024**3
 
 
+@pytest.mark.medium
 def test_queries_have_a_share_of_the_limit(tmp_path: Path) -> None:
     """Goal: a node and its queries fit into one container. How: limit a node before it looks at
     its memory, send a query, and read the limit of the query's process.

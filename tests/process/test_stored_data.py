@@ -92,6 +92,7 @@ def query(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
     return eventually(rows, 60, sql, [node])[0]
 
 
+@pytest.mark.medium
 def test_everything_of_format_1_is_there(opened: NodeProcess) -> None:
     """Goal: an upgrade loses nothing. How: compare state, statuses and outcomes with the list that
     was made when the directory was written.

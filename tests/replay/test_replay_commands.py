@@ -87,6 +87,7 @@ def test_bad_requests_are_refused(node: NodeProcess) -> None:
         assert answer[0] == status, (body, answer)
 
 
+@pytest.mark.medium
 def test_what_leaves_or_changes_is_audited(node: NodeProcess) -> None:
     """Goal: the trail names addresses, without passwords, and ids. How: both ports."""
     old, order = waiting_order(node, "audited")
@@ -162,6 +163,7 @@ async def hold(ctx: restate.ObjectContext) -> None:
     await ctx.sleep(timedelta(hours=1))
 
 
+@pytest.mark.medium
 def test_a_queued_restart_moves(node: NodeProcess) -> None:
     """Goal: a move leaves nothing that it counts. How: a restart that waits for its key."""
     shop.register(node, serve_here(account))
@@ -176,6 +178,7 @@ def test_a_queued_restart_moves(node: NodeProcess) -> None:
     assert (before["pinned"], after["pinned"] + after["waiting"]) == (0, 2)
 
 
+@pytest.mark.medium
 def test_a_deployment_gets_a_new_address(node: NodeProcess) -> None:
     """Goal: its open invocations continue there. How: other code with one more step."""
     deployment, order = waiting_order(node, "pointed")

@@ -46,6 +46,7 @@ async def submit(ctx: sdk.WorkflowSharedContext) -> None:
     await ctx.promise("text", type_hint=str).resolve(VALUE)
 
 
+@pytest.mark.medium
 @pytest.mark.restate(app=app(archive))
 async def test_arguments_wait_behind_a_limit(restate: Cluster) -> None:
     """Goal: a call keeps its argument while it waits. How: a scheduled handler sends two calls

@@ -26,6 +26,7 @@ async def test_ports(restate: Cluster) -> None:
         restate.kill("n1")
 
 
+@pytest.mark.medium
 async def test_three_nodes_and_a_stop() -> None:
     """Goal: any asyncio program can have a cluster. How: three nodes in a test without fixture, a
     node that leads is stopped and started, a service crashes in mid-step.

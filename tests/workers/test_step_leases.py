@@ -508,6 +508,7 @@ async def test_the_stream_of_a_joined_step_goes_on(lab):
     assert text_of(events) == {"answer": "abcdef"} and lab.starts == {"talk": 1}
 
 
+@pytest.mark.medium
 @in_lab
 async def test_a_late_result_does_not_reach_an_attempt_that_joins_its_step(lab):
     """Goal: the SDK would panic at the second result. How: the retry is due while the first one

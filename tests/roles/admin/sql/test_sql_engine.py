@@ -256,6 +256,7 @@ async def test_engines_share_the_memory_of_their_node() -> None:
     assert await rows_of(engine_of(CapturedRows(), memory), "select 1 as one") == [{"one": 1}]
 
 
+@pytest.mark.medium
 async def test_a_client_that_takes_nothing_keeps_no_place() -> None:
     """Goal: the time limit also ends a query whose client reads no more rows. How: the client takes
     one piece; the scan ends, and another engine gets the only place of the node.

@@ -299,6 +299,7 @@ async def test_a_reopening_waits_for_a_hung_disk(tmp_path: Path, monkeypatch) ->
     await store.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("options", [LOG, NO_LOG], ids=["log", "no-log"])
 async def test_a_store_survives_a_full_disk(tmp_path: Path, options: StoreOptions) -> None:
     """Goal: nothing that was synced is lost, and the same process goes on. How: fill the disk

@@ -82,6 +82,7 @@ async def test_a_quiet_partition_is_seldom_collected(tmp_path: Path, monkeypatch
     await store.close()
 
 
+@pytest.mark.medium
 async def test_a_few_tombstones_free_their_blobs_in_time(tmp_path: Path, monkeypatch) -> None:
     """Goal: they need no further rows to push them down. How: a second in place of a day."""
     monkeypatch.setattr(options, "COMPACTED_WITHIN_S", 1)
@@ -114,6 +115,7 @@ async def test_the_manifest_does_not_grow_with_uptime(tmp_path: Path, monkeypatc
     await store.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [LOG, PARTITION], ids=["log", "partition"])
 async def test_a_failed_compaction_is_reported(tmp_path: Path, kind) -> None:
     """Goal: `storage compact` does not report success. How: a damaged block; two attempts."""
