@@ -32,6 +32,7 @@ from restate_node.types.log.chains import (
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
+from tests.waiting import WAIT_S_MAX
 
 ME = GenerationalNodeId(PlainNodeId(1), 1)
 TWO = ReplicationProperty.of_nodes(2)
@@ -94,7 +95,7 @@ async def test_what_took_effect_is_kept(works: bool) -> None:
     reconfigurer = AutoReconfigurer(bifrost, metadata(), Random(0))  # type: ignore[arg-type]
     reconfigurer.maintain(LogId(0))
     running = asyncio.ensure_future(reconfigurer.run())
-    await asyncio.wait_for(bifrost.asked.wait(), 5)
+    await asyncio.wait_for(bifrost.asked.wait(), WAIT_S_MAX)
     await asyncio.sleep(0)
     running.cancel()
     events = reconfigurer.events_of(LogId(0))
@@ -114,7 +115,7 @@ async def test_a_late_log_server_gets_a_log(monkeypatch: pytest.MonkeyPatch) -> 
     reconfigurer = AutoReconfigurer(bifrost, cache, Random(0))  # type: ignore[arg-type]
     reconfigurer.maintain(LogId(0))
     running = asyncio.ensure_future(reconfigurer.run())
-    await asyncio.wait_for(bifrost.asked.wait(), 5)
+    await asyncio.wait_for(bifrost.asked.wait(), WAIT_S_MAX)
     running.cancel()
     event = reconfigurer.events_of(LogId(0))[0]
     assert event.reason == "N2 has 2 logs, and N4 0" and event.decision.endswith("[N1, N4, N3]")

@@ -18,6 +18,7 @@ from tests.chaos.redundancy import what_is_missing
 from tests.chaos.relay import Relays
 from tests.ports import free_ports
 from tests.process.node_processes import HOST
+from tests.waiting import WAIT_S_MAX
 
 IDS = ["N1", "N2", "N3"]
 NAMES = ["node-1", "node-2", "node-3"]
@@ -121,7 +122,7 @@ def test_a_relay_holds_back_one_process() -> None:
     with other, socket.create_server((HOST, 0)) as server:
         relays.add(port, server.getsockname()[1])
         with socket.create_connection((HOST, port), 10) as near, server.accept()[0] as far:
-            far.settimeout(10)
+            far.settimeout(WAIT_S_MAX)
             relays.cut({port: [other.pid]})
             near.sendall(b"1")
             assert far.recv(1) == b"1"

@@ -46,6 +46,7 @@ from restate_node.wire.pb.node_ctl_svc_pb2 import (
 )
 from restate_node.wire.storage_codec import encode_shape
 from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
+from tests.waiting import WAIT_S_MAX
 
 COMMAND = [sys.executable, "-m", "restate_node.ctl"]
 
@@ -430,7 +431,7 @@ def test_interrupts_and_closed_pipes() -> None:
 
     def hang(_request: Any) -> GetResponse:
         asked.set()
-        over.wait(timeout=20)
+        over.wait(timeout=WAIT_S_MAX)
         return GetResponse()
 
     node = FakeNode(1)
@@ -439,7 +440,7 @@ def test_interrupts_and_closed_pipes() -> None:
         node.knows(members(4, node.address), one_log(2))
         words = ["-s", node.address, "metadata", "get", "-k", "x"]
         with subprocess.Popen([*COMMAND, *words], stderr=subprocess.PIPE) as process:
-            assert asked.wait(timeout=20)
+            assert asked.wait(timeout=WAIT_S_MAX)
             process.send_signal(signal.SIGINT)
             _, stderr = process.communicate()
         assert (process.returncode, stderr) == (130, b"")

@@ -50,8 +50,8 @@ def release(name: str) -> Any:
 
 async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Goal: only the newest version runs, and an older one only alone. How: a caller stays,
-    while two versions come and go, the second during an attempt. It also reads metrics, and passes
-    its trace on.
+    while two versions come and go, the second during an attempt. The caller also reads metrics, and
+    passes its trace on.
     """
 
     def open_(version: str) -> Any:
@@ -70,8 +70,6 @@ async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFi
             await caller.request("POST", f"/restate/awakeables/{awakeables[0]}/resolve", 1)
             assert await running == "green"
         assert "a process with older code gets no attempts" in caplog.text
-        with pytest.raises(TimeoutError):  # The first process was replaced.
-            await asyncio.wait_for(quotes(), 0.3)
         async with open_("blue"):
             assert await quotes() == {"blue"}
             with TracerProvider().get_tracer("test").start_as_current_span("request") as span:

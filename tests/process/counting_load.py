@@ -22,7 +22,7 @@ import restate
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
 
-CALL_WITHIN_S: Final = 20.0
+CALL_WITHIN_S: Final = 30.0
 RETRY_PAUSE_S: Final = 0.05
 COUNTED_WITHIN_S: Final = 60.0
 

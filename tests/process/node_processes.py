@@ -29,7 +29,7 @@ from typing import Any, Final, TypeVar
 from tests.ports import HOST, free_ports
 from tests.process.endpoint import counter_endpoint
 from tests.process.forked_ctl import run_forked
-from tests.waiting import whole_lines
+from tests.waiting import WAIT_S_MAX, whole_lines
 
 T = TypeVar("T")
 
@@ -201,7 +201,7 @@ class NodeProcess:
         assert outcome.code == 0, f"{outcome}\n{self.last_lines()}"
         return json.loads(outcome.out)
 
-    def patch_state(self, key: str, value: bytes, within_s: float = 10.0) -> int:
+    def patch_state(self, key: str, value: bytes, within_s: float = WAIT_S_MAX) -> int:
         """Replace the state of an object; the HTTP status, 0 without an answer in time. Its service
         is registered when this node does not know it.
         """
@@ -253,7 +253,7 @@ def ctl(
     return Outcome(*ended, monotonic() - begun)
 
 
-def http(url: str, body: bytes | None = None, timeout_s: float = 10.0) -> tuple[int, bytes]:
+def http(url: str, body: bytes | None = None, timeout_s: float = WAIT_S_MAX) -> tuple[int, bytes]:
     """GET, or POST of JSON; status 0 if there was no answer."""
     request = urllib.request.Request(url, body, {"content-type": "application/json"})
     try:

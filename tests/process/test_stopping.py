@@ -9,7 +9,7 @@ import signal
 import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from itertools import chain, cycle
@@ -79,14 +79,18 @@ def register(node: NodeProcess) -> None:
     eventually(lambda: http(f"{node.admin}/deployments", body)[0] == 201, 60, "registered", [node])
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("members", [1, pytest.param(2, marks=pytest.mark.slow)])
-def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
-    """Goal: a call gets its result; one that goes on gets its id, and the node ends in time.
-    How: two open calls at SIGTERM; one is released when the port has closed.
+MEMBERS = [1, pytest.param(2, marks=pytest.mark.slow)]
+
+
+@contextmanager
+def stopping_node(
+    directory: Path, members: int, shutdown_timeout: str, names: Sequence[str]
+) -> Iterator[tuple[list[Future[tuple[int, bytes]]], HTTPConnection]]:
+    """Send SIGTERM to a node with an open call of `held` for each name. Yields the calls, and a
+    connection from before the signal. After the block, the node must end in order.
     """
-    keys = ["default-num-partitions = 1", *with_members(members), 'shutdown-timeout = "3s"']
-    node, names = NodeProcess(tmp_path, "n1", keys), (f"ends {members}", f"lasts {members}")
+    keys = ["default-num-partitions = 1", *with_members(members)]
+    node = NodeProcess(directory, "n1", [*keys, f'shutdown-timeout = "{shutdown_timeout}"'])
     try:
         register(node.start().wait_ready())
         with (
@@ -95,21 +99,42 @@ def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
         ):
             probe.connect()
             url = f"{node.ingress}/Jobs/held"
-            ends, lasts = (threads.submit(http, url, json.dumps(name).encode()) for name in names)
+            calls = [threads.submit(http, url, json.dumps(name).encode(), 120) for name in names]
             eventually(lambda: begun.issuperset(names), 30, "the calls run", [node])
             node.running.send_signal(signal.SIGTERM)
             eventually(lambda: is_refused(node), 30, "the port closes", [node])
-            released.add(names[0])
-            assert ends.result() == (200, json.dumps(names[0]).encode())
-            probe.request("GET", "/restate/health")
-            with probe.getresponse() as health:
-                assert (health.status, health.headers["connection"]) == (503, "close")
-            assert lasts.result()[0] == 503 and b"attach by the id" in lasts.result()[1]
+            yield calls, probe
         assert node.ended() == 0 and "did not stop" not in node.log.read_text()
         assert 'stopping reason="received SIGTERM"' in node.log.read_text()
     finally:
         released.update(names)
         end([node])
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("members", MEMBERS)
+def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
+    """Goal: open calls get their results, while the health route says that the node stops.
+    How: two open calls at SIGTERM; release one before a probe, and one after the probe.
+    """
+    names = f"first {members}", f"second {members}"
+    with stopping_node(tmp_path, members, "10min", names) as ((first, second), probe):
+        released.add(names[0])
+        assert first.result() == (200, json.dumps(names[0]).encode())
+        probe.request("GET", "/restate/health")
+        with probe.getresponse() as health:
+            assert (health.status, health.headers["connection"]) == (503, "close")
+        released.add(names[1])
+        assert second.result() == (200, json.dumps(names[1]).encode())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("members", MEMBERS)
+def test_a_call_that_outlasts_the_node_gets_its_id(tmp_path: Path, members: int) -> None:
+    """Goal: the caller can attach later, and the node ends in time. How: never release the call."""
+    with stopping_node(tmp_path, members, "12s", [f"lasts {members}"]) as ((call,), _):
+        status, body = call.result()
+        assert status == 503 and b"attach by the id" in body
 
 
 def is_refused(node: NodeProcess) -> bool:

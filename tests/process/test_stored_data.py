@@ -38,6 +38,7 @@ import pytest
 
 from restate_node.wire.journal_files import read_journals
 from tests.process.node_processes import NodeProcess, end, eventually, http
+from tests.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.process
 
@@ -84,7 +85,9 @@ def query(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
         headers = {"content-type": "application/json", "accept": "application/json"}
         body = json.dumps({"query": sql}).encode()
         try:
-            with urlopen(Request(f"{node.admin}/query", body, headers), timeout=10) as answer:
+            with urlopen(
+                Request(f"{node.admin}/query", body, headers), timeout=WAIT_S_MAX
+            ) as answer:
                 return (json.loads(answer.read())["rows"],)
         except OSError:
             return None

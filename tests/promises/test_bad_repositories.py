@@ -26,7 +26,7 @@ from tests.process.node_processes import (
 )
 from tests.promises.operations_cluster import OperatedCluster
 from tests.promises.two_workers import lose_store, repository
-from tests.waiting import whole_lines
+from tests.waiting import WAIT_S_MAX, whole_lines
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -114,7 +114,7 @@ def object_store(port: int, *, closed: bool) -> Iterator[None]:
 def created(request: urllib.request.Request) -> bool:
     """Whether the service took it."""
     try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
+        with urllib.request.urlopen(request, timeout=WAIT_S_MAX) as answer:
             return bool(answer.status == 200)
     except OSError:
         return False

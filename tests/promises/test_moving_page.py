@@ -13,6 +13,7 @@ import pytest
 
 from tests.process.node_processes import NodeProcess, eventually
 from tests.tidy.sources import ROOT
+from tests.waiting import WAIT_S_MAX
 
 SCRIPT = re.compile(r"```python\n# copy_state\.py\n(.*?)```", re.DOTALL)
 SCOPES = ("acme", "globex")
@@ -56,5 +57,5 @@ def rows(node: NodeProcess) -> list[object]:
 
 def post(url: str, document: object) -> bytes:
     types = {"content-type": "application/json", "accept": "application/json"}
-    with urlopen(Request(url, json.dumps(document).encode(), types), timeout=10) as answer:
+    with urlopen(Request(url, json.dumps(document).encode(), types), timeout=WAIT_S_MAX) as answer:
         return answer.read()

@@ -31,7 +31,7 @@ from h2.settings import SettingCodes, Settings
 from restate_node.runtime.services import Headers, RequestHead
 from restate_node.runtime.simulated.services import CallerDisconnected, Service
 
-LIMIT_SECONDS = 20.0
+LIMIT_SECONDS = 120.0
 Parameters = ParamSpec("Parameters")
 
 

@@ -16,10 +16,10 @@ import restate_node
 from restate_node.application.streams.writers import DETACHED
 from restate_node.embedding import EmbeddingError
 from tests.streams.readers import text_of
+from tests.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.process
 
-WITHIN_S = 20
 ONE_ATTEMPT = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
 teller = restate.Service("Teller", invocation_retry_policy=ONE_ATTEMPT)
 
@@ -111,4 +111,4 @@ def test_a_reader_learns_that_the_node_is_closed(tmp_path: Path) -> None:
             reading = pool.submit(list, events)
             node.invocations()
         with pytest.raises(EmbeddingError, match="the node is closed"):
-            reading.result(WITHIN_S)
+            reading.result(WAIT_S_MAX)

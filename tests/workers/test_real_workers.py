@@ -34,7 +34,7 @@ from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess
 from tests.runtime.authority import Authority
 from tests.runtime.slow_names import slow_names
-from tests.waiting import until
+from tests.waiting import WAIT_S_MAX, until
 from tests.workers.shop_app import ONE_ATTEMPT, Steps
 
 SHOP = entry("shop", "serve", "invoke", application="shop")
@@ -108,25 +108,26 @@ def test_both_forms_serve_over_tls(site: Site) -> None:
 
 
 @pytest.mark.process
-async def test_slow_names_do_not_delay_a_join(site: Site) -> None:
+async def test_slow_names_do_not_delay_a_join(site: Site, monkeypatch) -> None:
     """Goal: the good address is used at once. How: twenty other names never resolve."""
+    monkeypatch.setattr(cluster_dialer, "RESOLVE_S_MAX", 600)
     hosts = [*(f"slow-{number}.test" for number in range(20)), "127.0.0.1"]
     addresses = [f"https://{host}:{site.port}" for host in hosts]
     with slow_names() as names:
-        async with asyncio.timeout(10), site.connect(None, address=addresses):
+        async with asyncio.timeout(WAIT_S_MAX), site.connect(None, address=addresses):
             assert len(names.asked) == 20
 
 
 @pytest.mark.process
 async def test_a_silent_address_delays_no_other(site: Site, monkeypatch) -> None:
     """Goal: the join does not wait for its timeout. How: dial a port that never answers first."""
-    monkeypatch.setattr(cluster_sockets, "CONNECT_S_MAX", 60)
+    monkeypatch.setattr(cluster_sockets, "CONNECT_S_MAX", 600)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         ports = silent.getsockname()[1], site.port
         targets = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", one)) for one in ports]
         monkeypatch.setattr(cluster_dialer, "_resolve", AsyncMock(return_value=targets))
         monkeypatch.setattr(ClusterDialer, "_shuffled", lambda _, items: items)
-        async with asyncio.timeout(20), site.connect(None):
+        async with asyncio.timeout(WAIT_S_MAX), site.connect(None):
             assert select.select([silent], [], [], 0)[0], "it was dialled"
 
 

@@ -28,7 +28,7 @@ from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, GetResponse
 from restate_node.wire.pb.methods import MetadataProxySvc, NodeCtlSvc
 from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
 from tests.ports import free_ports
-from tests.waiting import until
+from tests.waiting import WAIT_S_MAX, until
 
 PATIENT = Timeouts(connect_ms=30_000, request_ms=30_000)
 
@@ -231,7 +231,7 @@ async def test_slow_nodes_run_into_the_request_timeout() -> None:
     over = threading.Event()
 
     def wait(_request: GetRequest) -> GetResponse:
-        over.wait(timeout=20)
+        over.wait(timeout=WAIT_S_MAX)
         return GetResponse()
 
     node = FakeNode(1)

@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 
 from restate_node.roles.worker.loop_budget import PARTITIONS_TURN_S_MAX, LoopBudget
+from tests.waiting import WAIT_S_MAX
 
 SLICES_PER_TURN = 4
 SLICE_S = PARTITIONS_TURN_S_MAX / (SLICES_PER_TURN + 0.5)
@@ -42,7 +43,7 @@ async def test_a_partition_that_stops_holds_up_no_other() -> None:
     first, second = (asyncio.create_task(budget.room_for(SLICE_S)) for _ in range(2))
     await asyncio.sleep(0)
     first.cancel()
-    await asyncio.wait_for(second, 5)
+    await asyncio.wait_for(second, WAIT_S_MAX)
 
 
 async def test_short_steps_do_not_starve_a_long_one() -> None:
@@ -60,7 +61,7 @@ async def test_short_steps_do_not_starve_a_long_one() -> None:
     others = [asyncio.create_task(trickle())]
     await asyncio.sleep(0)
     others.append(asyncio.create_task(trickle()))
-    await asyncio.wait_for(budget.room_for(PARTITIONS_TURN_S_MAX), 5)
+    await asyncio.wait_for(budget.room_for(PARTITIONS_TURN_S_MAX), WAIT_S_MAX)
     for task in others:
         task.cancel()
 

@@ -23,6 +23,7 @@ from tests.runtime.contracts.service_sites import (
     Site,
 )
 from tests.runtime.service_servers import limited
+from tests.waiting import until
 
 
 @pytest.fixture(params=SITES, ids=lambda opened: opened.__name__)
@@ -265,6 +266,7 @@ async def test_stalled_service_holds_the_sender(duplex: Site) -> None:
     exchange = await duplex.transport.open(duplex.address, post("/stalled"))
     exchange.send(bytes(8 * 1024 * 1024))
     draining = asyncio.ensure_future(exchange.drained())
+    await until(lambda: exchange.unsent_bytes < 8 * 1024 * 1024)
     done, _ = await asyncio.wait([draining], timeout=0.2)
     assert not done
     assert exchange.unsent_bytes > 1024 * 1024

@@ -106,7 +106,7 @@ class Node:
         self.task = task
         self.path = path
 
-    async def call(self, path: str, request: bytes = b"", timeout: float = 10) -> bytes:
+    async def call(self, path: str, request: bytes = b"", timeout: float = WAIT_S_MAX) -> bytes:
         async with grpc.aio.insecure_channel(f"unix:{self.path}") as channel:
             return await channel.unary_unary(path)(request, timeout=timeout)
 
@@ -178,7 +178,7 @@ async def raw_call(
             connection.end_stream(1)
             half_closed = True
         writer.write(connection.data_to_send())
-        data = await asyncio.wait_for(reader.read(65_536), 10)
+        data = await asyncio.wait_for(reader.read(65_536), WAIT_S_MAX)
         if not data:
             break
         for event in connection.receive_data(data):
@@ -378,7 +378,7 @@ async def test_streams_are_served(node: Node, query: str, code: str | None) -> N
     async with grpc.aio.insecure_channel(f"unix:{node.path}") as channel:
         try:
             async for message in channel.unary_stream(ClusterCtrlSvc.Query.path)(
-                request, timeout=10
+                request, timeout=WAIT_S_MAX
             ):
                 received.append(message)  # noqa: PERF401
             assert code is None
@@ -406,7 +406,7 @@ async def test_the_callers_deadline(node: Node, handlers: Handlers) -> None:
     handlers.entered.clear()
     handlers.cancelled.clear()
     async with grpc.aio.insecure_channel(f"unix:{node.path}") as channel:
-        call = channel.unary_unary(path)(b"", timeout=10)
+        call = channel.unary_unary(path)(b"", timeout=WAIT_S_MAX)
         await handlers.entered.wait()
         call.cancel()
         await asyncio.wait_for(handlers.cancelled.wait(), WAIT_S_MAX)

@@ -18,6 +18,7 @@ from restate_node.runtime.asgi import Headers
 from restate_node.runtime.real.http.http2_codes import FrameType
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from tests.waiting import WAIT_S_MAX
 
 HERE = ListenAddress("127.0.0.1", 0)
 
@@ -67,12 +68,12 @@ async def serving(
     server = HttpServer("test", application, error_answer, HERE, socket_path, options)
     task = asyncio.ensure_future(server.run())
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S_MAX):
             await server.started.wait()
         yield server
     finally:
         task.cancel()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S_MAX):
             await asyncio.gather(task, return_exceptions=True)
 
 
@@ -85,7 +86,7 @@ async def ask(server: HttpServer, *pieces: bytes, half_close: bool = False) -> b
     """Send the pieces and return all bytes received until the connection ends."""
     reader, writer = await asyncio.open_connection(server.bound.host, server.bound.port)
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S_MAX):
             for piece in pieces:
                 writer.write(piece)
                 await writer.drain()
@@ -177,7 +178,7 @@ class Http2Client:
             self.writer.write(data)
 
     async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(WAIT_S_MAX):
             self.flush()
             while not condition():
                 assert not self.is_closed, f"the server closed the connection: {self.goaways}"

@@ -26,7 +26,7 @@ from tests.runtime.real.http.http_world import (
     http2_client,
     serving,
 )
-from tests.waiting import until
+from tests.waiting import WAIT_S_MAX, until
 
 LARGE_BYTES = 1_000_000
 WINDOW_BYTES = 65_535
@@ -357,7 +357,7 @@ async def test_many_frames_do_not_hold_the_loop(sent: bytes) -> None:
 async def test_a_client_that_never_reads_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: confirmations cannot fill the memory. How: pings, with small socket buffers."""
     monkeypatch.setattr(http2_connection, "UNREAD_BYTES_MAX", 10_000)
-    async with connected() as (_, server, client), asyncio.timeout(20):
+    async with connected() as (_, server, client), asyncio.timeout(WAIT_S_MAX):
         assert await serves(client)
         client.writer.transport.pause_reading()
         [connection] = server._http2.connections

@@ -30,6 +30,7 @@ from tests.runtime.real.http.http_world import (
     request,
     serving,
 )
+from tests.waiting import WAIT_S_MAX
 
 H2C = "connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABk\r\n"
 CLOSE = "connection: close\r\n"
@@ -184,7 +185,7 @@ async def test_a_client_may_close_its_side_first() -> None:
         answer = await ask(server, request("/", b"1") + request("/", b"22"), half_close=True)
         assert b"1.1 1 " in answer and answer.endswith(b"1.1 2 ")
         assert await ask(server, request("/", b"1234")[:-1], half_close=True) == b""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S_MAX):
             await recorder.left.wait()
 
 
@@ -200,7 +201,7 @@ async def test_idle_connections_are_closed(monkeypatch: pytest.MonkeyPatch) -> N
         assert (await ask(server, request(), b"GET ")).endswith(b"1.1 0 ")
         reader, writer = await asyncio.open_connection(server.bound.host, server.bound.port)
         writer.write(b"\0\0\0\0")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S_MAX):
             await reader.read()
             with pytest.raises(ConnectionError):
                 while True:
@@ -231,7 +232,7 @@ async def test_a_full_port_lets_others_in(
     recorder = Recorder()
     options = HttpServerOptions(http1_connections_max=2, http2_connections_max=2)
     half = b"POST / HTTP/1.1\r\nhost: x\r\n" if client is http1 else b"PRI * HTTP/2.0\r\n"
-    async with serving(recorder, options) as server, asyncio.timeout(10):
+    async with serving(recorder, options) as server, asyncio.timeout(WAIT_S_MAX):
         slow = asyncio.ensure_future(client(server, "/slow"))
         await recorder.entered.wait()
         halves = [asyncio.ensure_future(ask(server, half)) for _ in range(5)]
@@ -264,7 +265,7 @@ async def test_requests_in_flight_are_answered_when_it_stops(
     notices = ShutdownHooks(on_drained=recorder.let_go.set)
     server = HttpServer("test", recorder, error_answer, HERE, notices=notices)
     task = asyncio.ensure_future(server.run())
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_S_MAX):
         await server.started.wait()
         asking = asyncio.ensure_future(client(server, "/slow"))
         await recorder.entered.wait()

@@ -21,6 +21,7 @@ from tests.runtime.real.http.http_world import (
     http2_client,
     request,
 )
+from tests.waiting import WAIT_S_MAX
 
 HOUR_S = 3600
 
@@ -42,7 +43,7 @@ class Port:
         await self.stopping.wait()
 
     async def stopped(self) -> bool:
-        await asyncio.wait([self.task], timeout=10)
+        await asyncio.wait([self.task], timeout=WAIT_S_MAX)
         return self.task.cancelled()
 
 

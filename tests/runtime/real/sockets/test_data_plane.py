@@ -158,4 +158,4 @@ async def test_a_peer_that_takes_nothing_is_given_up() -> None:
         while connection.unsent_bytes == 0:
             connection.send(bytes(1024 * 1024))
             await asyncio.sleep(0)
-        await asyncio.wait_for(frames.lost.wait(), 10)
+        await asyncio.wait_for(frames.lost.wait(), WAIT_S_MAX)

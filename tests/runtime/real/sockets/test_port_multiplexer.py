@@ -136,7 +136,7 @@ async def test_grpc_goes_to_the_control_plane(tmp_path: Path) -> None:
     multiplexer = PortMultiplexer(LOCAL, Echo, services.accept)
     async with running(services, multiplexer):
         async with grpc.aio.insecure_channel(str(multiplexer.bound)) as channel:
-            answer = await channel.unary_unary(f"/{NODE}/GetIdent")(b"", timeout=10)
+            answer = await channel.unary_unary(f"/{NODE}/GetIdent")(b"", timeout=WAIT_S_MAX)
             assert services.connection_count == 1
         assert node_ctl_svc_pb2.IdentResponse.FromString(answer).cluster_name == "test"
 

@@ -21,6 +21,7 @@ from restate_node.runtime.real.sockets.port_multiplexer import PortMultiplexer
 from restate_node.runtime.real.sockets.tls import ClientTls, ServerTls
 from restate_node.types.options.tls import TlsOptions
 from tests.runtime.authority import HERE, Authority
+from tests.waiting import WAIT_S_MAX
 
 ANSWER = b"speak TLS"
 
@@ -63,7 +64,7 @@ async def said(address: str, context: ssl.SSLContext | None) -> bytes:
     reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
     try:
         writer.write(b"hello")
-        return await asyncio.wait_for(reader.read(100), 10)
+        return await asyncio.wait_for(reader.read(100), WAIT_S_MAX)
     finally:
         writer.close()
 
@@ -102,7 +103,7 @@ def test_a_port_that_closes_leaves_nobody_waiting(runner: asyncio.Runner, tmp_pa
             host, number = address.split(":")
             reader, writer = await asyncio.open_connection(host, int(number))
             assert await said(address, None) == b"hello"  # so the first one is accepted, too
-        assert await asyncio.wait_for(reader.read(), 10) == b""
+        assert await asyncio.wait_for(reader.read(), WAIT_S_MAX) == b""
         writer.close()
 
     runner.run(scenario())
@@ -132,7 +133,7 @@ async def exchanged(plane: DataPlane, address: str) -> bytes:
     connection = await plane.connect(address, Swimlane.GENERAL, inbox)
     try:
         connection.send(b"frame")
-        return await asyncio.wait_for(inbox.arrived, 10)
+        return await asyncio.wait_for(inbox.arrived, WAIT_S_MAX)
     finally:
         connection.close("done")
 
