@@ -76,7 +76,7 @@ class Walk(OperatedCluster):
 
 
 @isolated
-def test_the_operations_page_on_three_hosts(tmp_path: Path) -> None:
+def test_the_cluster_guide_on_three_hosts(tmp_path: Path) -> None:
     """Goal: the page holds as written. How: its sections in order, with calls after each."""
     walk = Walk(tmp_path)
     walk.register()
