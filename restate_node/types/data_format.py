@@ -33,6 +33,8 @@ class Format(IntEnum):
     """Release 0.7.0."""
     EIGHTH = 8
     """Release 0.8.0."""
+    NINTH = 9
+    """Release 0.9.0."""
 
 
 @unique

@@ -18,6 +18,7 @@ RELEASES: Final = {
     "0.5.0": "3a192dc7",
     "0.6.0": "aaa0e3f1",
     "0.7.0": "7bb5ef8f",
+    "0.8.0": "227a9e98",
 }
 """This release opens their data, and runs beside their nodes."""
 ROOT: Final = Path(__file__).parents[2]
