@@ -103,6 +103,10 @@ class Http1Connection(asyncio.Protocol):
         self._parser = HttpResponseParser(self)
         self._used = self._was_idle = self._is_within_message = False
         self._opened_at = 0.0
+        self.last_heard = self.loop.time()
+        self.unanswered_since: float | None = None
+        self.is_suspected = False
+        """Never true: during its one exchange, the connection has no room anyway."""
         # Sending.
         self._head_sent = self._request_sent = self._chunked = False
         self._flush_is_due = self._write_paused = False
@@ -138,12 +142,16 @@ class Http1Connection(asyncio.Protocol):
         if self._is_within_message:  # The service has sent more than its response.
             self._parser, self._is_within_message = HttpResponseParser(self), False
         self._was_idle, self._used = self._used, True
-        self._opened_at = self.loop.time()
+        self._opened_at = self.unanswered_since = self.loop.time()
         self._head_sent = self._request_sent = self._chunked = False
         self._fields, self._head_bytes = [], 0
         self._stream = Http1Stream(self, head)
         self.flush_soon()
         return self._stream
+
+    def suspect(self) -> None:
+        if self._stream is None:
+            self._close_idle()
 
     def close(self, reason: str) -> None:
         self._lost(self.peer.broken(FailureCause.CLOSED, reason))
@@ -232,6 +240,7 @@ class Http1Connection(asyncio.Protocol):
         self.room = 1
 
     def data_received(self, data: bytes) -> None:
+        self.last_heard, self.unanswered_since = self.loop.time(), None
         stream = self._stream
         if stream is None:
             detail = "response data without an open request"

@@ -177,15 +177,17 @@ class Http2Connection(asyncio.Protocol):
         """What the peer's GOAWAY said."""
         self._cause_of_loss = FailureCause.CLOSED
         self._tick: asyncio.TimerHandle | None = None
-        self._idle_since = self._last_heard = self.loop.time()
+        self._idle_since = self.last_heard = self.loop.time()
         self._ping_sent = 0.0
+        self.unanswered_since: float | None = None
+        self.is_suspected = False
 
     # ------------------------------------------------------------ ServiceConnection
 
     @property
     def room(self) -> int:
         free = self.capacity - len(self._streams)
-        return 0 if self._leaving or free < 0 else free
+        return 0 if self._leaving or self.is_suspected or free < 0 else free
 
     @property
     def is_asking(self) -> bool:
@@ -204,7 +206,18 @@ class Http2Connection(asyncio.Protocol):
         stream = Http2Stream(self)
         # Hypercorn loses its connection when a body ends, even an empty one, after the answer.
         self._begin(stream, head, has_no_body=head.method == "GET")
+        if self.unanswered_since is None:
+            self.unanswered_since = self.loop.time()
         return stream
+
+    def suspect(self) -> None:
+        if not self._streams:
+            self.close("connection was idle")
+        elif not self.is_suspected:
+            self.is_suspected = True
+            # Not `_ping`: its timeout would end the exchanges of a service whose loop is blocked.
+            self._client.ping(PING)
+            self._flush_soon()
 
     def close(self, reason: str) -> None:
         self._lost(self.peer.broken(FailureCause.CLOSED, reason))
@@ -319,7 +332,10 @@ class Http2Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._transport is None:
             return
-        self._last_heard = self.loop.time()
+        self.last_heard, self.unanswered_since = self.loop.time(), None
+        if self.is_suspected:
+            self.is_suspected = False
+            self._pool.room_changed()
         try:
             events = self._client.receive(data)
         except Http2ProtocolError as violation:
@@ -480,7 +496,7 @@ class Http2Connection(asyncio.Protocol):
             stream.wake()
         if not self._streams:
             self._idle_since = self.loop.time()
-            if self._leaving:
+            if self._leaving or self.is_suspected:
                 self._flush()
                 self._lost(self.peer.broken(FailureCause.CLOSED, "connection used up"))
                 return
@@ -536,7 +552,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _ping_after_silence(self) -> None:
         """Ping the peer, unless it sent something recently or a ping is pending."""
-        silent_ms = (self.loop.time() - self._last_heard) * 1000
+        silent_ms = (self.loop.time() - self.last_heard) * 1000
         if not self._ping_sent and silent_ms >= self.options.keep_alive_interval_ms:
             self._ping()
 

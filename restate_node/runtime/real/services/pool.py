@@ -5,17 +5,23 @@
                   ├─ enough being opened for those who wait? ─ no, and below the limit ─▶ open one
                   └─ wait in line until a slot, a connection or a failure is there ─▶ look again
 
-A caller that needs a connection opens it in its own task: nothing runs in the background. The line
+A caller that needs a connection opens it in its own task: no task runs in the background. The line
 holds a future for each waiting caller. A woken caller looks for room again; if it was cancelled, it
 wakes the next one instead.
 
 Only a few connections are opened at a time. A saturated service accepts them slowly, so it gets
 more exchanges only slowly, and the others wait here.
 
+A firewall or a failover can silence all open connections, while new ones work. So when a connection
+receives nothing for seconds after a request, the pool *suspects* each connection that has received
+nothing since that request. New exchanges avoid these connections. Running exchanges stay, because
+the service may only be slow, and would otherwise repeat its steps.
+
 Invariants
     1. At most `connections_max` connections, `waiting_exchanges_max` in line; one more is refused.
     2. If a connection cannot be opened, each caller that waited for it gets one error. They keep
-       waiting if the service is only slow: its other connections have had room meanwhile.
+       waiting if the service may only be slow: its other connections have had room meanwhile, or
+       one is suspected and has not timed out yet.
     3. A slot is never lost: cancelled, failed, or served, the next in line is woken.
 
 Driven by `transport`.
@@ -24,6 +30,7 @@ Driven by `transport`.
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
@@ -75,6 +82,7 @@ class ServicePool:
         """The expected number of exchanges on the next connection. The last one had this many."""
         self._exchange_count = 0
         self._closed = False
+        self._silence_check: asyncio.TimerHandle | None = None
         self._counts = (meters or Meters()).counts
         for metric in (metrics.CONNECTIONS_CLOSED, metrics.CONNECTIONS_FAILED):
             self._counts[metric] += 0  # dashboards subtract, which needs the series
@@ -100,6 +108,8 @@ class ServicePool:
                     # The next in line may find room here too: one wake-up each is enough.
                     stream = connection.open_stream(head)
                     self._exchange_count += 1
+                    if self._silence_check is None:
+                        self._check_silence_later()
                     if self._line and (connection.room > 0 or self._another_is_needed()):
                         self._wake_next()
                     return stream
@@ -112,6 +122,8 @@ class ServicePool:
     def close(self, reason: str) -> None:
         """Abort all exchanges, and reject new ones."""
         self._closed = True
+        if self._silence_check is not None:
+            self._silence_check.cancel()
         for connection in list(self._connections):
             connection.close(reason)
         while self._line:
@@ -128,6 +140,24 @@ class ServicePool:
             self._connections.remove(connection)
             self._counts[metrics.CONNECTIONS_CLOSED] += 1
             self._wake_next()
+
+    # ------------------------------------------------------------ silent connections
+
+    def _check_silence_later(self) -> None:
+        wait_s = self._options.silence_ms_max / 1000
+        self._silence_check = asyncio.get_running_loop().call_later(wait_s, self._check_silence)
+
+    def _check_silence(self) -> None:
+        """Suspect the connections that have received nothing since an overdue request began."""
+        self._silence_check = None
+        limit = asyncio.get_running_loop().time() - self._options.silence_ms_max / 1000
+        asked = [at for one in self._connections if (at := one.unanswered_since) is not None]
+        overdue = max((at for at in asked if at <= limit), default=-math.inf)
+        for connection in self.connections:
+            if connection.last_heard <= overdue:
+                connection.suspect()
+        if any(at > limit for at in asked):
+            self._check_silence_later()
 
     # ------------------------------------------------------------ small parts
 
@@ -150,7 +180,8 @@ class ServicePool:
             self._counts[metrics.CONNECTIONS_FAILED] += 1
             has_room = any(connection.room > 0 for connection in self._connections)
             is_serving = has_room or self._exchange_count > exchange_count
-            if is_serving and error.cause is FailureCause.TIMEOUT:
+            may_be_blocked = any(connection.is_suspected for connection in self._connections)
+            if (is_serving or may_be_blocked) and error.cause is FailureCause.TIMEOUT:
                 return
             self._fail_line(error)
             raise

@@ -30,6 +30,7 @@ from restate_node.runtime.services import (
 from restate_node.runtime.timeouts import Timeouts
 
 MEBIBYTE = 1024 * 1024
+SILENCE_MS_MAX = 5_000
 CHUNKS_MAX = 128
 """`receive` joins at most this many frames of a grown window."""
 
@@ -43,6 +44,9 @@ class ServiceTransportOptions:
     keep_alive_interval_ms: int = 40_000
     """A connection with exchanges that is silent for so long is pinged (HTTP/2)."""
     keep_alive_timeout_ms: int = 20_000
+    silence_ms_max: int = SILENCE_MS_MAX
+    """A connection that receives nothing for so long after a new request is suspected. Its pool
+    checks that at the same interval."""
     idle_timeout_ms: int = 300_000
     """A connection without exchanges is closed after this."""
     connections_max: int = 512
@@ -287,7 +291,14 @@ class PoolCallbacks(Protocol):
 
 
 class ServiceConnection(Protocol):
-    """One connection of a pool."""
+    """One connection of a pool. Its times are those of the event loop."""
+
+    last_heard: float
+    """When the last bytes arrived."""
+    unanswered_since: float | None
+    """When the first request after those bytes began."""
+    is_suspected: bool
+    """Whether `suspect` keeps new exchanges away."""
 
     @property
     def room(self) -> int:
@@ -305,6 +316,10 @@ class ServiceConnection(Protocol):
 
     def open_stream(self, head: RequestHead) -> ServiceStream:
         """`room` MUST be positive. The path of `head` is complete."""
+        ...
+
+    def suspect(self) -> None:
+        """Take no new exchange until bytes arrive, or close if idle. Running exchanges go on."""
         ...
 
     def close(self, reason: str) -> None:

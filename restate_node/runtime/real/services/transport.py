@@ -34,6 +34,7 @@ from restate_node.runtime.real.services.lambda_clients import LambdaOptions
 from restate_node.runtime.real.services.lambda_transport import LambdaTransport
 from restate_node.runtime.real.services.pool import ServicePool
 from restate_node.runtime.real.services.stream import (
+    SILENCE_MS_MAX,
     Peer,
     ServiceConnection,
     ServiceStream,
@@ -88,6 +89,7 @@ def transport_options(options: NodeOptions) -> ServiceTransportOptions:
     invoker = options.worker.invoker
     proxy = invoker.http_proxy
     return ServiceTransportOptions(
+        silence_ms_max=SILENCE_MS_MAX if invoker.http2_keep_alive_interval_ms else NEVER_MS,
         connect_timeout_ms=invoker.connect_timeout_ms,
         keep_alive_interval_ms=invoker.http2_keep_alive_interval_ms or NEVER_MS,
         keep_alive_timeout_ms=invoker.http2_keep_alive_timeout_ms,

@@ -398,7 +398,7 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
         connection = client.connections(EndpointAddress(uri))[0]
         assert isinstance(connection, Http2Connection)
         # Its timer has run after a whole interval of silence, and is set for the next one.
-        await until(lambda: connection._tick.when() - connection._last_heard > 2 * 0.030)
+        await until(lambda: connection._tick.when() - connection.last_heard > 2 * 0.030)
         assert not connection.is_asking
         await client.open(EndpointAddress(uri), POST)
         assert connection.is_asking
