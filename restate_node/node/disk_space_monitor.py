@@ -23,6 +23,7 @@ from restate_node.protocol.disk_space import (
     is_short,
     reserve_bytes,
     room_needed,
+    trim_gives_room,
 )
 from restate_node.runtime.ports import Clock, Disk, StoreError
 
@@ -50,8 +51,10 @@ class DiskSpaceMonitor:
         self.is_low = False
         self.log_bytes: Callable[[], int] = int
         """A node with a log server sets this to the size of its store."""
-        self.needs_trim = False
+        self.is_crowded = False
         """The log store will soon fill the disk, or has filled it."""
+        self.needs_trim = False
+        """The disk is crowded, and a trim gives it room: that is worth snapshots on other nodes."""
         disk.remove_tree(RESERVED_FILE)
         self._poll()
 
@@ -80,7 +83,11 @@ class DiskSpaceMonitor:
         while True:
             try:
                 self._poll()
-                self.needs_trim = crowds_disk(self.log_bytes(), self._room_bytes, self._disk_bytes)
+                sizes = self.log_bytes(), self._room_bytes, self._disk_bytes
+                self.is_crowded = crowds_disk(*sizes)
+                self.needs_trim = self.is_crowded and trim_gives_room(
+                    *sizes, has_room=self.has_room
+                )
                 await self._keep_reserve()
             except StoreError as error:
                 logger.debug("disk reservation failed", reason=str(error))

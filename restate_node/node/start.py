@@ -160,7 +160,7 @@ def _watch_disk(node: BaseNode, me: GenerationalNodeId, running: RunningNode) ->
     if running.log_server is not None:
         server = running.log_server.server
         node.disk_watch.log_bytes = lambda: server.size_bytes
-        server.reclaimer.is_urgent = lambda: node.disk_watch.needs_trim
+        server.reclaimer.is_urgent = lambda: node.disk_watch.is_crowded
         exiting = disk_failover.exit_after_failed_write(node, running.membership, server)
         node.tasks.spawn(TaskKind.LOG_SERVER, "log store monitor", exiting)
     if node.metadata_server is not None:

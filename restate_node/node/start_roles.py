@@ -192,7 +192,7 @@ def start_worker(
         state_cache_bytes=node.shares.state_cache,
         disk_is_full=lambda: not node.disk_watch.has_room,
         lacks_space=lambda: node.disk_watch.is_low or bool(membership.full_disks()),
-        needs_trim=membership.any_needs_trim,
+        needs_trim=lambda: node.disk_watch.is_crowded or membership.any_needs_trim(),
         awaited=calls.awaited,
         before_opening=disk.before_opening,
         log_damage=partial(_log_damage, opened),

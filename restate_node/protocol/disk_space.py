@@ -9,8 +9,9 @@ new work earlier. It also keeps a reserved file, and deletes it to finish the wo
 
 Between these limits nothing changes. Otherwise a node at the limit would switch with every call.
 
-Before that, a node frees what it can. If its log store is larger than the rest of its room, it asks
-all leaders to trim at once. If its disk is nearly full, it compacts its stores.
+Before that, a node frees what it can. If its log store is larger than the rest of its room, its own
+leaders trim at once. It asks all other leaders to do so too, unless its disk would be full even
+without the log. If its disk is nearly full, it compacts its stores.
 
 Driven by `node.disk_space_monitor`. Each node reports its state by gossip
 (`protocol.gossip.detector`). So `cluster.partition_client` can check on every ingress which
@@ -56,6 +57,11 @@ def crowds_disk(store_bytes: int, room_bytes: int, disk_bytes: int) -> bool:
     reserve = reserve_bytes(disk_bytes)
     used_bytes = min(store_bytes, disk_bytes - room_bytes)  # A file system may compress them.
     return used_bytes > max(room_bytes - room_needed(reserve, had_room=True), reserve // 4)
+
+
+def trim_gives_room(log_bytes: int, room_bytes: int, disk_bytes: int, *, has_room: bool) -> bool:
+    """Whether a node would accept new work if its log store were empty."""
+    return room_bytes + log_bytes >= room_needed(reserve_bytes(disk_bytes), had_room=has_room)
 
 
 def is_short(room_bytes: int, disk_bytes: int) -> bool:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from restate_node.node.disk_space_monitor import POLL_S, RESERVED_FILE, DiskSpaceMonitor
+from restate_node.protocol.disk_space import reserve_bytes
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.types.log.replication import ReplicationProperty
@@ -54,6 +57,30 @@ def test_new_work_does_not_wait_for_the_next_look() -> None:
         volume.capacity_bytes = 1
         await asyncio.sleep(POLL_S / 10)
         assert "full" in (watch.no_room() or "")
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("room", "log", "is_asked"),
+    [(1.8, 0.5, False), (0, 2.9, False), (1.8, 1.3, True), (2.2, 0.5, True)],
+)
+def test_other_leaders_hurry_only_if_a_trim_gives_room(
+    room: float, log: float, is_asked: bool
+) -> None:
+    """Goal: other programs' files cause no rounds of snapshots. How: a table, in reserves."""
+
+    async def scenario(world: NodeWorld) -> None:
+        volume = world.volume("node-1")
+        disk = SimDisk(volume, world.loop.boot("node-1"))
+        reserve = reserve_bytes(disk.space().size_bytes)
+        volume.capacity_bytes = int(room * reserve)
+        watch = DiskSpaceMonitor(disk, SimClock(world.loop))
+        watch.log_bytes = lambda: int(log * reserve)
+        watching = asyncio.create_task(watch.run())
+        await until(lambda: watch.is_crowded)
+        assert watch.needs_trim == is_asked
+        watching.cancel()
 
     run(scenario)
 
