@@ -8,8 +8,8 @@ botocore looks for credentials once, when it creates a client, and a client that
 any. A machine that has just booted may not answer that first question, or may get its role later.
 So our sessions give each client `LazyCredentials`, which look again:
 
-    none found         at the next request, but not within a pause that grows
-    refused: expired   once for that request, since a tool may have renewed the profile's file
+    none found           at the next request, but not within a pause that grows
+    expired or revoked   once for that request, since the profile's file may have new keys
 
 Clients with keys from the node's own configuration never look.
 
@@ -35,6 +35,17 @@ PAUSE_SECONDS_MAX: Final = 10.0
 to a second.
 """
 EXPIRED: Final = frozenset({"ExpiredToken", "ExpiredTokenException"})
+REVOKED: Final = frozenset(
+    {
+        "InvalidAccessKeyId",
+        "InvalidToken",
+        "SignatureDoesNotMatch",
+        "403",  # The answer to a HEAD request has no body, and so no other code.
+        "InvalidClientTokenId",  # STS
+        "InvalidSignatureException",  # Lambda
+        "UnrecognizedClientException",  # Lambda
+    }
+)
 
 Session: TypeAlias = Any
 Credentials: TypeAlias = Any
@@ -66,9 +77,7 @@ class LazyCredentials:
             return await found.get_frozen_credentials()
 
     async def renew(self) -> bool:
-        """The service reports that the credentials have expired. Search for others. False if there
-        are none.
-        """
+        """The service refuses the credentials. Search for others. False if there are none."""
         async with self._searching:
             former = self._found
             if former is None:
@@ -140,7 +149,7 @@ def open_session(profile: str | None) -> Session:
     async def on_answer(response: Any, attempts: int, **_: Any) -> float | None:
         """Seconds to the next attempt; None: there is none."""
         code = response[1].get("Error", {}).get("Code") if response else None
-        if code in EXPIRED and attempts == 1 and await credentials.renew():
+        if code in EXPIRED | REVOKED and attempts == 1 and await credentials.renew():
             return 0.0
         return None
 

@@ -84,8 +84,12 @@ async def test_searches_for_credentials_are_few(monkeypatch: pytest.MonkeyPatch)
     assert searches == 1
 
 
-async def test_expired_credentials_are_read_anew(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [(400, "ExpiredToken"), (403, "InvalidAccessKeyId"), (403, "SignatureDoesNotMatch")],
+)
+async def test_refused_credentials_are_read_anew(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, status: int, code: str
 ) -> None:
     """Goal: a tool may renew the keys of a profile while parts are on their way; if nothing was
     renewed, the error says so after one attempt. How: a file whose keys change, and a service that
@@ -98,14 +102,14 @@ async def test_expired_credentials_are_read_anew(
 
     def answer(asked: Asked) -> web.Response:
         if asked.key != "second":
-            return refusal(400, "ExpiredToken")
+            return refusal(status, code)
         return web.Response(headers={"ETag": '"1"'})
 
     write("first")
     async with aws(monkeypatch) as service, bucket(service) as objects:
         monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
         service.answer = answer
-        with pytest.raises(ObjectStoreDenied, match="ExpiredToken"):
+        with pytest.raises(ObjectStoreDenied, match=f"{code}.*restart the node"):
             await objects.put("k", b"v", Unconditional())
         assert len(service.asked) == 1
         write("second")

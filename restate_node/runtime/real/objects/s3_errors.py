@@ -36,13 +36,17 @@ _AGAIN: Final = frozenset(
         "BadDigest",
     }
 )
+_OR_OTHER_SOURCE: Final = (
+    " in {table} or in the environment, and restart the node; a change in the credentials file of "
+    "AWS needs no restart"
+)
 _ADVICE: Final = {
     "NoSuchBucket": "create the bucket, or correct {table}.destination",
     "AccessDenied": "let these credentials get, put, delete and list objects there",
-    "InvalidAccessKeyId": "correct aws-access-key-id in {table}",
-    "SignatureDoesNotMatch": "correct aws-secret-access-key in {table}",
-    "ExpiredToken": "renew aws-session-token in {table}",
-    "InvalidToken": "correct aws-session-token in {table}",
+    "InvalidAccessKeyId": "correct aws-access-key-id" + _OR_OTHER_SOURCE,
+    "SignatureDoesNotMatch": "correct aws-secret-access-key" + _OR_OTHER_SOURCE,
+    "ExpiredToken": "renew aws-session-token" + _OR_OTHER_SOURCE,
+    "InvalidToken": "correct aws-session-token" + _OR_OTHER_SOURCE,
     "RequestTimeTooSkewed": "set the clock of this machine",
     "NotImplemented": "use a service that supports this, conditional puts included",
     "SecondLevelDomainForbidden": "set addressing_style = virtual in section s3 of the AWS profile",
