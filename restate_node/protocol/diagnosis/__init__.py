@@ -4,7 +4,8 @@
 
 The rules are in `availability`, `stores`, `redundancy`, `replicas`, `workload`, `backups` and
 `maintenance`. A rule reports a cause with its effect. It reports a symptom, such as a missing
-leader, only if no cause explains it.
+leader, only if no cause explains it. It advises a deletion or a restart only where that can end
+the finding.
 
 To add a finding:
 

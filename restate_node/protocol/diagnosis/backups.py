@@ -11,7 +11,7 @@ from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
-from restate_node.protocol.diagnosis.formatting import by_number, listed, span
+from restate_node.protocol.diagnosis.formatting import by_number, listed, nodes_listed, span
 from restate_node.types.diagnosis.facts import BackupFacts, NodeFacts
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 
@@ -42,8 +42,12 @@ def uploads(cluster: ClusterAnalysis) -> Iterator[Finding]:
         remedy = Remediation("Then it begins by itself. To follow it, run", LIST)
         yield _finding(FindingCode.BACKUP_BEHIND, Severity.NOTE, backup, cause, remedy)
     elif backup.problem is not None:
-        remedy = Remediation("Fix the destination, or the options of [backup]. Then run", WAIT)
-        cause = f"The backup to {backup.destination} fails"
+        action = "Fix the destination, or correct [backup] and restart the nodes. Then run"
+        remedy, cause = Remediation(action, WAIT), f"The backup to {backup.destination} fails"
+        if uploaders := [
+            n for n, a in cluster.present.items() if a.backup and a.backup.is_uploader
+        ]:
+            cause += f" on {nodes_listed(uploaders)}"
         yield _finding(FindingCode.BACKUP_FAILS, Severity.WARNING, backup, cause, remedy)
     elif backup.damage is not None:
         yield FindingCode.BACKUP_DAMAGED.finding(

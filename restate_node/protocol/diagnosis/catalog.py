@@ -193,7 +193,8 @@ class FindingCode(Enum):
     )
     DEPLOYMENT_FAILS = (
         "Requests do not reach the handlers of a deployment.",
-        "Start the service, or register its new address. The invocations continue at their next "
+        "Start the service, or register its new address. If the finding names nodes, only their "
+        "attempts fail: check their way to the service. The invocations continue at their next "
         "attempt; [Errors](errors.md) explains the code.",
     )
     NO_WORKER = (
@@ -320,7 +321,8 @@ class FindingCode(Enum):
     DISK_FILLING = (
         "The free space of a disk shrinks steadily and will end within a day, or it is below both "
         "a tenth of the disk and 10 GiB.",
-        "Enlarge the disk, or shorten the retention of invocations. Check that logs are "
+        "The finding says what fills the disk. Enlarge the disk, delete other programs' files, or "
+        "shorten the retention of invocations. Check that logs are "
         "[trimmed](operations.md#trimming).",
     )
     LOGS_NOT_TRIMMED = (

@@ -44,7 +44,8 @@ def repository(cluster: ClusterAnalysis) -> Iterator[Finding]:
             f"{cluster.despite_calls('logs or old snapshots pile up')}.",
             (f"N{node}: {failure}" for node, failure in failures.items()),
             Remediation(
-                "Repair the object store, or the options of [worker.snapshots]. To try it, run",
+                "Repair the object store, or correct [worker.snapshots] and restart the nodes. "
+                "To try it, run",
                 "restatectl snapshots create-snapshot",
             ),
         )
@@ -52,12 +53,14 @@ def repository(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 def untrimmed(cluster: ClusterAnalysis) -> Iterator[Finding]:
     reasons = {one.partition: one.untrimmed for _, one in cluster.all_replicas() if one.untrimmed}
-    remedy = Remediation("Change that setting on all workers, and then run", WAIT)
+    remedy = Remediation("Change that setting on all workers, restart them, and then run", WAIT)
     copies = ReplicationProperty.parse(cluster.layout.log_replication).copies
     if cluster.layout.replicas < copies:
         command = f"restatectl config set --partition-replication {copies}"
         remedy = Remediation(
-            "Configure snapshots, or run", command, "More replicas take more space."
+            "Configure snapshots and restart the nodes, or run",
+            command,
+            "More replicas take more space.",
         )
     if reasons:
         yield FindingCode.LOGS_NOT_TRIMMED.finding(
@@ -135,7 +138,11 @@ def traces(cluster: ClusterAnalysis) -> Iterator[Finding]:
             f"The spans of {nodes_listed(problems)} do not reach their receiver: "
             f"{cluster.despite_calls('traces are incomplete')}.",
             (f"N{node}: {problem}" for node, problem in problems.items()),
-            Remediation("Repair the receiver, or the options for tracing. Then run", WAIT),
+            Remediation(
+                "Repair the receiver, or correct the options for tracing and restart the nodes. "
+                "Then run",
+                WAIT,
+            ),
         )
 
 
@@ -180,7 +187,11 @@ def options(cluster: ClusterAnalysis) -> Iterator[Finding]:
                 for key, by_value in differing.items()
                 for value, nodes in by_value.items()
             ),
-            Remediation("Set these options alike on all nodes, and then run", WAIT),
+            Remediation(
+                "Set these options alike on all nodes, and restart those that log "
+                "`need a restart`. Then run",
+                WAIT,
+            ),
         )
 
 
@@ -210,7 +221,7 @@ def side_doors(cluster: ClusterAnalysis) -> Iterator[Finding]:
             f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
             "can do everything without a token.",
             (f"N{node} is at {cluster.nodes[node].address}" for node in sorted(nodes)),
-            Remediation("Set cluster-secret on all nodes, and then run", WAIT),
+            Remediation("Set cluster-secret on all nodes, restart them, and then run", WAIT),
         )
 
 
@@ -243,7 +254,8 @@ def open_ports(cluster: ClusterAnalysis) -> Iterator[Finding]:
             "them.",
             (f"N{node} listens on {', '.join(ports[node])}" for node in nodes),
             Remediation(
-                "Set bind-ip, or protect the ports as `restatectl docs security` says. Then run",
+                "Set bind-ip and restart the node, or protect the ports as "
+                "`restatectl docs security` says. Then run",
                 WAIT,
             ),
         )

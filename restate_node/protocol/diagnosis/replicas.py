@@ -62,6 +62,10 @@ def _way_out(cluster: ClusterAnalysis, obstacle: BlockedReason, partition: int) 
         return Remediation("Check the disk. To wait for the new store, run", WAIT)
     if any(a.options.get("worker.snapshots.destination") for a in cluster.present.values()):
         return Remediation("To give it a source, run", "restatectl snapshots create-snapshot")
+    from_peers = (a.options.get("worker.snapshots.from-peers") for a in cluster.present.values())
+    if set(filter(None, from_peers)) == {"true"}:
+        action = "It asks the other replicas for a store. If this lasts, read its node's log."
+        return Remediation(f"{action} To wait, run", WAIT)
     action = "Set worker.snapshots.from-peers = true on all workers, and restart them. Then run"
     return Remediation(action, WAIT)
 
@@ -72,8 +76,12 @@ def stalled(cluster: ClusterAnalysis) -> Iterator[Finding]:
         positions = [
             f"{_name(n, one)} stays at LSN {one.progress.applied_lsn}" for n, one in behind
         ]
-        action = "Read the log of the node, and restart it if needed. To see the replicas, run"
-        remedy = Remediation(action, "restatectl partitions list")
+        action = "Read the log of the node, and restart it if needed."
+        if cluster.has_impaired_nodes or any(
+            a.peers.broken_links for a in cluster.present.values()
+        ):
+            action = "Fix the findings about nodes and links first: a replica needs its log."
+        remedy = Remediation(f"{action} To see the replicas, run", "restatectl partitions list")
         yield _finding(
             FindingCode.REPLICA_STALLED, cluster, behind, "cannot advance", positions, remedy
         )
@@ -157,7 +165,10 @@ def too_few_replicas(cluster: ClusterAnalysis) -> Iterator[Finding]:
     if not partitions or cluster.has_impaired_nodes:
         return
     wanted, nodes = cluster.layout.replicas, cluster.nodes.values()
-    workers = sum(m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE for m in nodes)
+    active = {
+        m.id for m in nodes if m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE
+    }
+    workers = cluster.host_count(active)
     remedy = Remediation("To wait until they have caught up, run", WAIT)
     if 0 < workers < wanted:
         command = f"restatectl config set --partition-replication {workers}"

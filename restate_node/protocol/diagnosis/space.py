@@ -10,7 +10,6 @@ from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
 from restate_node.protocol.diagnosis.formatting import node_ids, size, span
 from restate_node.protocol.diagnosis.trends import is_filling
-from restate_node.protocol.disk_space import reserve_bytes
 from restate_node.types.diagnosis.facts import UNFINISHED, DiskFacts, DiskUsage
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
@@ -76,7 +75,7 @@ def _space(node: PlainNodeId, disk: DiskFacts) -> str:
 def _contents(node: PlainNodeId, disk: DiskFacts, *, is_log_paused: bool) -> Iterable[str]:
     if (usage := disk.usage) is None:
         return
-    other_bytes = max(0, disk.size_bytes - disk.free_bytes - _store_bytes(usage))
+    other_bytes = _other_bytes(disk, usage)
     holds, partitions = f"the disk of N{node} holds", f"{size(usage.partition_bytes)} of partitions"
     if is_log_paused:
         rest = size(usage.log_bytes + other_bytes)
@@ -94,10 +93,14 @@ def _store_bytes(usage: DiskUsage) -> int:
     return usage.log_bytes + usage.partition_bytes
 
 
+def _other_bytes(disk: DiskFacts, usage: DiskUsage) -> int:
+    return max(0, disk.size_bytes - disk.free_bytes - _store_bytes(usage))
+
+
 def _remedy(disk: DiskFacts) -> Remediation:
+    """The remedy for what takes most of the disk."""
     usage = disk.usage
-    # A full disk needs one more reserve before it takes calls again.
-    if usage is None or _store_bytes(usage) < reserve_bytes(disk.size_bytes):
+    if usage is None or _store_bytes(usage) < _other_bytes(disk, usage):
         return ENLARGE
     if usage.log_bytes > usage.partition_bytes:
         action = "The cluster trims its logs by itself, unless another finding prevents that."

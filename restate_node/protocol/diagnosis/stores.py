@@ -7,7 +7,7 @@ from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
-from restate_node.protocol.diagnosis.formatting import node_ids, numbered, some, span
+from restate_node.protocol.diagnosis.formatting import node_ids, nodes_listed, numbered, some, span
 from restate_node.protocol.diagnosis.space import disk_filling, disk_full
 from restate_node.protocol.disk_health import SLOW_MS
 from restate_node.types.diagnosis.facts import DiskFacts, LogStoreFacts
@@ -66,12 +66,15 @@ def log_store_failed(cluster: ClusterAnalysis) -> Iterator[Finding]:
         if (store := cluster.present[node].log_store) and not (store.is_paused and store.damage)
     }
     if stores:
+        then = "The node continues by itself when the disk writes again. To wait, run"
+        if failed := [node for node, store in stores.items() if store.has_failed]:
+            then = f"After a failed write, restart {nodes_listed(failed)}. Then run"
         yield FindingCode.LOG_STORE_FAILED.finding(
             cluster.severity,
             node_ids(stores),
             f"The disk of {cluster.named(stores)} does not write: {cluster.effect}.",
             (*(_failure(node, store) for node, store in stores.items()), *cluster.symptoms()),
-            Remediation("Check the disk and its quota, and restart the node. Then run", WAIT),
+            Remediation(f"Check the disk and its quota. {then}", WAIT),
         )
 
 

@@ -12,6 +12,7 @@ from restate_node.protocol.diagnosis.formatting import (
     by_number,
     listed,
     node_ids,
+    nodes_listed,
     numbered,
     some,
     span,
@@ -40,6 +41,7 @@ _STALLS: Final = {
     False: "still runs steps: ended attempts hold all its slots",
 }
 _OF_OUTAGE: Final = Severity.WARNING, Severity.ERROR
+FIX_CAUSE: Final = "Fix the other findings first: this invocation may only wait because of them."
 FINDINGS_MAX: Final = 5
 """Of one kind. The oldest come first."""
 
@@ -108,18 +110,37 @@ def _is_stopped(cluster: ClusterAnalysis) -> bool:
     return bool(cluster.outage) or cluster.layout.held_since_ms is not None
 
 
+def _blocked_services(cluster: ClusterAnalysis) -> set[str]:
+    """The services with a finding about their deployment or their workers."""
+    failing = _lasting(cluster, FailureSource.DEPLOYMENT, lambda one: one.deployment)
+    awaited = (one for work in _work(cluster) for one in work.awaited_workers)
+    return {
+        *(one.handler.partition("/")[0] for group in failing for one in group),
+        *(one.service for one in awaited if one.for_ms >= WORKER_WAIT_MS),
+    }
+
+
 def deployments(cluster: ClusterAnalysis) -> Iterator[Finding]:
     for group in _lasting(cluster, FailureSource.DEPLOYMENT, lambda one: one.deployment):
         first, handlers = group[0], sorted({one.handler for one in group})
-        count = _count(group)
+        count, where = _count(group), ""
+        action = "Start the service, or register its new address."
+        nodes = {n for n, a in cluster.present.items() if not set(group).isdisjoint(a.work.retried)}
+        # The other leaders may reach the service, or may only have had no call for it.
+        if any(one.is_leader and node not in nodes for node, one in cluster.all_replicas()):
+            where = f" on {cluster.named(nodes)}"
+            action = (
+                f"If the service runs, check the network from {nodes_listed(nodes)} to it: no "
+                "other node reports a failure. Otherwise start it, or register its new address."
+            )
         yield FindingCode.DEPLOYMENT_FAILS.finding(
             Severity.ERROR,
             (first.deployment, *handlers),
             f"The deployment at {first.address or first.deployment} has failed for "
-            f"{span(first.for_ms)} ({_why(first)}): {counted(count, 'call')} of {listed(handlers)} "
-            f"{by_number(count, 'waits', 'wait')}.",
+            f"{span(first.for_ms)}{where} ({_why(first)}): {counted(count, 'call')} of "
+            f"{listed(handlers)} {by_number(count, 'waits', 'wait')}.",
             _examples(group),
-            _inspect(first.example, "Start the service, or register its new address."),
+            _inspect(first.example, action),
         )
 
 
@@ -290,8 +311,17 @@ def held_keys(cluster: ClusterAnalysis) -> Iterator[Finding]:
             f"{key.holder} is {key.status} and holds {name}: other calls have waited for that key "
             f"for {span(key.waiting_ms)}.",
             [f"the holder has made no progress for {span(key.unchanged_ms)}"],
-            _inspect(key.holder, "Resume, cancel or kill the holder."),
+            _inspect(key.holder, _release_of(cluster, key)),
         )
+
+
+def _release_of(cluster: ClusterAnalysis, key: LockedKey) -> str:
+    """What frees a key. If no call of the service can run, the next holder would wait as well."""
+    if key.status != "paused" and (
+        _is_stopped(cluster) or key.service in _blocked_services(cluster)
+    ):
+        return FIX_CAUSE
+    return "Resume, cancel or kill the holder."
 
 
 def _severity_of(key: LockedKey) -> Severity | None:
@@ -358,7 +388,8 @@ def schedules(cluster: ClusterAnalysis) -> Iterator[Finding]:
         remedy = Remediation("To see its state, run", "restatectl schedules list")
         if one.running is not None and one.problem is None:
             cause = f"its run {one.running} has not ended"
-            remedy = _inspect(one.running, "End that run, or change the overlap of the schedule.")
+            action = "End that run, or change the overlap of the schedule."
+            remedy = _inspect(one.running, FIX_CAUSE if _blocked_services(cluster) else action)
         yield FindingCode.SCHEDULE_MISSES_RUNS.finding(
             Severity.WARNING,
             [one.schedule],
