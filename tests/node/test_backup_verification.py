@@ -100,14 +100,29 @@ async def test_a_lost_file_starts_a_full_backup(case: Case) -> None:
 
 @simulated
 async def test_an_emptied_destination_is_filled_again(case: Case) -> None:
-    """Goal: nothing is lost. How: all files go, also the claim."""
+    """Goal: only earlier times are lost, as `doctor` says. How: all files go, also the claim."""
     await case.begin(partitions=1)
     await case.transfer(case.old)
     case.bucket.objects.clear()
     await until(lambda: fulls(case), "the full backup")
     await case.transfer(case.old)
+    assert "backup-unverified" in await backup_findings(case.old)
     case.old.lose()
     await case.restored(case.new(), NEWEST, inf)
+
+
+@simulated
+async def test_a_verification_does_not_outlive_its_files(case: Case) -> None:
+    """Goal: the loss is reported until the next one. How: all files go while no node runs."""
+    await case.begin(partitions=1)
+    await ordered(case.old, BackupSvc.verify_backup, VerificationReport)
+    case.old.lose()
+    case.bucket.objects.clear()
+    case.old.start()
+    await until(lambda: fulls(case) and case.old.agent.status.restorable_ms, "the full backup")
+    assert "no earlier time" in case.old.agent.status.verified.problem
+    await ordered(case.old, BackupSvc.verify_backup, VerificationReport)
+    assert await backup_findings(case.old) == []
 
 
 @simulated

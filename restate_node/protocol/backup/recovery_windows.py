@@ -97,6 +97,11 @@ class Catalog:
     """What is wrong with the claim or with its copy. The other one is enough."""
 
     @property
+    def full_names(self) -> set[str]:
+        """The names of all full backups, usable or not."""
+        return {base.full.name for base in self.bases} | {full.name for full in self.unusable}
+
+    @property
     def damaged_fulls(self) -> list[str]:
         return [full.reason for full in self.unusable]
 

@@ -62,6 +62,17 @@ def damage_of(catalog: Catalog, proof: VerificationRecord) -> str | None:
     return proof.damage.reason if proof.damage.full_backup == catalog.bases[-1].full.name else None
 
 
+def has_lost_history(former: Catalog | None, catalog: Catalog, proof: VerificationRecord) -> bool:
+    """Whether all full backups have gone since the `former` catalog. An expiry keeps the newest.
+    Without a former catalog, only a passed verification shows that there was a full backup.
+    """
+    if former is None:
+        return (
+            not catalog.full_names and proof.verified is not None and proof.verified.problem is None
+        )
+    return bool(former.full_names) and former.full_names.isdisjoint(catalog.full_names)
+
+
 def is_verification_due(
     catalog: Catalog, proof: VerificationRecord, interval_ms: int, now_ms: int, uploading_ms: int
 ) -> bool:

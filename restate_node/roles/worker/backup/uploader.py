@@ -20,7 +20,7 @@ from restate_node.protocol.backup.clock_steps import TOLERANCE_MS
 from restate_node.protocol.backup.ownership import SILENT_MS_MIN
 from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.protocol.backup.restore_time import restore_time
-from restate_node.protocol.backup.scheduling import damage_of
+from restate_node.protocol.backup.scheduling import damage_of, has_lost_history
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.catalog import read_catalog
 from restate_node.roles.worker.backup.context import BackupContext
@@ -169,7 +169,10 @@ class Uploader:
                 await context.verifications.read()
             except MetadataError as error:
                 raise BackupError(f"the metadata cannot be read: {error}") from None
-        self.catalog.set(await read_catalog(context.archive, claim, self.catalog.value))
+        catalog = await read_catalog(context.archive, claim, self.catalog.value)
+        if has_lost_history(self.catalog.value, catalog, context.verifications.known.value):
+            await context.verifications.note_lost_history(context.now_ms())
+        self.catalog.set(catalog)
         self._reread_at_s = context.worker.clock.monotonic() + REREAD_S
         return self.known
 

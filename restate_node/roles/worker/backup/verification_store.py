@@ -20,6 +20,7 @@ from restate_node.types.messages.backups import (
     VerificationReport,
     VerificationResult,
 )
+from restate_node.types.texts.time_parsing import moment_text
 from restate_node.wire.metadata_keys import BACKUP_PROOF_KEY
 from restate_node.wire.storage_codec import CodecError, decode_shape, encode_shape
 
@@ -47,6 +48,16 @@ class VerificationStore:
         """Store what a check has found."""
         logger.warning("backup is damaged; a full backup follows", reason=damage.reason)
         await self._change(lambda proof: replace(proof, damage=damage))
+
+    async def note_lost_history(self, at_ms: int) -> None:
+        """Replace the last verification by a failed one: the files that it has read are gone."""
+        problem = (
+            f"all full backups before {moment_text(at_ms)} are gone, so no earlier "
+            "time can be restored: look for a lifecycle rule that deletes objects"
+        )
+        logger.warning("backup history is lost; a full backup follows", reason=problem)
+        verified = VerificationResult(at_ms, problem)
+        await self._change(lambda proof: replace(proof, verified=verified))
 
     async def note_verification(self, found: VerificationReport, at_ms: int) -> None:
         """Store its result."""
