@@ -1,5 +1,5 @@
-"""The Grafana dashboard: a row for each topic of `types.monitoring.metrics`, and a panel for each
-metric.
+"""The Grafana dashboard: an overview of the cluster, and then a collapsed row for each topic of
+`types.monitoring.metrics`, with a panel for each metric.
 
 Counters show their rate, gauges their value, and summaries their median and 99th percentile.
 """
@@ -7,20 +7,21 @@ Counters show their rate, gauges their value, and summaries their median and 99t
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from restate_node.types.monitoring import metrics
 from restate_node.types.monitoring.metric import Metric, MetricKind
 
+Panel: TypeAlias = dict[str, Any]
+
 DASHBOARD: Final = Path(__file__).resolve().parents[1] / "config/grafana/restate-node.json"
-OPEN_ROWS: Final = 4
-"""Grafana sends no queries for the other rows until a user opens them."""
-COLUMNS, WIDTH, HEIGHT = 2, 12, 8
+GRID_WIDTH: Final = 24
+CLUSTER: Final = 'cluster_name="$cluster"'
 SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
-CHOSEN: Final = 'cluster_name="$cluster", node_name=~"$node"'
+CHOSEN: Final = f'{CLUSTER}, node_name=~"$node"'
 DETAILS: Final = frozenset({"cf", "leader", "partition_id", "rpc_type", "transient"})
 """Labels that get no lines of their own."""
 
@@ -42,8 +43,9 @@ def dashboard() -> str:
         "refresh": "30s",
         "graphTooltip": 1,
         "time": {"from": "now-1h", "to": "now"},
+        "annotations": dict[str, Any](list=[]),
         "templating": {"list": variables},
-        "panels": list(_rows()),
+        "panels": _panels(),
     }
     return json.dumps(content, indent=1) + "\n"
 
@@ -52,52 +54,182 @@ def _variable(name: str, query: str) -> dict[str, Any]:
     return {"name": name, "type": "query", "datasource": SOURCE, "query": query, "refresh": 2}
 
 
-def _rows() -> Iterator[dict[str, Any]]:
-    ids, top = count(1), 0
-    for number, topic in enumerate(one for one in metrics.TOPICS if one is not metrics.FORMER):
-        place = {"x": 0, "y": top, "w": COLUMNS * WIDTH, "h": 1}
-        row = {"id": next(ids), "type": "row", "title": topic.title, "gridPos": place}
-        panels = [
-            {"id": next(ids), "gridPos": _place(top + 1, index), **_panel(metric)}
-            for index, metric in enumerate(topic.metrics)
-        ]
-        top = panels[-1]["gridPos"]["y"] + HEIGHT
-        if number < OPEN_ROWS:
-            yield from (row | {"collapsed": False, "panels": []}, *panels)
-        else:
-            yield row | {"collapsed": True, "panels": panels}
+def _panels() -> list[Panel]:
+    ids = count(1)
+
+    def grid(panels: Iterable[Panel], above: list[Panel], columns: int, height: int) -> list[Panel]:
+        top = max((one["gridPos"]["y"] + one["gridPos"]["h"] for one in above), default=0)
+        width, placed = GRID_WIDTH // columns, list[Panel]()
+        for index, panel in enumerate(panels):
+            line, column = divmod(index, columns)
+            place = {"x": column * width, "y": top + line * height, "w": width, "h": height}
+            placed.append({"id": next(ids), "gridPos": place, **panel})
+        return placed
+
+    panels = grid(_overview_numbers(), [], columns=6, height=4)
+    panels += grid(_overview_graphs(), panels, columns=3, height=7)
+    for topic in (one for one in metrics.TOPICS if one is not metrics.FORMER):
+        row = {"type": "row", "title": topic.title, "collapsed": True}
+        panels += grid([row], panels, columns=1, height=1)
+        panels[-1]["panels"] = grid(map(_panel, topic.metrics), panels, columns=2, height=8)
+    return panels
 
 
-def _place(top: int, index: int) -> dict[str, int]:
-    line, column = divmod(index, COLUMNS)
-    return {"x": column * WIDTH, "y": top + line * HEIGHT, "w": WIDTH, "h": HEIGHT}
+def _graph(title: str, description: str, query: str, unit: str, legend: str) -> Panel:
+    return {
+        "type": "timeseries",
+        "title": title,
+        "description": description,
+        "datasource": SOURCE,
+        "fieldConfig": {"defaults": {"unit": unit, "min": 0}, "overrides": []},
+        "targets": [{"refId": "A", "expr": query, "legendFormat": legend}],
+    }
 
 
-def _panel(metric: Metric) -> dict[str, Any]:
+def _number(
+    title: str, description: str, query: str, colors: dict[float, str], unit: str = "short"
+) -> Panel:
+    """The present value, in the color of the highest limit that it reaches. No data has none."""
+    panel: Panel = _graph(title, description, query, unit, title) | {"type": "stat"}
+    steps = [{"value": limit, "color": color} for limit, color in {None: "text", **colors}.items()]
+    panel["fieldConfig"]["defaults"]["thresholds"] = {"mode": "absolute", "steps": steps}
+    panel["targets"][0] |= {"instant": True, "range": False}
+    return panel
+
+
+# ---------------------------------------------------------------- the overview
+
+
+def _overview_numbers() -> Iterator[Panel]:
+    alive, others = (_all(metrics.NODES, f'state{is_}"alive"') for is_ in ("=", "!="))
+    yield _number(
+        "Living nodes",
+        "As the node that reaches most others sees them.",
+        f"max({alive})",
+        {1: "green"},
+    )
+    yield _number(
+        "Nodes down",
+        "Nodes that are dead, starting or stopping.",
+        f"min(sum by (node_name) ({_once(metrics.NODES, others)}))",
+        {0: "green", 1: "red"},
+    )
+    led = f"(sum({_once(metrics.LED_PARTITIONS)}) or vector(0))"
+    yield _number(
+        "Leaders missing",
+        "Partitions whose calls wait, or whose leader is on a node that Prometheus cannot scrape.",
+        f"clamp_min(max({_all(metrics.PARTITIONS)}) - {led}, 0)",
+        {0: "green", 1: "red"},
+    )
+    yield _number(
+        "Paused invocations",
+        metrics.INVOCATIONS_PAUSED.meaning,
+        f"sum({_once(metrics.INVOCATIONS_PAUSED)})",
+        {0: "green", 1: "orange"},
+    )
+    yield _number(
+        "Free disk space",
+        "The free share of the fullest disk.",
+        f"min({_all(metrics.DISK_FREE)} / {_all(metrics.DISK_SIZE)})",
+        {0: "red", 0.05: "orange", 0.15: "green"},
+        "percentunit",
+    )
+    yield _number(
+        "Age of the backup",
+        "The time that the loss of all machines would cost. No data without a backup.",
+        f"min({_all(metrics.BACKUP_AGE)})",
+        {0: "green", 60: "orange", 300: "red"},
+        "s",
+    )
+
+
+def _overview_graphs() -> Iterator[Panel]:
+    service, latency = "{{rpc_service}}", metrics.INVOCATION_DURATION
+    serious, slowest = _all(metrics.FINDINGS, 'severity!="note"'), _all(latency, 'quantile="0.99"')
+    findings = _graph(
+        "Errors and warnings of doctor",
+        "As the admin nodes report them. `restatectl doctor` names the cause and the remedy.",
+        f"max by (severity, code) ({serious})",
+        "short",
+        "{{severity}} {{code}}",
+    )
+    findings["fieldConfig"]["defaults"]["noValue"] = "None reported"
+    yield findings
+    yield _graph(
+        "Calls",
+        "Invocations that have ended, with any result. Health checks do not count.",
+        f"sum by (rpc_service) ({_rate(latency, suffix='_count')})",
+        "suffix:/s",
+        service,
+    )
+    yield _graph(
+        "Latency of calls, 99th percentile",
+        "That of the slowest handler of each service, on the slowest node.",
+        f"max by (rpc_service) ({slowest})",
+        "s",
+        service,
+    )
+    yield _graph(
+        "Failed calls",
+        metrics.INVOCATIONS_FAILED.meaning,
+        f"sum by (rpc_service) ({_rate(metrics.INVOCATIONS_FAILED)})",
+        "suffix:/s",
+        service,
+    )
+    failed = _rate(metrics.ATTEMPTS, 'status="failed"')
+    yield _graph(
+        "Failed attempts",
+        "Attempts to run a handler that have failed, by the node that made them.",
+        f"sum by (node_name) ({failed})",
+        "suffix:/s",
+        "{{node_name}}",
+    )
+    yield _graph(
+        "Backlog of calls",
+        metrics.QUEUE_LENGTH.meaning,
+        f"sum by (rpc_service) ({_once(metrics.QUEUE_LENGTH)})",
+        "short",
+        service,
+    )
+
+
+def _all(metric: Metric, *matchers: str, suffix: str = "") -> str:
+    """The series of all nodes, whichever the user has chosen."""
+    return f"{metric.name}{suffix}{{{', '.join((CLUSTER, *matchers))}}}"
+
+
+def _once(metric: Metric, series: str = "") -> str:
+    """Prometheus may scrape a node twice, so equal series count once."""
+    return f"max by ({', '.join(('node_name', *metric.labels))}) ({series or _all(metric)})"
+
+
+def _rate(metric: Metric, *matchers: str, suffix: str = "") -> str:
+    return _once(metric, f"rate({_all(metric, *matchers, suffix=suffix)}[$__rate_interval])")
+
+
+# ---------------------------------------------------------------- a panel for each metric
+
+
+def _panel(metric: Metric) -> Panel:
     labels = [label for label in metric.labels if label not in DETAILS]
     if "rpc_service" not in labels:
         labels.insert(0, "node_name")
     if metric.has_quantiles:
         labels.append("quantile")
     legend = " ".join("{{" + label + "}}" for label in labels)
-    return {
-        "type": "timeseries",
-        "title": metric.meaning.partition(".")[0].replace("`", ""),
-        "description": f"`{metric.name}`: {metric.meaning}",
-        "datasource": SOURCE,
-        "fieldConfig": {"defaults": {"unit": _unit(metric), "min": 0}, "overrides": []},
-        "targets": [{"refId": "A", "expr": _query(metric, labels), "legendFormat": legend}],
-    }
+    title = metric.meaning.partition(".")[0].replace("`", "")
+    if metric.name.startswith("restate_rocksdb"):
+        title = f"RocksDB: {title}"
+    description = f"`{metric.name}`: {metric.meaning}"
+    return _graph(title, description, _query(metric, labels), _unit(metric), legend)
 
 
 def _query(metric: Metric, labels: list[str]) -> str:
     name, by = metric.name, f"by ({', '.join(labels)})"
 
     def total(series: str) -> str:
-        """Prometheus may scrape a node twice, so equal series count once."""
-        each = dict.fromkeys(("node_name", *labels, *metric.labels))
-        once = f"max by ({', '.join(each)}) ({series})"
-        return once if len(each) == len(labels) else f"sum {by} ({once})"
+        once = _once(metric, series)
+        return once if {"node_name", *metric.labels} <= set(labels) else f"sum {by} ({once})"
 
     def rate(suffix: str) -> str:
         return total(f"rate({name}{suffix}{{{CHOSEN}}}[$__rate_interval])")

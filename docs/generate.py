@@ -60,7 +60,9 @@ METRICS_HEAD: Final = f"""# Metrics
 
 [Monitoring](monitoring.md) has the dashboard and the alert rules.
 
-- Each series has the labels `cluster_name` and `node_name`. Most begin with their first event.
+- Each series has the labels `cluster_name` and `node_name`.
+- Counters of calls, failures and refusals begin at 0, so that `rate` shows their first event.
+  Those of a handler begin when it is registered.
 - Only leaders count invocations and attempts, so the sum over all nodes is that of the cluster.
 - A summary has `_count` and `_sum` since the start of the node. Its quantiles 0.5, 0.9, 0.99 and
   1.0 cover the last 60 to 75 s, are at most 5 % too high, and are 0 without events. Above

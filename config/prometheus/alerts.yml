@@ -24,6 +24,7 @@ groups:
 
       # The others need no admin node.
       # The term behind `or` is 0, for a cluster in which no worker answers.
+      # The term behind `unless` holds while a living node is not scraped: it may have the leaders.
       - alert: RestatePartitionWithoutLeader
         expr: |
           max by (cluster_name) (restate_num_partitions)
@@ -31,6 +32,10 @@ groups:
             max by (cluster_name, node_name) (restate_num_active_partition_leaders or 0 * restate_num_partitions)
           )
           > 0
+          unless on (cluster_name) (
+            count by (cluster_name) (max by (cluster_name, node_name) (restate_failure_detector_nodes_total))
+            < max by (cluster_name) (restate_failure_detector_nodes_total{state="alive"})
+          )
         for: 1m
         labels:
           severity: critical
@@ -86,13 +91,13 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the attempts in {{ $labels.cluster_name }} fail"
           description: "`restate invocations list --status backing-off` shows the handlers and their errors."
 
-      # A series begins with its first incident, in which `increase` sees no rise, and it sees none
+      # `increase` sees no rise in the first sample of a series, and it sees none
       # across a long gap. So the second term takes each count that differs from the last known one,
       # and the third one all counts of a node that has just started.
       - alert: RestateInvocationsFail
         expr: |
           sum by (cluster_name, rpc_service, status) (
-            max by (cluster_name, node_name, rpc_service, status) (
+            max by (cluster_name, node_name, rpc_service, status, code_class, rpc_method) (
               increase(restate_invocation_incidents_total[10m]) > 0
               or (
                 restate_invocation_incidents_total
@@ -100,6 +105,7 @@ groups:
               )
               or (restate_invocation_incidents_total and on (cluster_name, node_name) restate_uptime_seconds < 600)
             )
+            # unless on (code_class, rpc_service, rpc_method) restate_invocation_incidents_total{code_class="4xx"}
           ) > 0
         for: 1m
         labels:
@@ -109,10 +115,15 @@ groups:
           description: "Look for `invocation failed` and `invocation paused` in the logs of the workers."
 
       # Keep `for` above the time that your workers need to start from zero.
+      # The last term holds while a living node is not scraped: it may have the workers.
       - alert: RestateNoWorker
         expr: |
           max by (cluster_name, application) (restate_worker_waiting_attempts) > 0
           unless max by (cluster_name, application) (restate_workers_connected) > 0
+          unless on (cluster_name) (
+            count by (cluster_name) (max by (cluster_name, node_name) (restate_failure_detector_nodes_total))
+            < max by (cluster_name) (restate_failure_detector_nodes_total{state="alive"})
+          )
         for: 5m
         labels:
           severity: critical

@@ -75,6 +75,8 @@ class DenialLog:
         self._clock = clock
         self._meters = meters
         self._lines = DenialLogSampler()
+        for result in ("refused", "reported"):  # Prometheus sees no increase in a first value.
+            meters.counts[metrics.ACCESS_REFUSALS, port, result] += 0
 
     def report(
         self, who: str, address: str, what: str, denial: Denial, *, is_enforced: bool = True

@@ -25,7 +25,7 @@ OTHER: Final = "(other)"
 
 
 class Meters:
-    """A series begins with its first event."""
+    """A series begins with its first event, unless `node.serving.initial_series` lists it."""
 
     def __init__(self) -> None:
         self.counts = defaultdict[Series, int](int)

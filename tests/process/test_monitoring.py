@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import threading
 from collections.abc import Iterator
@@ -37,8 +38,8 @@ async def parent(ctx: restate.Context, _: int) -> str:
 
 
 @watched.handler()
-async def fail(ctx: restate.Context, _: int) -> None:
-    raise restate.TerminalError("no")
+async def fail(ctx: restate.Context, code: int) -> None:
+    raise restate.TerminalError("no", 404 if code == 404 else 500)
 
 
 @cache
@@ -66,7 +67,7 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
     """Goal: the manual lists what a node serves, and the values are right. How: some calls. A
     malformed tracing endpoint only makes a warning.
     """
-    events = {metrics.PROCESSOR_STOPS, metrics.SNAPSHOT_LAG, metrics.ACCESS_REFUSALS}
+    events = {metrics.SNAPSHOT_LAG}
     events |= {metrics.BACKUP_AGE, metrics.BACKUP_FAILING, metrics.FINDINGS}
     events |= {metrics.BACKUP_VERIFICATION_AGE, metrics.BACKUP_VERIFICATION_FAILED}
     events |= {metrics.BACKUP_RESTORE_TIME}
@@ -96,6 +97,25 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
     assert total("invocation_duration_seconds_count", rpc_method="parent") == 2
     assert total("invocations_failed_total", rpc_method="fail") == 1
     assert total("rocksdb_number_keys_written_total", db="db") > 10
+
+
+def test_counters_exist_before_their_first_event(tmp_path: Path) -> None:
+    """Goal: `rate` shows the first calls and failures. How: scrape before and after them."""
+
+    def counts(node: NodeProcess) -> dict[str, str]:
+        page = http(f"{node.address}metrics")[1].decode()
+        series = r"^(restate_(?:invocation\w+_(?:total|count)|ingress_requests_total)\S+) (.+)"
+        return dict(re.findall(series, page, re.MULTILINE))
+
+    with started(tmp_path) as node:
+        before = counts(node)
+        assert [call(node, "Watched/fail", code)[0] for code in (b"404", b"500")] == [404, 500]
+        assert (call(node)[0], call(node, "Unknown/name")[0]) == (200, 404)
+        after = counts(node)
+    assert after.keys() == before.keys()
+    client, other = sorted(name for name in after if "incidents" in name and after[name] == "1.0")
+    assert 'code_class="4xx"' in client and 'rpc_method="fail"' in client
+    assert "code_class" not in other and "rpc_method" not in other
 
 
 class Receiver:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.tidy.sources import ROOT
-from tests.tidy.test_monitoring_files import GROUP
+from tests.tidy.test_monitoring_files import GROUP, OVERVIEW, query_of
 
 
 class Case(NamedTuple):
@@ -24,6 +25,11 @@ class Case(NamedTuple):
 
 def leaders(count: str) -> dict[str, str]:
     return {"num_partitions": "24x9", "num_active_partition_leaders": count}
+
+
+def alive(count: int) -> dict[str, str]:
+    """The nodes that the only scraped one sees."""
+    return {'failure_detector_nodes_total{state="alive"}': f"{count}x9"}
 
 
 def replicas(own: str, other: str) -> dict[str, str]:
@@ -58,6 +64,7 @@ def workers(waiting: str, connected: str) -> dict[str, str]:
     }
 
 
+RULES = ROOT / "config/prometheus/alerts.yml"
 ERROR, WARNING = (
     f'cluster_findings{{severity="{kind}",code="c"}}' for kind in ("error", "warning")
 )
@@ -72,6 +79,8 @@ CASES = {
     "RestatePartitionWithoutLeader": [
         Case(leaders("16x9"), "5m", True),
         Case({"num_partitions": "24x9"}, "5m", True),
+        Case(leaders("16x9") | alive(1), "5m", True),
+        Case(leaders("16x9") | alive(2), "5m", False),
         Case(leaders("24x9"), "5m", False),
         Case(dict.fromkeys(leaders(""), "24x3 stale _x5"), "7m", False),
     ],
@@ -95,6 +104,8 @@ CASES = {
         Case(incidents("3x59 stale _ 4x30", GAP), "65m", True),
         Case(incidents("3x29 stale _x29 1x30"), "63m", True),
         Case(incidents("3x49 stale _x14 4x30"), "68m", True),
+        Case(incidents("0x60 1x30"), "64m", True),
+        Case(incidents("0x9", "0+60x9"), "5m", False),
         Case(incidents("3x90"), "71m", False),
         Case(incidents("3x59 stale _ 3x30", GAP), "71m", False),
         Case(incidents("3x29 stale _x29 3x30", "9000+60x29 stale _x29 12600+60x30"), "63m", False),
@@ -104,6 +115,8 @@ CASES = {
         Case(workers("3x9", "0x9"), "7m", True),
         Case(workers("3x9", "1x0 stale"), "8m", True),
         Case(workers("3x9", "0x3 1x5"), "7m", False),
+        Case(workers("3x9", "1x0 stale") | alive(1), "8m", True),
+        Case(workers("3x9", "1x0 stale") | alive(2), "8m", False),
         Case(workers("0x9", "0x9"), "7m", False),
     ],
     "RestateSnapshotsTooOld": [
@@ -131,16 +144,22 @@ def scraped(series: dict[str, str], jobs: str) -> Iterator[dict[str, str]]:
             yield {"series": f"restate_{name}{{{labels}}}", "values": values}
 
 
-def unit_test(alert: str, number: int, jobs: str) -> dict[str, Any]:
-    case = CASES[alert][number]
+def unit_test(alert: str, case: Case, jobs: str) -> dict[str, Any]:
     firing = f'group(ALERTS{{alertname="{alert}",alertstate="firing"}})'
     expected = [{"labels": "{}", "value": 1}] * case.fires
     return {
-        "name": f"case {number}, {len(jobs)} scrapes",
+        "name": f"{case}, {len(jobs)} scrapes",
         "interval": "1m",
         "input_series": list(scraped(case.series, jobs)),
         "promql_expr_test": [{"expr": firing, "eval_time": case.at, "exp_samples": expected}],
     }
+
+
+def check(tests: list[dict[str, Any]], directory: Path, rules: Path = RULES) -> None:
+    file = directory / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(rules)], "tests": tests}))
+    done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.needs("promtool")
@@ -150,8 +169,50 @@ def test_when_a_rule_fires(rule: dict[str, str], tmp_path: Path) -> None:
     at all for a while. How: a table for `promtool test rules`.
     """
     alert = rule["alert"]
-    tests = [unit_test(alert, n, jobs) for n in range(len(CASES[alert])) for jobs in ("x", "xy")]
-    rules = [str(ROOT / "config/prometheus/alerts.yml")]
-    (file := tmp_path / "test.yml").write_text(json.dumps({"rule_files": rules, "tests": tests}))
-    done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+    check([unit_test(alert, case, jobs) for case in CASES[alert] for jobs in ("x", "xy")], tmp_path)
+
+
+@pytest.mark.needs("promtool")
+def test_expected_failures_can_be_left_out(tmp_path: Path) -> None:
+    """Goal: the manual's change silences only the 4xx failures of its handler. How: apply it."""
+    (term,) = re.findall(r"```promql(.*?)```", (ROOT / "docs/monitoring.md").read_text(), re.DOTALL)
+    rules = tmp_path / "alerts.yml"
+    rules.write_text(re.sub("# unless on .*", " ".join(term.split()), RULES.read_text()))
+    expected, *others = (
+        {f'invocation_incidents_total{{rpc_service="Orders",status="failed"{more}}}': "0+1x9"}
+        for more in (',code_class="4xx",rpc_method="get"', ',code_class="4xx",rpc_method="pay"', "")
+    )
+    cases = [Case(expected, "5m", False), *(Case(expected | one, "5m", True) for one in others)]
+    check([unit_test("RestateInvocationsFail", case, "xy") for case in cases], tmp_path, rules)
+
+
+@pytest.mark.needs("promtool")
+def test_the_values_of_the_overview(tmp_path: Path) -> None:
+    """Goal: each panel of the dashboard's first screen is right. How: a node is scraped twice."""
+    series = (
+        leaders("16x9")
+        | alive(1)
+        | {
+            'failure_detector_nodes_total{state="dead"}': "2x9",
+            ERROR: "3x9",
+            "disk_free_bytes": "25x9",
+            "disk_size_bytes": "100x9",
+            "backup_age_seconds": "7x9",
+            "invocation_duration_seconds_count": "0+240x9",
+            'invocation_duration_seconds{quantile="0.99"}': "5x9",
+            "invocations_failed_total": "0+120x9",
+            'invoker_invocation_tasks_total{status="failed"}': "0+60x9",
+            "invocation_queue_length": "6x9",
+            "invocations_paused": "9x9",
+        }
+    )
+    tests = [
+        {
+            "expr": f"round(sum({query_of(panel)}), 0.25)",
+            "eval_time": "8m",
+            "exp_samples": [{"labels": "{}", "value": value}],
+        }
+        for panel, value in zip(OVERVIEW, (1, 2, 8, 9, 0.25, 7, 3, 4, 5, 2, 1, 6), strict=True)
+    ]
+    inputs = list(scraped(series, "xy"))
+    check([{"interval": "1m", "input_series": inputs, "promql_expr_test": tests}], tmp_path)

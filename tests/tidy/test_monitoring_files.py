@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from typing import Any
 
 import promql_parser as promql
 import pytest
@@ -16,6 +17,13 @@ from tests.tidy.sources import ROOT
 
 DECLARED = {metric.name: metric for topic in metrics.TOPICS for metric in topic.metrics}
 (GROUP,) = yaml.safe_load((ROOT / "config/prometheus/alerts.yml").read_text())["groups"]
+PANELS = json.loads(dashboard())["panels"]
+OVERVIEW = [panel for panel in PANELS if panel["type"] != "row"]
+DETAILS = [panel for row in PANELS for panel in row.get("panels", ())]
+
+
+def query_of(panel: dict[str, Any]) -> str:
+    return panel["targets"][0]["expr"].replace("$__rate_interval", "5m").replace("$cluster", "c")
 
 
 def metrics_of(query: str) -> set[str]:
@@ -28,7 +36,7 @@ def metrics_of(query: str) -> set[str]:
         if isinstance(node, promql.VectorSelector):
             names.add(re.sub("_(sum|count)$", "", node.name))
             used.update(matcher.name for matcher in node.matchers.matchers)
-        if isinstance(node, promql.AggregateExpr):
+        if isinstance(node, promql.AggregateExpr) and node.modifier:
             used.update(node.modifier.labels)
         inner = [getattr(node, side, None) for side in ("expr", "lhs", "rhs")]
         for child in filter(None, [*inner, *getattr(node, "args", ())]):
@@ -62,10 +70,16 @@ def test_alert_rules_are_valid(rule: dict[str, str]) -> None:
 def test_the_dashboard_shows_every_metric() -> None:
     """Goal: the file is current and complete. How: generate it again, and parse its queries."""
     assert DASHBOARD.read_text() == dashboard(), "run `make config`"
-    panels = [one for top in json.loads(dashboard())["panels"] for one in top.get("panels", [top])]
-    queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]
-    shown = [name for query in queries for name in metrics_of(query)]
+    shown = [name for panel in DETAILS for name in metrics_of(query_of(panel))]
     assert sorted([*shown, *(one.name for one in metrics.FORMER.metrics)]) == sorted(DECLARED)
+
+
+def test_the_dashboard_opens_with_an_overview() -> None:
+    """Goal: it fits one screen, and no two panels share a title. How: read the panels."""
+    assert len(OVERVIEW) <= 12 and all(metrics_of(query_of(panel)) for panel in OVERVIEW)
+    assert all(row["collapsed"] for row in PANELS[len(OVERVIEW) :])
+    titles = [panel["title"] for panel in (*OVERVIEW, *DETAILS)]
+    assert len(set(titles)) == len(titles)
 
 
 def test_names_of_the_former_release_stay() -> None:

@@ -19,6 +19,7 @@ from prometheus_client.core import Metric as Family
 from prometheus_client.registry import Collector
 
 from restate_node.node.node import Node
+from restate_node.node.serving.initial_series import initial_series
 from restate_node.protocol.workers.releases import applications
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import Disk, StoreError
@@ -96,6 +97,7 @@ class _NodeCollector(Collector):
             yield from (self._family(one, rows[one]) for one in topic.metrics if one in rows)
 
     def _read(self) -> Readings:
+        yield from initial_series(self._node.options.roles, self._node.cache.schema.value)
         yield metrics.UPTIME, self._node.uptime_s
         yield from _disk(self._node.ports.disk)
         yield from _cluster(self._node)

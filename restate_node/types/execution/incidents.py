@@ -21,6 +21,9 @@ CHECK_OF_WAIT: Final = "replay check of a wait"
 CHECKS: Final = (RECONCILER, CHECK, CHECK_OF_WAIT)
 """What these have paused continues on code that fits."""
 
+CLIENT_ERROR: Final = "4xx"
+"""The `code_class` in the metric of failures that a handler blames on its caller."""
+
 IncidentStatus: TypeAlias = Literal["failed", "paused", "timed-out"]
 
 

@@ -28,9 +28,12 @@ INVOCATIONS_FAILED: Final = _INVOCATIONS.counter(
 INCIDENTS: Final = _INVOCATIONS.counter(
     "restate_invocation_incidents_total",
     "Invocations that `failed` for good, or were `paused` after failed attempts. A cancel, a kill "
-    "or a pause by hand does not count.",
+    "or a pause by hand does not count. Only failures with a code from 400 to 499 have the "
+    "`code_class` `4xx`, and an `rpc_method`.",
     "rpc_service",
     "status",
+    "code_class",
+    "rpc_method",
 )
 QUEUE_LENGTH: Final = _INVOCATIONS.gauge(
     "restate_invocation_queue_length",
@@ -75,8 +78,9 @@ CONNECTED_WORKERS: Final = _WORKERS.gauge(
 _INGRESS: Final = MetricGroup("Ingress")
 INGRESS_REQUESTS: Final = _INGRESS.counter(
     "restate_ingress_requests_total",
-    "Requests to the ingress. Each counts as `rate-limited` or `admitted`. With its response it "
-    "counts again, as `completed`, `invocation_error`, `request_error` or `ingress_error`.",
+    "Requests to the ingress, including health checks. Each counts as `rate-limited` or "
+    "`admitted`. With its response it counts again, as `completed`, `invocation_error`, "
+    "`request_error` or `ingress_error`.",
     "status",
     "rpc_service",
     "rpc_type",
@@ -132,31 +136,33 @@ SLOTS_RELEASED: Final = _INVOKER.counter(
 
 _POOL: Final = MetricGroup("Connections to services")
 CONNECTIONS_OPENED: Final = _POOL.counter(
-    "restate_connection_pool_connection_opened_total", "Connections that were opened."
+    "restate_connection_pool_connection_opened_total", "Connections to services that were opened."
 )
 CONNECTIONS_CLOSED: Final = _POOL.counter(
-    "restate_connection_pool_connection_closed_total", "Connections that were closed."
+    "restate_connection_pool_connection_closed_total", "Connections to services that were closed."
 )
 CONNECTIONS_FAILED: Final = _POOL.counter(
-    "restate_connection_pool_connection_open_failed_total", "Connections that could not be opened."
+    "restate_connection_pool_connection_open_failed_total",
+    "Connections to services that could not be opened.",
 )
 CONNECTION_UTILIZATION: Final = _POOL.summary(
     "restate_connection_pool_connection_utilization",
-    "Used share of the streams of a connection. The node looks once a second. A connection that "
-    "takes no more requests counts as full.",
+    "Used share of the streams of a connection to a service. The node looks once a second. A "
+    "connection that takes no more requests counts as full.",
 )
 STREAMS_OPENED: Final = _POOL.counter(
-    "restate_connection_pool_stream_opened_total", "Requests that began."
+    "restate_connection_pool_stream_opened_total", "Requests to services that began."
 )
 STREAMS_CLOSED: Final = _POOL.counter(
-    "restate_connection_pool_stream_closed_total", "Requests that ended."
+    "restate_connection_pool_stream_closed_total", "Requests to services that ended."
 )
 STREAM_WAIT: Final = _POOL.summary(
     "restate_connection_pool_acquire_stream_duration_seconds",
-    "Time for which a request waited for a connection.",
+    "Time for which a request to a service waited for a connection.",
 )
 STREAM_DURATION: Final = _POOL.summary(
-    "restate_connection_pool_stream_duration_seconds", "Time for which a request was open."
+    "restate_connection_pool_stream_duration_seconds",
+    "Time for which a request to a service was open.",
 )
 
 _NODE: Final = MetricGroup("Nodes")
@@ -218,7 +224,7 @@ REPLICAS_DIFFER: Final = _PARTITIONS.gauge(
     "partition",
 )
 APPLIED_LSN: Final = _PARTITIONS.gauge(
-    "restate_partition_applied_lsn", "Last applied record.", "partition"
+    "restate_partition_applied_lsn", "Last record that a replica has applied.", "partition"
 )
 LAG_RECORDS: Final = _PARTITIONS.gauge(
     "restate_partition_applied_lsn_lag",
@@ -262,19 +268,21 @@ SNAPSHOT_LAG: Final = _PARTITIONS.gauge(
 )
 BACKUP_AGE: Final = _PARTITIONS.gauge(
     "restate_backup_age_seconds",
-    "Age of the newest time that the backup restores; the uptime while it restores none. Only at "
-    "workers with a `backup.destination`.",
+    "Age of the newest time that the backup restores. It is the uptime while it restores none. "
+    "Only at workers with a `backup.destination`.",
 )
 BACKUP_FAILING: Final = _PARTITIONS.gauge(
     "restate_backup_failing",
-    "1 if the last upload, full backup, check or expiry has failed, or if the backup is corrupted.",
+    "Whether the backup fails. It is 1 if the last upload, full backup, check or expiry has "
+    "failed, or if the backup is corrupted.",
 )
 BACKUP_VERIFICATION_AGE: Final = _PARTITIONS.gauge(
     "restate_backup_verification_age_seconds",
-    "Age of the last verification or drill of the backup; the uptime before the first one.",
+    "Age of the last verification or drill of the backup. It is the uptime before the first one.",
 )
 BACKUP_VERIFICATION_FAILED: Final = _PARTITIONS.gauge(
-    "restate_backup_verification_failed", "1 if that one has found a problem."
+    "restate_backup_verification_failed",
+    "Whether the last verification or drill of the backup has found a problem.",
 )
 BACKUP_RESTORE_TIME: Final = _PARTITIONS.gauge(
     "restate_backup_restore_estimate_seconds",
@@ -307,11 +315,11 @@ RECORDS_ENQUEUED: Final = _LOG.counter(
     "Records that the node passed to sequencers.",
 )
 RECORDS_READ: Final = _LOG.counter(
-    "restate_bifrost_replicatedloglet_read_record_total", "Records that the node read."
+    "restate_bifrost_replicatedloglet_read_record_total", "Log records that the node read."
 )
 RECORDS_READ_FROM_CACHE: Final = _LOG.counter(
     "restate_bifrost_replicatedloglet_read_record_cache_hit_total",
-    "Records that the node read from its cache.",
+    "Log records that the node read from its cache.",
 )
 RECORDS_COMMITTED: Final = _LOG.counter(
     "restate_bifrost_sequencer_committed_records_total", "Records that sequencers committed."
@@ -340,20 +348,20 @@ METADATA_WRITES: Final = _METADATA.counter(
     "restate_metadata_server_put_total", "Writes of the metadata server.", "status"
 )
 METADATA_READ_DURATION: Final = _METADATA.summary(
-    "restate_metadata_server_get_duration", "Seconds for a read."
+    "restate_metadata_server_get_duration", "Seconds for a read of metadata."
 )
 METADATA_WRITE_DURATION: Final = _METADATA.summary(
-    "restate_metadata_server_put_duration", "Seconds for a write."
+    "restate_metadata_server_put_duration", "Seconds for a write of metadata."
 )
 RAFT_TERM: Final = _METADATA.gauge("restate_metadata_server_replicated_term", "Raft term.")
 RAFT_LEADER: Final = _METADATA.gauge(
     "restate_metadata_server_replicated_leader_id", "Raft leader, or 0 if it is unknown."
 )
 RAFT_APPLIED: Final = _METADATA.gauge(
-    "restate_metadata_server_replicated_applied_lsn", "Last applied index."
+    "restate_metadata_server_replicated_applied_lsn", "Last applied index in the Raft log."
 )
 RAFT_COMMITTED: Final = _METADATA.gauge(
-    "restate_metadata_server_replicated_committed_lsn", "Last committed index."
+    "restate_metadata_server_replicated_committed_lsn", "Last committed index in the Raft log."
 )
 RAFT_FIRST: Final = _METADATA.gauge(
     "restate_metadata_server_replicated_first_index", "First index in the Raft log."

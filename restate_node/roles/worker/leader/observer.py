@@ -6,7 +6,7 @@ from restate_node.protocol.partition.effects import InvocationEnded
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.spans import InvocationSpans
-from restate_node.types.execution.incidents import Incident
+from restate_node.types.execution.incidents import CLIENT_ERROR, Incident
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.execution.progress import RunEnd, Suspended
 from restate_node.types.ids import PartitionId
@@ -33,6 +33,8 @@ class InvocationObserver:
         # Prometheus sees no increase in the first value of a series, so these begin with 0.
         self._counts[metrics.OUTBOX_MESSAGES, partition] += 0
         self._counts[metrics.INGESTION_DUPLICATES] += 0
+        for series in (self._started, self._completed, self._suspended):
+            self._counts[series] += 0
         for transient in ("true", "false"):
             self._counts[metrics.ATTEMPTS, "failed", partition, transient] += 0
 
@@ -62,7 +64,11 @@ class InvocationObserver:
     def incident(self, incident: Incident) -> None:
         """An invocation has failed or is paused, and no operator has asked for that."""
         service = self._meters.service(incident.service)
-        self._counts[metrics.INCIDENTS, service, incident.status] += 1
+        details = ()
+        if incident.status == "failed" and 400 <= incident.code < 500:
+            _, handler = self._meters.handler(incident.service, incident.target.rpartition("/")[2])
+            details = CLIENT_ERROR, handler
+        self._counts[metrics.INCIDENTS, service, incident.status, *details] += 1
         self._incidents.add(incident, self._clock.unix_ms())
 
     def ended(self, effect: InvocationEnded) -> None:

@@ -84,8 +84,6 @@ class ServicePool:
         self._closed = False
         self._silence_check: asyncio.TimerHandle | None = None
         self._counts = (meters or Meters()).counts
-        for metric in (metrics.CONNECTIONS_CLOSED, metrics.CONNECTIONS_FAILED):
-            self._counts[metric] += 0  # dashboards subtract, which needs the series
 
     @property
     def is_unused(self) -> bool:
