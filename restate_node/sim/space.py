@@ -9,6 +9,7 @@ run, and the trim delay is longer than a run.
 E1  under steady writes, no disk becomes full
 E2  disks that are full of log take new calls within a minute, and no call is lost
 E3  a trim overtakes the backup only if its bucket fails, and afterwards the backup continues
+L6  a trim passes the newest snapshot only if the bucket fails
 """
 
 from __future__ import annotations
@@ -25,7 +26,12 @@ from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.patching import Patch
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.sim.checkers import trim_below_durable
+from restate_node.sim.checkers.checker import violations
+from restate_node.sim.history.disks import DiskFilled, RepositoryFailed
+from restate_node.sim.history.events import DurabilityRule
 from restate_node.sim.history.timeline import Sink
+from restate_node.sim.probes.cluster import Probes
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.harness import HarnessRun
 from restate_node.sim.restoring.site import URL, NodeDied, SiteOptions, until
@@ -81,13 +87,16 @@ class _SpaceRun(HarnessRun):
         self.recovery_seconds = inf
         scenario = Scenario(snapshots=policy, trim_delay_ms=HOUR_MS, replacement_delay_ms=None)
         self._options = SiteOptions(HOSTS, 2, backup, scenario)
+        self._recorder.add(DurabilityRule(0.0, "balanced" if policy else "replica-set-only", 2))
 
     def patches(self) -> Sequence[Patch]:
-        return PACE.patches()
+        return [*PACE.patches(), *Probes(self._recorder, ()).trim_patches()]
 
     async def play(self) -> None:
         site = self._site = self.site(self._options)
-        for volume in map(site.world.volume, HOSTS):
+        for host in HOSTS:
+            self._recorder.add(DiskFilled(self.loop.time(), host))
+            volume = site.world.volume(host)
             volume.options = replace(volume.options, size_bytes=DISK_BYTES)
             volume.capacity_bytes = DISK_BYTES
         bank = Bank(site, self.loop.streams.stream("bank"), self.findings)
@@ -99,6 +108,8 @@ class _SpaceRun(HarnessRun):
         bucket = site.world.bucket
         bucket.quirks = replace(bucket.quirks, link_bytes_per_second=LINK_BYTES_PER_SECOND)
         bucket.outage = self._bucket_fails
+        if self._bucket_fails:
+            self._recorder.add(RepositoryFailed(self.loop.time()))
         await self._fill()
         busy.cancel()
         await self._recover(bank)
@@ -109,6 +120,7 @@ class _SpaceRun(HarnessRun):
         self.findings += [f"E2 violated: {text.partition(': ')[2]}" for text in wrong]
         if self._has_backup:
             await self._check_backup()
+        self.findings += map(str, violations([trim_below_durable.CHECKER], self._recorder.history))
 
     def _full(self) -> list[str]:
         return [life.host for life in self._site.world.lives if not life.node.disk_watch.has_room]

@@ -40,6 +40,8 @@ class Database:
         (70_000, Database(300_000), 1),
         (70_000, Database(300_000, is_busy=True), 5),
         (70_000, Database(10_000, is_busy=True), 0),
+        (70_000, Database(300_000, deleted_share_max=0.05), 0),
+        (10_000, Database(300_000, deleted_share_max=0.05), 1),
         (10_000, Database(300_000), 1),
         (10_000, Database(300_000, failures=1), 2),
         (10_000, Database(300_000, is_busy=True), 33),

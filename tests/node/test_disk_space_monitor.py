@@ -10,7 +10,9 @@ from restate_node.node.disk_space_monitor import POLL_S, RESERVED_FILE, DiskSpac
 from restate_node.protocol.disk_space import reserve_bytes
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
+from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 
@@ -100,6 +102,27 @@ def test_a_node_survives_a_full_disk() -> None:
         volume.capacity_bytes = None
         await until(lambda: world.leads("node-1") == 2 and node.disk_watch.has_room)
         assert not world.causes and not world.errors
+
+    run(scenario)
+
+
+def test_a_log_that_fills_the_disk_is_trimmed_early() -> None:
+    """Goal: the node asks for a trim, and the leader skips the delay. How: writes that replace
+    each other, and then a disk with less room than their log takes.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1", default_num_partitions=1)
+        await world.ready("node-1")
+        parts, volume = world.nodes["node-1"].parts, world.volume("node-1")
+        write = PatchState(PartitionId(0), "Service", "key", {"value": bytes(10_000)})
+        for _ in range(15):
+            await world.run("node-1", parts.calls.call(0, lambda _: write, ProposeReply))
+        await asyncio.sleep(40)
+        assert await world.run("node-1", parts.log.bifrost.trim_point(LogId(0))) == 0
+        volume.capacity_bytes = volume.used_bytes + 80_000
+        await asyncio.sleep(20)
+        assert await world.run("node-1", parts.log.bifrost.trim_point(LogId(0))) >= 15
 
     run(scenario)
 

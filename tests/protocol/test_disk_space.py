@@ -8,6 +8,7 @@ from restate_node.protocol.disk_space import (
     RESERVE_BYTES_MAX,
     crowds_disk,
     disks_blocking_partition,
+    is_short,
     reserve_bytes,
     room_needed,
 )
@@ -85,3 +86,11 @@ def test_stores_crowd_a_disk_if_they_exceed_its_room(
     """Goal: logs are trimmed early only if that matters. How: a table for a disk of 100 GiB."""
     gib = 1024**3
     assert crowds_disk(int(store_gib * gib), int(room_gib * gib), 100 * gib) == crowds
+
+
+@pytest.mark.parametrize(
+    ("disk_bytes", "enough_bytes"), [(1000, 200), (50 * GIB, 5 * GIB), (1000 * GIB, 10 * GIB)]
+)
+def test_when_a_disk_is_short(disk_bytes: int, enough_bytes: int) -> None:
+    """Goal: below four reserves, a tenth, or 10 GiB. How: both sides of each limit."""
+    assert is_short(enough_bytes - 1, disk_bytes) and not is_short(enough_bytes, disk_bytes)

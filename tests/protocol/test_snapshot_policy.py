@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.snapshot_policy import NewestSnapshot, SnapshotPolicy, is_due
+from restate_node.protocol.snapshot_policy import (
+    NewestSnapshot,
+    SnapshotPolicy,
+    allows_trim,
+    is_due,
+)
 from restate_node.types.log.offsets import Lsn
 
 NEVER = SnapshotPolicy(None, None)
@@ -42,3 +47,23 @@ def test_all_configured_conditions_must_hold(
     """
     known = None if newest is None else NewestSnapshot(Lsn(newest), 5000)
     assert is_due(policy, Lsn(applied), known, now_ms=5000 + age_ms, jitter=0.5) is due
+
+
+@pytest.mark.parametrize(
+    ("applied", "newest", "trim_point", "age_ms", "allows"),
+    [
+        (1, None, 0, 0, False),
+        (2, None, 0, 0, True),
+        (22, 20, 19, 10_001, True),
+        (22, 20, 19, -10_001, True),
+        (22, 20, 19, 10_000, False),
+        (21, 20, 19, 10_001, False),
+        (22, 20, 18, 10_001, False),
+    ],
+)
+def test_snapshots_for_a_trim(
+    applied: Lsn, newest: Lsn | None, trim_point: Lsn, age_ms: int, allows: bool
+) -> None:
+    """Goal: only with new records, after a trim to the newest one, and not often. How: a table."""
+    snapshot = None if newest is None else NewestSnapshot(newest, 50_000)
+    assert allows_trim(applied, snapshot, trim_point, now_ms=50_000 + age_ms) == allows

@@ -86,6 +86,35 @@ def durable_point(
             assert_never(mode)
 
 
+class ArchiveState(NamedTuple):
+    """The snapshots of one partition in the repository."""
+
+    oldest: Lsn | None
+    newest: Lsn | None
+    fails: bool
+    """The last attempt to read or to publish a snapshot has failed."""
+
+
+def trim_limit(
+    mode: DurabilityMode,
+    mode_without_repository: DurabilityMode,
+    archive: ArchiveState,
+    replicas: Sequence[Lsn | None],
+    *,
+    lacks_space: bool,
+) -> Lsn | None:
+    """The durable point, with the two exceptions for logs that are about to fill a disk.
+
+    The newest snapshot then counts as archived, not the oldest. If the repository fails as well,
+    the log may be trimmed as far as in a cluster without a repository.
+    """
+    if not lacks_space:
+        return durable_point(mode, archive.oldest, replicas)
+    modes = (mode, mode_without_repository) if archive.fails else (mode,)
+    points = (durable_point(one, archive.newest, replicas) for one in modes)
+    return max(filter(None, points), default=None)
+
+
 def is_worth_proposing(point: Lsn | None, recorded: Lsn | None) -> bool:
     """Whether a point is far enough above the last one in the log."""
     return point is not None and point >= (recorded or 0) + ADVANCE_MIN

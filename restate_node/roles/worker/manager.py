@@ -160,6 +160,11 @@ class PartitionManager:
         stores = {number: running.processor.store for number, running in self._running.items()}
         return {number: store for number, store in stores.items() if store is not None}
 
+    def is_assigned(self, number: PartitionId) -> bool:
+        """Whether the controller's last order makes this node a replica of the partition."""
+        order = self._orders.get(number)
+        return order is not None and self._context.me.id in order.metadata.replicas
+
     def processor(self, number: PartitionId) -> PartitionProcessor:
         """The processor of a partition. Raises RpcFailure."""
         running = self._running.get(number)
@@ -311,7 +316,7 @@ class PartitionManager:
         order = self._orders.get(number)
         if order is None:
             return
-        wanted = self._context.me.id in order.metadata.replicas
+        wanted = self.is_assigned(number)
         running = self._running.get(number)
         partition = self._table.value.partitions.get(number)
         if running is not None and not running.is_stopping:

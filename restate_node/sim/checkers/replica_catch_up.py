@@ -19,8 +19,8 @@ CAUGHT_UP_SECONDS_MAX = 20.0
 
 
 def find(history: History) -> Iterator[str]:
-    """After the healing, each living replica must once have applied its whole log, unless its
-    node has stopped the replica before, as after a move of the partition.
+    """After the healing, each living replica must once have applied its whole log, unless the
+    controller has withdrawn the replica before, as after a move of the partition.
     """
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:
@@ -37,7 +37,7 @@ def find(history: History) -> Iterator[str]:
             reached.add(replica)
     for stop in history.of(ReplicaStopped):
         last = newest.get(replica := (stop.partition, stop.node))
-        if last is not None and last.at <= stop.at <= deadline:
+        if stop.is_withdrawn and last is not None and last.at <= stop.at <= deadline:
             del newest[replica]
     for replica in sorted(newest.keys() - reached):
         last = newest[replica]

@@ -6,8 +6,9 @@
     snapshot-and-replica-set    both
     balanced                    the snapshots, and the disk of one replica
 
-Once a disk has lacked space, the newest snapshot suffices. In the mode `balanced`, which is the
-default with a repository, the rule of `replica-set-only` then suffices, too.
+While a disk lacks space, the newest snapshot suffices. If the repository fails at the same time,
+the rule of `replica-set-only` also suffices for `balanced`, the default mode with a repository.
+Each exception lasts until the leaders can know that its cause has ended.
 
 An operator may have reduced the number of replicas. This checker does not know when a partition
 gets another replica later, so it uses the smallest number that was ever configured.
@@ -27,7 +28,7 @@ from restate_node.sim.history.cluster import (
     SnapshotTrimRequested,
     TrimRequested,
 )
-from restate_node.sim.history.disks import DiskFilled
+from restate_node.sim.history.disks import DiskFilled, RepositoryFailed
 from restate_node.sim.history.events import (
     DurabilityRule,
     History,
@@ -39,6 +40,10 @@ from restate_node.sim.history.events import (
 PARTITION_LOGS_MAX = 100
 """The log of a partition has the partition's number. Logs with higher numbers belong to clients."""
 NEED_SNAPSHOTS = ("snapshot-only", "snapshot-and-replica-set", "balanced")
+SPACE_NOTICE_SECONDS = 10.0
+"""Gossip reports the free space, and a round of trims that has begun ends."""
+REPOSITORY_NOTICE_SECONDS = 40.0
+"""A leader reads a failing repository again after 30 s."""
 
 
 class DurableState:
@@ -47,7 +52,8 @@ class DurableState:
     def __init__(self) -> None:
         self.mode = ""
         self.replicas = 1
-        self.has_lacked_space = False
+        self.lacks_space_until = 0.0
+        self.repository_fails_until = 0.0
         self.archived: dict[int, int] = {}
         self.newest: dict[int, int] = {}
         self.ordered: dict[int, int] = {}
@@ -66,9 +72,9 @@ class DurableState:
         lsns = sorted(self._flushed.get(partition, {}).values(), reverse=True)
         return lsns[hosts - 1] if len(lsns) >= hosts else 0
 
-    def durable(self, partition: int) -> int:
+    def durable(self, partition: int, *, lacks_space: bool) -> int:
         """The durable point of the mode."""
-        archived = (self.newest if self.has_lacked_space else self.archived).get(partition, 0)
+        archived = (self.newest if lacks_space else self.archived).get(partition, 0)
         match self.mode:
             case "snapshot-only":
                 return archived
@@ -91,7 +97,11 @@ def find(history: History) -> Iterator[str]:
             case ReplicationRequested():
                 facts.replicas = min(facts.replicas, event.copies)
             case DiskFilled():
-                facts.has_lacked_space = True
+                end = event.at + event.seconds + SPACE_NOTICE_SECONDS
+                facts.lacks_space_until = max(end, facts.lacks_space_until)
+            case RepositoryFailed():
+                end = event.at + event.seconds + REPOSITORY_NOTICE_SECONDS
+                facts.repository_fails_until = max(end, facts.repository_fails_until)
             case StoreFlushed():
                 facts.flush(event)
             case TrimRequested():
@@ -112,10 +122,12 @@ def find(history: History) -> Iterator[str]:
 def _too_far(facts: DurableState, trim: TrimStarted) -> Iterator[str]:
     if trim.lsn <= facts.ordered.get(trim.log, 0):
         return
-    durable = facts.durable(trim.log)
+    lacks_space = trim.at < facts.lacks_space_until
+    durable = facts.durable(trim.log, lacks_space=lacks_space)
     if trim.log in facts.trims_with_snapshots:
         durable = max(durable, facts.newest.get(trim.log, 0))
-    may_skip_snapshots = facts.has_lacked_space and facts.mode == "balanced"
+    repository_fails = trim.at < facts.repository_fails_until
+    may_skip_snapshots = lacks_space and repository_fails and facts.mode == "balanced"
     if may_skip_snapshots and durable < trim.lsn <= facts.on_disks(trim.log, facts.replicas):
         return
     if trim.lsn > durable:

@@ -45,7 +45,7 @@ from restate_node.sim.faults.storage import (
     StoreLoss,
 )
 from restate_node.sim.faults.timing import ClockSkew, SlowCpu
-from restate_node.sim.history.disks import DiskFilled
+from restate_node.sim.history.disks import DiskFilled, RepositoryFailed
 from restate_node.sim.history.events import CopyCorrupted, FaultEnded, FaultStarted
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.operators.cluster_observer import working_replicas
@@ -118,9 +118,10 @@ async def _strike(fault: Fault, world: World) -> None:
             await asyncio.sleep(fault.seconds)
             world.slow_down(fault.host, 0.0)
         case ObjectStoreFailure():
+            world.recorder.add(RepositoryFailed(world.recorder.now(), fault.seconds))
             await _fail_objects(fault, world.bucket)
         case FullDisk():
-            world.recorder.add(DiskFilled(world.recorder.now(), fault.host))
+            world.recorder.add(DiskFilled(world.recorder.now(), fault.host, fault.seconds))
             await _fill_disk(fault, world.volume(fault.host))
         case BitRot():
             world.rot(fault.host)

@@ -1,14 +1,23 @@
-"""Events of a history about full disks, and a disk that fails as the only fault. See `history`."""
+"""Events of a history about full disks, a failing repository, and a failing disk. See `history`."""
 
 from __future__ import annotations
+
+from math import inf
 
 from restate_node.sim.history.events import Event
 
 
 class DiskFilled(Event, frozen=True):
-    """A disk has little space from now on, for a while."""
+    """A disk has little space from now on, for `seconds`."""
 
     host: str
+    seconds: float = inf
+
+
+class RepositoryFailed(Event, frozen=True):
+    """Snapshots cannot be published from now on, for `seconds`."""
+
+    seconds: float = inf
 
 
 class DiskFailureStarted(Event, frozen=True):

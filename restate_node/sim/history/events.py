@@ -323,6 +323,8 @@ class ReplicaStopped(Event, frozen=True):
 
     node: str
     partition: int
+    is_withdrawn: bool = False
+    """The controller has taken the node out of the partition's replica sets."""
 
     def line(self) -> Line:
         return self.node, "progress", f"partition {self.partition} stopped"

@@ -6,6 +6,7 @@ from typing import Final
 
 from restate_node.protocol.log.durability import SlowReader, TrimQueue
 from restate_node.roles.worker.backup.agent import BackupAgent
+from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.snapshots import snapshotter
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
@@ -32,6 +33,18 @@ def trim_overtakes_backup(inner: Original, agent: BackupAgent) -> int:
     return 0 if agent.context.full_disks() else inner(agent)
 
 
+@mutant(log_trimmer, "ArchiveState")
+def trim_overtakes_snapshots(inner: Original, oldest: Lsn, newest: Lsn, _: bool) -> object:
+    """On a full disk, a trim does not wait for a repository that works."""
+    return inner(oldest, newest, True)
+
+
 MUTANTS: Final = {
-    bug.name: bug for bug in (snapshots_ignore_space, full_disk_keeps_delay, trim_overtakes_backup)
+    bug.name: bug
+    for bug in (
+        snapshots_ignore_space,
+        full_disk_keeps_delay,
+        trim_overtakes_backup,
+        trim_overtakes_snapshots,
+    )
 }

@@ -32,9 +32,12 @@ from restate_node.roles.worker.replica import replay
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
+from restate_node.roles.worker.snapshots.snapshotter import Snapshotter
+from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.sim.history.cluster import StoreDeleted, StoreRequested
+from restate_node.sim.history.disks import RepositoryFailed
 from restate_node.sim.history.events import (
     CommandApplied,
     EpochStarted,
@@ -94,11 +97,18 @@ class Probes:
             around(Transaction, "put", self._put),
             around(Transaction, "clear", self._clear),
             around(PartitionStore, "commit", self._commit),
-            around(PartitionStore, "flush", self._flush),
-            around(Bootstrap, "opened", self._opened),
             around(Bootstrap, "_begin", self._request_store),
             around(Bootstrap, "_bridge", self._request_store),
             around(StoreCleanup, "delete", self._delete),
+            *self.trim_patches(),
+        ]
+
+    def trim_patches(self) -> list[Patch]:
+        """Only the probes that the checker of trims needs."""
+        return [
+            around(PartitionStore, "flush", self._flush),
+            around(Bootstrap, "opened", self._opened),
+            around(Snapshotter, "_publish", self._publish),
             around(Bifrost, "trim", self._trim),
         ]
 
@@ -179,6 +189,13 @@ class Probes:
         self._recorder.add(StoreDeleted(*self._here(), partition))
         await inner(cleanup, partition)
 
+    async def _publish(self, inner: Original, snapshotter: Snapshotter) -> object:
+        try:
+            return await inner(snapshotter)
+        except StoreError:  # The leader's disk cannot export, so the repository gets no snapshot.
+            self._recorder.add(RepositoryFailed(self._recorder.now(), seconds=0.0))
+            raise
+
     async def _trim(self, inner: Original, bifrost: Bifrost, log: LogId, trim_point: Lsn) -> Lsn:
         self._recorder.add(TrimStarted(*self._here(), log, trim_point))
         return await inner(bifrost, log, trim_point)
@@ -206,7 +223,7 @@ def _digest(entry: Entry) -> str:
 def dump_state(recorder: Recorder, who: str, store: PartitionStore) -> None:
     """Record the state that clients have patched in a store."""
     rows = tuple(
-        (entry.owner.key, entry.value.decode())
+        (entry.owner.key, entry.value.decode(errors="backslashreplace"))
         for entry in tables.all_state(store)
         if entry.owner.service == SERVICE
     )

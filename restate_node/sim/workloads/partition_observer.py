@@ -10,6 +10,7 @@ from typing import Final
 from restate_node.sim.history.events import LeaderObserved, ReplicaProgress, ReplicaStopped
 from restate_node.sim.workloads.workload import WorkloadContext
 from restate_node.sim.world import NodeIncarnation
+from restate_node.types.ids import PartitionId
 from restate_node.types.messages.processors import ProcessorStatus, RunMode
 
 POLL_SECONDS: Final = 0.1
@@ -21,13 +22,13 @@ async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     Unchanged values are recorded repeatedly, so that checkers can see a standstill.
     """
     del stage
-    last: dict[int, tuple[object, ...]] = {}
+    last: dict[PartitionId, tuple[object, ...]] = {}
     worker = life.node.partitions
     while worker is not None:
         statuses = worker.statuses()
         for partition in sorted(last.keys() - {status.partition for status in statuses}):
             del last[partition]
-            life.record(ReplicaStopped, partition)
+            life.record(ReplicaStopped, partition, not worker.is_assigned(partition))
         for status in statuses:
             interval = int(life.recorder.now() / REPEAT_SECONDS)
             seen = (interval, status.effective_mode, status.observed_epoch, status.applied_lsn)

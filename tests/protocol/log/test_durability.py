@@ -6,11 +6,13 @@ import pytest
 
 from restate_node.protocol.log.durability import (
     POINTS_MAX,
+    ArchiveState,
     SlowReader,
     TrimQueue,
     durable_point,
     is_worth_proposing,
     mode_of,
+    trim_limit,
 )
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.options.choices import DurabilityMode as Mode
@@ -130,3 +132,33 @@ def test_a_trim_waits_for_slow_readers(now_ms, readers, expected) -> None:
     queue.note(Lsn(10), 0)
     queue.note(Lsn(20), 0)
     assert queue.due(now_ms, 100, None, [SlowReader(*one) for one in readers]) == expected
+
+
+@pytest.mark.parametrize(
+    ("lacks_space", "fails", "without_repository", "replicas", "limit"),
+    [
+        (False, False, Mode.REPLICA_SET_ONLY, (7, 9), 3),
+        (False, True, Mode.REPLICA_SET_ONLY, (7, 9), 3),
+        (True, False, Mode.REPLICA_SET_ONLY, (7, 9), 5),
+        (True, True, Mode.REPLICA_SET_ONLY, (7, 9), 7),
+        (True, True, Mode.REPLICA_SET_ONLY, (4, 9), 5),
+        (True, True, Mode.REPLICA_SET_ONLY, (None, 9), 5),
+        (True, True, Mode.REPLICA_SET_ONLY, (None, None), None),
+        (True, True, Mode.BALANCED, (7, 9), 5),
+    ],
+)
+def test_exceptions_for_a_full_disk(
+    lacks_space: bool,
+    fails: bool,
+    without_repository: Mode,
+    replicas: tuple[Lsn | None, ...],
+    limit: int | None,
+) -> None:
+    """Goal: a trim passes the snapshots only if space and repository both fail. How: snapshots at
+    LSNs 3 and 5.
+    """
+    archive = ArchiveState(Lsn(3), Lsn(5), fails)
+    assert (
+        trim_limit(Mode.BALANCED, without_repository, archive, replicas, lacks_space=lacks_space)
+        == limit
+    )

@@ -24,6 +24,7 @@ from restate_node.sim.history.cluster import (
     TimingFaultsStarted,
     TrimRequested,
 )
+from restate_node.sim.history.disks import DiskFilled, RepositoryFailed
 from restate_node.sim.history.events import (
     AppendStarted,
     ChainObserved,
@@ -63,6 +64,16 @@ def flushed(lsn: int, node: str = "n1#1") -> Event:
 
 def trim(lsn: int, log: int = 0) -> Event:
     return TrimStarted(3.0, "n1#1", log, lsn)
+
+
+FULL, ONCE_FULL = DiskFilled(2.0, "n3", 100.0), DiskFilled(2.0, "n3", 5.0)
+OUTAGE, PAST_OUTAGE = RepositoryFailed(2.0, 100.0), RepositoryFailed(2.0, 5.0)
+
+
+def late_trim(lsn: int, *faults: Event, mode: str = "balanced") -> list[Event]:
+    """After a minute. The snapshots reach LSNs 3 and 5, and the disks of the replicas 7 and 9."""
+    stored = [flushed(9), flushed(7, "n2#1"), kept(5, 3)]
+    return [rule(mode), *stored, *faults, TrimStarted(60.0, "n1#1", 0, lsn)]
 
 
 def record(
@@ -159,6 +170,8 @@ GOOD: dict[str, list[list[Event]]] = {
         [rule("snapshot-only"), SnapshotTrimRequested(1.0, 0), kept(8, 5), trim(8)],
         [rule("none"), trim(50, log=900)],
         [rule("balanced"), flushed(9), kept(8), trim(8), kept(9, 8, at=4.0)],
+        late_trim(5, FULL, ONCE_FULL),
+        late_trim(7, FULL, OUTAGE),
     ],
     "L7": [
         [AppendStarted(1.0, "n1#1", 900, b"a"), CopyCorrupted(2.0, "n3", "data"), read(b"a")],
@@ -267,6 +280,12 @@ BAD: dict[str, list[list[Event]]] = {
         [rule("none"), kept(9), flushed(9), trim(1)],
         [rule("none"), TrimRequested(2.0, 0, 9), trim(10)],
         [rule("balanced"), flushed(9), kept(8), trim(8), kept(7, at=4.0)],
+        late_trim(5, ONCE_FULL),
+        late_trim(7, FULL),
+        late_trim(7, FULL, PAST_OUTAGE),
+        late_trim(7, ONCE_FULL, OUTAGE),
+        late_trim(8, FULL, OUTAGE),
+        late_trim(7, FULL, OUTAGE, mode="snapshot-only"),
     ],
     "L7": [
         [AppendStarted(1.0, "n1#1", 900, b"a"), CopyCorrupted(2.0, "n3", "data"), read(b"b")],

@@ -184,7 +184,7 @@ GOOD: dict[str, list[list[Event]]] = {
         [
             FaultsHealed(10.0),
             progress(12.0, 4, 9),
-            ReplicaStopped(13.0, "n1#1", 0),
+            ReplicaStopped(13.0, "n1#1", 0, is_withdrawn=True),
             ObservationEnded(40.0),
         ],
     ],
@@ -271,7 +271,13 @@ BAD: dict[str, list[list[Event]]] = {
         [FaultsHealed(10.0), progress(12.0, 0, 0), progress(29.0, 0, 0), ObservationEnded(40.0)],
         [
             FaultsHealed(10.0),
-            ReplicaStopped(11.0, "n1#1", 0),
+            progress(12.0, 4, 9),
+            ReplicaStopped(13.0, "n1#1", 0, is_withdrawn=False),
+            ObservationEnded(40.0),
+        ],
+        [
+            FaultsHealed(10.0),
+            ReplicaStopped(11.0, "n1#1", 0, is_withdrawn=True),
             progress(12.0, 4, 9),
             ObservationEnded(40.0),
         ],

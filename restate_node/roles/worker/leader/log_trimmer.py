@@ -14,9 +14,8 @@ needs snapshots and there is no repository, nothing is trimmed; a warning says w
 For a limited time, a point also waits for the upload of its records to the backup. Unless disks
 lack space, it waits for replicas that are down or behind: they would need a whole snapshot.
 
-While the logs are about to fill a disk, both steps run every second, and there is no delay. The
-newest snapshot then counts as archived, not the oldest. If the repository fails as well, the
-default mode also allows what it would allow in a cluster without one.
+While the logs are about to fill a disk, both steps run every second, and there is no delay.
+`trim_limit` then allows more, too.
 
 Drives `protocol.log.durability`; `run` is one task per worker node. It writes nothing while nothing
 is new.
@@ -25,7 +24,7 @@ is new.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import Final
 
@@ -35,11 +34,12 @@ import structlog
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.durability import (
     NEEDS_ARCHIVE,
+    ArchiveState,
     SlowReader,
     TrimQueue,
-    durable_point,
     is_worth_proposing,
     mode_of,
+    trim_limit,
 )
 from restate_node.roles.worker.context import BackupGuard, PeerClient, WorkerContext
 from restate_node.types.data_format import Feature
@@ -133,10 +133,20 @@ class LogTrimmer:
 
     # ------------------------------------------------------------ inside
 
-    def _mode(self, epoch: EpochMetadata, led: LeaderPartition | None = None) -> DurabilityMode:
+    def _limit(
+        self, led: LeaderPartition, epoch: EpochMetadata, replicas: Sequence[Lsn | None]
+    ) -> Lsn | None:
+        return trim_limit(
+            self._mode(epoch),
+            self._mode(epoch, without_repository=True),
+            ArchiveState(led.archived, led.newest_snapshot, led.repository_fails),
+            replicas,
+            lacks_space=self._context.needs_trim(),
+        )
+
+    def _mode(self, epoch: EpochMetadata, *, without_repository: bool = False) -> DurabilityMode:
         context = self._context
-        cannot_wait = led is not None and led.repository_fails and context.needs_trim()
-        lacks_repository = context.snapshots is None or cannot_wait
+        lacks_repository = context.snapshots is None or without_repository
         return mode_of(
             context.options.durability_mode,
             replicas=len(epoch.replicas),
@@ -158,14 +168,11 @@ class LogTrimmer:
         return not all(one.replication.survives_as_much_as(of_log) for one in sets)
 
     def _may_have_point(self, led: LeaderPartition, epoch: EpochMetadata) -> bool:
-        mode = self._mode(epoch, led)
-        if mode is DurabilityMode.NONE:
-            return False
-        if mode not in NEEDS_ARCHIVE:
-            return True
-        if self._context.snapshots is None and epoch.next is None:
+        """Whether the log could be trimmed at all, once its replicas have flushed records."""
+        mode = self._mode(epoch)
+        if mode in NEEDS_ARCHIVE and self._context.snapshots is None and epoch.next is None:
             self._warn(mode)
-        return led.archived is not None
+        return self._limit(led, epoch, [Lsn(1)]) is not None
 
     def _lack(self, mode: DurabilityMode) -> str:
         """Why the replicas alone do not allow a trim."""
@@ -196,10 +203,7 @@ class LogTrimmer:
                 one.durable,
                 *(None if status is None else status.durable_lsn for status in others),
             ]
-            archived = one.newest_snapshot if self._context.needs_trim() else one.archived
-            modes = self._mode(epoch), self._mode(epoch, one)
-            allowed = (durable_point(mode, archived, known) for mode in modes)
-            point = max(filter(None, allowed), default=None)
+            point = self._limit(one, epoch, known)
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
             if point is not None and not any(status and status.transfer for status in others):

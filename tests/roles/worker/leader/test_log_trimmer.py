@@ -9,10 +9,11 @@ import pytest
 import structlog
 
 from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
+from restate_node.roles.worker.snapshots import snapshotter
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
-from tests.roles.worker.worker_world import Worker, World, run
+from tests.roles.worker.worker_world import MemoryLogs, Worker, World, run
 
 DELAY_MS = 60_000
 
@@ -155,6 +156,56 @@ def test_a_snapshot_still_counts_while_the_repository_fails(
         assert world.log.trimmed == snapshot.min_applied_lsn
 
     monkeypatch.setattr(LogTrimmer, "_why_not_from_peers", lambda _: None)  # There is no fabric.
+    run(main, options=options(None))
+
+
+@pytest.mark.parametrize(("needs_trim", "outage"), [(True, True), (True, False), (False, True)])
+def test_when_a_trim_passes_the_snapshots(
+    needs_trim: bool, outage: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: only if a disk fills while the repository fails. How: records after the snapshot, and
+    no further snapshot.
+    """
+
+    async def main(world: World) -> None:
+        bucket = world.add_bucket()
+        one, _ = await world.add_workers(2)
+        await world.elect(one)
+        snapshot = await one.snapshot()
+        await write(one, 10)
+        one.needs_trim, bucket.outage = needs_trim, outage
+        await asyncio.sleep(200)
+        assert (world.log.trimmed > snapshot.min_applied_lsn) == (needs_trim and outage)
+
+    monkeypatch.setattr(LogTrimmer, "_why_not_from_peers", lambda _: None)  # There is no fabric.
+    monkeypatch.setattr(snapshotter, "allows_trim", lambda *_, **__: False)
+    run(main, options=options(None))
+
+
+def test_a_deposed_leader_takes_no_snapshot_for_a_trim(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: only a leader exports. How: it loses the lead while it asks for the trim point."""
+
+    async def main(world: World) -> None:
+        bucket = world.add_bucket()
+        one, two = await world.add_workers(2)
+        await world.elect(one)
+        await write(one, 10)
+        asked, deposed = asyncio.Event(), asyncio.Event()
+
+        async def trim_point(*_: object) -> int:
+            asked.set()
+            await deposed.wait()
+            return 0
+
+        monkeypatch.setattr(MemoryLogs, "trim_point", trim_point)
+        one.needs_trim = True
+        await asked.wait()
+        await world.elect(two)
+        await world.caught_up(one, two)
+        deposed.set()
+        await asyncio.sleep(30)
+        assert not bucket.objects
+
     run(main, options=options(None))
 
 
