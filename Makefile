@@ -112,7 +112,7 @@ types: $(VENV)/installed-dev ## pyright, strict
 protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 	$(BIN)/python protos/generate.py
 
-config: $(VENV)/installed ## write the example file and the generated pages of the manual again
+config: $(VENV)/installed ## write the example file, its schema and the generated pages of the manual again
 	$(BIN)/python -m restate_node.node.config.files
 	$(BIN)/python docs/generate.py
 	$(BIN)/python docs/dashboard.py

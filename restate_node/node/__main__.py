@@ -49,7 +49,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             stored_name=stored_name,
         )
     except ConfigError as error:
-        _fail(str(error))
+        for line in error.lines:
+            _fail(line)
         return EXIT_USAGE if isinstance(error, CommandLineError) else EXIT_FAILED
     if loaded.output is not None:
         save_documents_as_utf8()

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.config.sources import merged
 from restate_node.node.serving.control_endpoints import METHODS_MODULE
 
 
@@ -40,13 +39,16 @@ def test_a_node_starts_without_its_late_parts() -> None:
     )
 
 
-def test_sources_without_a_common_key_need_no_merge() -> None:
-    """Goal: pydantic-settings would give the same. How: repeat one key, so that it merges."""
-    file = {"roles": ["worker"], "admin.bind-port": 1, "unknown": 2}
-    variables, flags = {"cluster-name": "a", "members": "auto"}, {"node-name": ""}
-    plain = merged(file, variables, flags)
-    assert list(plain.items()) == list(merged(file | flags, variables, flags).items())
-    assert len(plain) == 5
+@pytest.mark.medium
+def test_only_a_configuration_needs_pydantic() -> None:
+    """Goal: help, versions and further members do not pay for it. How: a new interpreter."""
+    assert holds(
+        "from restate_node.__main__ import main; from restate_node.ctl.__main__ import run; "
+        "import restate_node.node.members.child_process; "
+        "main(['--help']); main(['--version']); assert 'pydantic' not in sys.modules; "
+        "run(['status', '--help']); assert 'pydantic_settings' not in sys.modules; "
+        "main(['--dump-config']); assert 'pydantic_settings' in sys.modules"
+    )
 
 
 def test_lazy_methods_behave_like_compiled_ones() -> None:

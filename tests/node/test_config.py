@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
+import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from jsonschema import Draft202012Validator
 
 from restate_node.node.config.files import example_files
 from restate_node.node.config.keys import known_keys
@@ -20,7 +23,7 @@ from restate_node.node.config.sources import read_text
 from restate_node.node.config.unused_keys import UNUSED
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
-from restate_node.types.options.choices import DurabilityMode, ListenMode, LogProvider
+from restate_node.types.options.choices import DurabilityMode, ListenMode, LogFormat, LogProvider
 from restate_node.types.options.settings import walk
 
 CONFIG_DIRECTORY = Path(__file__).parents[2] / "config"
@@ -242,6 +245,13 @@ def test_foreign_variables_are_left_alone() -> None:
         ('[networking]\nmessage-size-limit = "big"', ["networking.message-size-limit", "32MiB"]),
         ('[bifrost]\ndefault-provider = "x"', ["bifrost.default-provider", "replicated"]),
         ('[worker]\ndurability-mode = "x"', ["worker.durability-mode", "balanced"]),
+        ("default-num-partitions = 65536", ["default-num-partitions", "at most 65535"]),
+        ('gossip-tick-interval = "0s"', ["gossip-tick-interval", 'at least "1ms"']),
+        ('members = "all"', ["members", 'whole number, or "auto"']),
+        ('listen-mode = "UNIX"', ["listen-mode", "write all"]),
+        ('worker.snapshots.destination = "ftp://x"', ["snapshots.destination", "s3://bucket"]),
+        ('default-on-failure = "Alerts"', ["default-on-failure", "write Service/handler"]),
+        ('bind-ip = "http://a/"', ["bind-ip", "without scheme or port"]),
         ("bifrost = 3", ["bifrost", "[bifrost]"]),
         ("[admin]\nbind-port = 5122", ["bind-port", "admin.bind-port", "5122"]),
         ("a = 1\nb =\n", ["node.toml", "line 2"]),
@@ -316,6 +326,17 @@ def test_addresses_follow_from_each_other() -> None:
         ("roles", '["admin", "worker", "admin"]', (Role.ADMIN, Role.WORKER)),
         ("default-replication", "{zone = 2}", ReplicationProperty.parse("{zone: 2}")),
         ("cluster-name", '""', ""),
+        ("cluster-name", "2024", "2024"),
+        ("log-format", '"JSON"', LogFormat.JSON),
+        ("roles", '["Admin", "ADMIN"]', (Role.ADMIN,)),
+        ("huge-pages", '" FALSE "', False),
+        ("bind-port", '" 07 "', 7),
+        ("default-retry-policy.exponentiation-factor", '"0.5"', 0.5),
+        (
+            "metadata-client.backoff-policy",
+            '{type = "none", max-attempts = 0}',
+            (100, 1.1, 1, 1000),
+        ),
         ("bifrost.default-provider", '"local"', LogProvider.REPLICATED),
         ("bifrost.default-provider", '"in-memory"', LogProvider.REPLICATED),
         ("location", '"eu."', NodeLocation.parse("eu")),
@@ -401,11 +422,55 @@ def test_a_dump_hides_secrets() -> None:
     assert plain is not None and 'http-proxy = "http://b/"' in plain
 
 
-def test_errors_do_not_tell_secrets() -> None:
-    """Goal: the log of a failed start can be shown. How: a secret of the wrong type."""
+@pytest.mark.parametrize(
+    ("text", "argv"),
+    [
+        ('worker.snapshots.aws-secret-access-key = ["hush"]', []),
+        ('cluster-secret = "hush"', []),
+        ('tracing-headers = {"Bearer hush" = ""}', []),
+        ('advertised-address = "ftp://me:hush@host"', []),
+        ('backup.destination = "s3://bucket?key=hush"', []),
+        ('backup.destination = {url = "s3://bucket", key = "hush"}', []),
+        ("", ["--cluster-secret", "hush"]),
+        ("", ["--cluster-secret=hush"]),
+    ],
+)
+def test_errors_do_not_tell_secrets(text: str, argv: list[str]) -> None:
+    """Goal: the log of a failed start can be shown. How: secrets in wrong forms and places."""
+    assert "hush" not in refusal(lambda: load(text, {}, *argv))
+
+
+def test_all_wrong_values_are_reported_at_once() -> None:
+    """Goal: one start shows all that must change. How: mistakes of each kind and source."""
+    text = 'cluster-secret = "short"\nlog-format = "xml"\nauth.mod = "require"'
     with pytest.raises(ConfigError) as caught:
-        load('worker.snapshots.aws-secret-access-key = ["hush"]')
-    assert "hush" not in str(caught.value)
+        load(text, {"RESTATE_ADMIN__BIND_PORT": "70000"}, "--auto-provision=maybe")
+    assert caught.value.lines == [
+        "file node.toml: unknown key 'auth.mod'; did you mean 'mode'?",
+        "file node.toml: cluster-secret = ***: use at least 16 characters",
+        "flag --auto-provision: auto-provision = 'maybe': write true or false",
+        "file node.toml: log-format = 'xml': choose from pretty, compact, json",
+        "variable RESTATE_ADMIN__BIND_PORT: admin.bind-port = '70000': must be at most 65535",
+    ]
+
+
+def test_the_schema_checks_files() -> None:
+    """Goal: an editor accepts our files, and marks mistakes. How: the validator of jsonschema."""
+    text = (CONFIG_DIRECTORY / "node.schema.json").read_text("utf-8")
+    assert text == example_files()["node.schema.json"], "run `make config`"
+    Draft202012Validator.check_schema(json.loads(text))
+    schema = Draft202012Validator(json.loads(text))
+    shipped = [path for path in CONFIG_DIRECTORY.rglob("*.toml") if "slim" not in path.parts]
+    assert len(shipped) > 10
+    for path in shipped:
+        schema.validate(tomllib.loads(path.read_text("utf-8")))
+    for wrong in (
+        "admin.bind-prot = 1",
+        "bind-port = 70000",
+        'roles = ["x"]',
+        "shutdown-timeout = 5",
+    ):
+        assert not schema.is_valid(tomllib.loads(wrong))
 
 
 def test_help_and_version_need_no_configuration() -> None:
@@ -413,6 +478,7 @@ def test_help_and_version_need_no_configuration() -> None:
     described = load_config(["--help"], {"RESTATE_CONFIG": "x"}, no_file).output
     assert described is not None
     assert "--default-num-partitions" in described and "RESTATE_CONFIG" in described
+    assert re.search(r"--bind-port PORT[^-]+\[default:\s+5122]", described)
     version = load_config(["--version"], {"RESTATE_CONFIG": "x"}, no_file).output
     assert version is not None and version.startswith("restate-node ")
 

@@ -104,10 +104,6 @@ def test_bad_sizes(raw: object) -> None:
         (ValueKind.TEXTS, "", ()),
         (ValueKind.URLS, "http://a:1,http://b:2/", ("http://a:1/", "http://b:2/")),
         (ValueKind.URL, "unix:data/fabric.sock", "unix:data/fabric.sock"),
-        (ValueKind.FLAG, "TRUE", True),
-        (ValueKind.COUNT, "7", 7),
-        (ValueKind.RATIO, "0.5", 0.5),
-        (ValueKind.RATIO, 2, 2.0),
         (ValueKind.ADDRESS, "[::1]:5122", "[::1]:5122"),
         (ValueKind.REPLICATION, "2", ReplicationProperty.parse("{node: 2}")),
         (

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from restate_node.node.config.toml_dump import toml_text
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.sim.faults.budget import QUIET, FaultBudget
 from restate_node.sim.faults.nemesis import (
@@ -27,7 +28,7 @@ from restate_node.sim.faults.storage import (
 )
 from restate_node.sim.scenario import DataLossKind, Scenario, SnapshotPolicy, choose
 from restate_node.sim.world import WorldOptions, node_options
-from restate_node.types.options.validation import validate
+from tests.node.test_config import load
 
 SEEDS = range(200)
 HOSTS = ("n1", "n2", "n3")
@@ -54,7 +55,7 @@ def test_every_scenario_is_a_valid_configuration() -> None:
     """Goal: nodes start. How: the options' own rules."""
     for seed in SEEDS:
         world = WorldOptions(HOSTS, scenario=choose(Random(seed)))
-        assert validate(node_options("n1", world)) == []
+        assert load(toml_text(node_options("n1", world))).options.node_name == "n1"
 
 
 @pytest.mark.parametrize("losses", DataLossKind)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from restate_node.node.config.toml_dump import toml_text
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
@@ -13,7 +14,7 @@ from restate_node.sim.history.events import History, NodeEnded, NodeReady, NodeS
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions, node_options
-from restate_node.types.options.validation import validate
+from tests.node.test_config import load
 
 ONE = WorldOptions(hosts=("n1",), replication=1, partitions=1)
 
@@ -67,7 +68,7 @@ def test_a_broken_disk_excuses_its_node() -> None:
 
 def test_simulated_nodes_have_valid_options() -> None:
     """Goal: simulated nodes could be deployed. How: validate their options like any others."""
-    assert validate(node_options("n1", WorldOptions())) == []
+    assert load(toml_text(node_options("n1", WorldOptions()))).options.node_name == "n1"
 
 
 def test_a_host_that_lost_its_store_says_so_and_stays_away() -> None:

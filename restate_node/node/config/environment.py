@@ -42,10 +42,9 @@ _NO_OPTIONS = frozenset(
 _NAMES = ("cluster-name", "node-name")
 _OF_KUBERNETES = re.compile(r"RESTATE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT_[0-9]+_(TCP|UDP|SCTP).*)")
 """Variables that Kubernetes sets for services whose names begin with `restate`."""
-_SPACE = re.compile(r"\s*")
 _KEY = re.compile(r'"([^"]+)"\s*=|([^\s",=\[\]{}]+)\s*=')
 _QUOTED = re.compile(r'"([^"]*)"')
-_BARE = re.compile(r"[^,\[\]{}]*")
+_PUNCTUATION = re.compile(r"[,\[\]{}]")
 
 
 def variables(environ: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:
@@ -69,50 +68,38 @@ def variables(environ: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:
 def structured(text: str) -> Any:
     """The list, table or text that a variable spells."""
     try:
-        value, end = _value(text, _after_space(text, 0))
+        value, rest = _value(text.strip())
     except (ValueError, RecursionError):
         return text.strip()
-    return value if _after_space(text, end) == len(text) else text.strip()
+    return text.strip() if rest else value
 
 
-def _value(text: str, at: int) -> tuple[Any, int]:
-    """The value that begins here, and where it ends; ValueError if it has no end."""
-    if text.startswith("[", at):
-        return _items(text, at + 1, "]", _value)
-    if text.startswith("{", at):
-        pairs, end = _items(text, at + 1, "}", _pair)
-        return dict(pairs), end
-    if quoted := _QUOTED.match(text, at):
-        return quoted[1], quoted.end()
-    bare = _BARE.match(text, at)
-    assert bare is not None
-    return bare[0].strip(), bare.end()
+def _value(text: str) -> tuple[Any, str]:
+    """The value with which the text begins, and the rest. ValueError if the value has no end."""
+    if text.startswith("["):
+        return _items(text[1:], "]", _value)
+    if text.startswith("{"):
+        pairs, rest = _items(text[1:], "}", _pair)
+        return dict(pairs), rest
+    if quoted := _QUOTED.match(text):
+        return quoted[1], text[quoted.end() :]
+    bare = _PUNCTUATION.split(text, maxsplit=1)[0]
+    return bare.strip(), text[len(bare) :]
 
 
-def _items(
-    text: str, at: int, end: str, read: Callable[[str, int], tuple[Any, int]]
-) -> tuple[list[Any], int]:
+def _items(text: str, end: str, read: Callable[[str], tuple[Any, str]]) -> tuple[list[Any], str]:
     found: list[Any] = []
-    while not text.startswith(end, at := _after_space(text, at)):
-        item, at = read(text, at)
+    while not (text := text.lstrip()).startswith(end):
+        item, text = read(text)
         found.append(item)
-        at = _after_space(text, at)
-        if text.startswith(",", at):
-            at += 1
-        elif not text.startswith(end, at):
-            raise ValueError(f"{text!r} lacks {end}")
-    return found, at + 1
+        if not text.lstrip().startswith((",", end)):
+            raise ValueError(f"{end} is missing")
+        text = text.lstrip().removeprefix(",")
+    return found, text[1:]
 
 
-def _pair(text: str, at: int) -> tuple[tuple[str, Any], int]:
-    key = _KEY.match(text, at)
-    if key is None:
-        raise ValueError(f"{text!r} is not a table")
-    value, end = _value(text, _after_space(text, key.end()))
-    return (key[1] or key[2], value), end
-
-
-def _after_space(text: str, at: int) -> int:
-    space = _SPACE.match(text, at)
-    assert space is not None
-    return space.end()
+def _pair(text: str) -> tuple[tuple[str, Any], str]:
+    if (key := _KEY.match(text)) is None:
+        raise ValueError("a key is missing")
+    value, rest = _value(text[key.end() :].lstrip())
+    return (key[1] or key[2], value), rest

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used; the text is one line that says where and what to change."""
+    """The configuration cannot be used. Each argument says where and what to change."""
+
+    @property
+    def lines(self) -> list[str]:
+        return [" ".join(str(problem).split()) for problem in self.args]
 
     def __str__(self) -> str:
-        return " ".join(super().__str__().split())
+        return "; ".join(self.lines)
 
 
 class CommandLineError(ConfigError):

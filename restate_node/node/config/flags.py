@@ -14,45 +14,26 @@ from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from restate_node.node.config.errors import CommandLineError
+from restate_node.node.config.keys import known_options
 from restate_node.node.config.restate_keys import renamed
+from restate_node.node.config.values import render
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import walk
+from restate_node.types.options.settings import Setting, ValueKind, walk
 from restate_node.version import version_line
 
-OVERRIDES = (
-    "node-name",
-    "cluster-name",
-    "roles",
-    "members",
-    "location",
-    "force-node-id",
-    "auto-provision",
-    "restore-from",
-    "restore-to-time",
-    "base-dir",
-    "listen-mode",
-    "use-random-ports",
-    "bind-ip",
-    "bind-port",
-    "bind-address",
-    "advertised-host",
-    "advertised-address",
-    "default-num-partitions",
-    "default-replication",
-    "shutdown-timeout",
-    "log-filter",
-    "log-format",
-    "log-disable-ansi-codes",
-    "tracing-endpoint",
-    "tracing-services-endpoint",
-)
-"""Keys that have a flag."""
+_GROUPS = {
+    "Node": "node-name=NAME roles=ROLE base-dir=DIRECTORY members=NUMBER location=REGION.ZONE "
+    "force-node-id=ID shutdown-timeout=DURATION",
+    "Addresses": "bind-ip=IP bind-port=PORT bind-address=IP:PORT advertised-host=HOST "
+    "advertised-address=URL listen-mode=MODE use-random-ports=BOOL",
+    "Cluster": "cluster-name=NAME auto-provision=BOOL default-num-partitions=NUMBER "
+    "default-replication=COPIES restore-from=URL restore-to-time=TIME",
+    "Logging and tracing": "log-filter=FILTER log-format=FORMAT log-disable-ansi-codes=BOOL "
+    "tracing-endpoint=URL tracing-services-endpoint=URL",
+}
+"""By the headings of `--help`, the keys that have a flag, each with the name of its value."""
 
-OF_RESTATE = (
-    "tracing-runtime-endpoint",
-    "tracing-json-path",
-    "tracing-filter",
-)
+OF_RESTATE = ("tracing-runtime-endpoint", "tracing-json-path", "tracing-filter")
 """Keys of Restate that have a flag there; see `restate_keys.py` for what becomes of them."""
 
 OLDER_NAMES = {
@@ -62,13 +43,24 @@ OLDER_NAMES = {
     "default-num-partitions": ("--bootstrap-num-partitions",),
 }
 
-_EPILOGUE = (
-    "Every key of the file can also be set by a variable: bifrost.default-provider is "
-    "RESTATE_BIFROST__DEFAULT_PROVIDER. Flags win over variables, variables over the file. "
-    "Without any of them a single node with all roles starts and founds a cluster. "
-    "While you write a service, use `restate-node dev`: see restate-node dev --help. "
-    "`restate-node worker` runs an application as a worker of a cluster."
-)
+_USES = """\
+The server of a Restate cluster: durable execution on a replicated log.
+
+Usage:
+  restate-node [OPTIONS]       Run a node; by default alone, with all roles
+  restate-node dev ...         Run a node and your service; reload at each save
+  restate-node worker ...      Run your application as a worker of a cluster
+
+Examples:
+  restate-node --config node.toml
+  restate-node dev shop:app
+  restate-node worker shop:app --connect http://localhost:9072"""
+
+_EPILOGUE = """\
+Each key of the file has a variable: admin.bind-port is RESTATE_ADMIN__BIND_PORT.
+Flags win over variables, and variables over the file.
+
+`restatectl docs options` lists all keys. `dev` and `worker` have their own --help."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,9 +85,13 @@ class _Parser(argparse.ArgumentParser):
 def parse_flags(argv: Sequence[str]) -> Flags:
     """Reads the arguments after the program's name; CommandLineError when they make no sense."""
     parser = _parser()
-    found = vars(parser.parse_args(list(argv)))
-    keys = OVERRIDES + OF_RESTATE
-    overrides = {key: found[_name(key)] for key in keys if found[_name(key)] is not None}
+    namespace, unknown = parser.parse_known_args(list(argv))
+    if unknown:  # The value of an unknown flag may be a secret.
+        parser.error(f"unrecognized arguments: {unknown[0].partition('=')[0]}")
+    found = vars(namespace)
+    overrides = {
+        key: found[key] for key in (*known_options(), *OF_RESTATE) if found.get(key) is not None
+    }
     if "roles" in overrides:
         overrides["roles"] = ",".join(overrides["roles"])
     if "force-node-id" in overrides:
@@ -124,32 +120,39 @@ def _output(parser: argparse.ArgumentParser, found: Mapping[str, Any]) -> str | 
 def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="restate-node",
-        description="One node of a Restate cluster.",
+        usage=SUPPRESS,
+        description=_USES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         epilog=_EPILOGUE,
         add_help=False,
         allow_abbrev=False,
     )
-    add = parser.add_argument
-    helps = {key: about.documentation.replace("%", "%%") for key, about, _ in walk(NodeOptions())}
+    add = parser.add_argument_group("Options").add_argument
     add("-c", "--config-file", "--config", metavar="FILE", help="TOML file [env: RESTATE_CONFIG]")
     add("--dump-config", action="store_true", help="Print the effective configuration and exit.")
     add("--show-secrets", action="store_true", help="Let --dump-config print keys and tokens.")
-    for key in OVERRIDES:
-        names = [f"--{key}", *OLDER_NAMES.get(key, ())]
-        if key == "roles":
-            add(*names, nargs="*", action="extend", metavar="ROLE", help=helps[key])
-        else:
-            add(*names, dest=_name(key), metavar="VALUE", help=helps[key])
+    add("-h", "--help", action="store_true", help="Print this and exit.")
+    add("-V", "--version", action="store_true", help="Print the version and exit.")
+    helps = {key: _help(about, default) for key, about, default in walk(NodeOptions())}
+    for heading, flags in _GROUPS.items():
+        add = parser.add_argument_group(heading).add_argument
+        for key, value in (flag.split("=") for flag in flags.split()):
+            names = f"--{key}", *OLDER_NAMES.get(key, ())
+            many: dict[str, Any] = {"nargs": "*", "action": "extend"} if key == "roles" else {}
+            add(*names, dest=key, metavar=value, help=helps[key], **many)
+    add = parser.add_argument_group("For command lines of Restate's server").add_argument
     add("--production", action="store_true", help="Found no cluster unless auto-provision is set.")
     add("--metadata-store-address", metavar="URL", help="A node to join by, if no other is given.")
     add("--metadata-migration-mode", action="store_true", help="Take only roles of metadata.")
     add("--no-logo", action="store_true", help=SUPPRESS)
     for key in OF_RESTATE:
-        add(f"--{key}", help=SUPPRESS)
-    add("-h", "--help", action="store_true", help="Print this and exit.")
-    add("-V", "--version", action="store_true", help="Print the version and exit.")
+        add(f"--{key}", dest=key, help=SUPPRESS)
     return parser
 
 
-def _name(key: str) -> str:
-    return key.replace("-", "_")
+def _help(about: Setting, default: object) -> str:
+    text = about.documentation.replace("%", "%%")
+    if about.kind is ValueKind.CHOICE:
+        text += f" [values: {', '.join(choice.value for choice in about.choices or ())}]"
+    shown = "" if default is None else render(about, default).replace('"', "").strip("[]")
+    return f"{text} [default: {shown}]" if shown else text

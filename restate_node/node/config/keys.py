@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
-from functools import cache
+from functools import cache, reduce
 from typing import Any, cast
 
 from restate_node.node.config.restate_keys import FORMER_TABLES, RENAMED
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import secrets, walk
+from restate_node.types.options.settings import Setting, secrets, walk
 
 
 def kebab(written: str) -> str:
@@ -22,9 +22,15 @@ def kebab(written: str) -> str:
 
 
 @cache
+def known_options() -> Mapping[str, Setting]:
+    """The description of each option, by its dotted key."""
+    return {key: about for key, about, _ in walk(NodeOptions())}
+
+
+@cache
 def known_keys() -> frozenset[str]:
     """The dotted keys of all options."""
-    return frozenset(key for key, _, _ in walk(NodeOptions()))
+    return frozenset(known_options())
 
 
 @cache
@@ -51,25 +57,27 @@ def leaves(tree: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any]]
             yield key, value
 
 
+def nested(values: Mapping[str, Any]) -> dict[str, Any]:
+    """The inverse of `leaves`, without the keys that are no options."""
+    tree: dict[str, Any] = {}
+    for key in known_keys().intersection(values):
+        *tables, name = key.split(".")
+        reduce(lambda outer, table: outer.setdefault(table, {}), tables, tree)[name] = values[key]
+    return tree
+
+
 def suggestion(dotted: str) -> str:
     """`; did you mean 'x'?` with the nearest key: one spelled alike in the same table, or the same
     one in another table; or nothing.
     """
     table, _, name = dotted.rpartition(".")
-    siblings = {key.rpartition(".")[2]: key for key in _all_keys() if _table(key) == table}
+    keys = sorted(known_keys() | known_tables())
+    siblings = {key.rpartition(".")[2]: key for key in keys if key.rpartition(".")[0] == table}
     near = get_close_matches(name, siblings, n=1, cutoff=0.75)
     if table in FORMER_TABLES:
         near = [FORMER_TABLES[table]]
     if not near:
-        inside = [key for key in _all_keys() if dotted.endswith(f".{key}")]
-        named_alike = [key for key in _all_keys() if key.endswith(f".{name}")]
+        inside = [key for key in keys if dotted.endswith(f".{key}")]
+        named_alike = [key for key in keys if key.endswith(f".{name}")]
         near = inside or (named_alike if len(named_alike) == 1 else [])
     return f"; did you mean '{near[0]}'?" if near else ""
-
-
-def _all_keys() -> frozenset[str]:
-    return known_keys() | known_tables()
-
-
-def _table(dotted: str) -> str:
-    return dotted.rpartition(".")[0]

@@ -1,9 +1,8 @@
 """Loads the configuration of a node: defaults < TOML file < RESTATE_* variables < flags.
 
-    argv ──► flags ─────────────────────────┐
-    environ ──► RESTATE_A__B_C ─────────────┤► key -> value ► rules ► resolved NodeOptions
-    RESTATE_CONFIG, --config ──► TOML ──────┘        │
-             unknown keys ──► warnings ConfigError ◄─┘  one line: where, key, value, remedy
+    flags, variables, file ─▶ sources ─▶ model ─▶ relations of options ─▶ resolution ─▶ NodeOptions
+                                 │         └─▶ ConfigError: a line for each wrong value
+                                 └─▶ warnings about unknown keys
 
 A value that makes no sense stops the node at once: a cluster with a typing error in its
 replication is worse than one that does not start. An unknown key is only reported, because a file
@@ -17,17 +16,15 @@ Invariant: no effects but through its arguments; what has to be printed (`--help
 from __future__ import annotations
 
 import platform
-import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
-from typing import Any, cast
 
 from restate_node.node.config import restate_keys
-from restate_node.node.config.environment import CONFIG_VARIABLE, variables
 from restate_node.node.config.errors import CommandLineError, ConfigError
-from restate_node.node.config.flags import Flags, parse_flags
-from restate_node.node.config.keys import known_keys, known_tables, leaves, secret_keys, suggestion
+from restate_node.node.config.flags import parse_flags
+from restate_node.node.config.keys import known_keys, known_tables, secret_keys, suggestion
 from restate_node.node.config.resolution import (
     NOTHING_INFERRED,
     InferredOptions,
@@ -37,20 +34,12 @@ from restate_node.node.config.resolution import (
     resolve,
     settle_retries,
 )
-from restate_node.node.config.sources import merged
+from restate_node.node.config.sources import Sources, read_sources
 from restate_node.node.config.toml_dump import WITHOUT_EFFECT, toml_text
 from restate_node.node.config.unused_keys import matches, unused
-from restate_node.node.config.values import parse
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import (
-    HIDDEN,
-    OptionField,
-    Setting,
-    mapped,
-    walk,
-    without_secrets,
-)
+from restate_node.types.options.settings import HIDDEN, walk, without_secrets
 from restate_node.types.options.validation import validate
 
 __all__ = ["CommandLineError", "ConfigError", "LoadedConfig", "load_config"]
@@ -58,6 +47,7 @@ __all__ = ["CommandLineError", "ConfigError", "LoadedConfig", "load_config"]
 _DUMP_HEADER = "Effective configuration: defaults, file, variables and flags together."
 _MIGRATING = (Role.ADMIN, Role.METADATA_SERVER)
 _OF_ACCESS = ("auth.", "auth-mode", "admin.auth", "ingress.auth")
+_SHOWN_CHARACTERS_MAX = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,29 +68,6 @@ class LoadedConfig:
     inferred: InferredOptions = NOTHING_INFERRED
 
 
-@dataclass(frozen=True, slots=True)
-class _Sources:
-    """The values of each source by dotted kebab key. Older names are replaced by current ones."""
-
-    path: str | None
-    file: Mapping[str, Any]
-    variables: Mapping[str, Any]
-    names: Mapping[str, str]  # key -> name of its variable
-    flags: Mapping[str, Any]
-
-    def written(self) -> dict[str, Any]:
-        """All keys, with the values that won."""
-        return {**self.file, **self.variables, **self.flags}
-
-    def origin(self, key: str) -> str:
-        """Where the value that won was written."""
-        if key in self.flags:
-            return f"flag --{key}"
-        if key in self.variables:
-            return f"variable {self.names[key]}"
-        return "command line" if self.path is None else f"file {self.path}"
-
-
 def load_config(
     argv: Sequence[str],
     environ: Mapping[str, str],
@@ -114,20 +81,15 @@ def load_config(
     flags = parse_flags(argv)
     if flags.output is not None:
         return LoadedConfig(NodeOptions(), output=flags.output)
-    sources = _read(flags, environ, read_file)
-    _refuse(sources)
-    given = merged(sources.file, sources.variables, sources.flags)
-    asked = _options(given, sources)
+    sources = read_sources(flags, environ, read_file)
+    asked, given = _options(sources), known_keys().intersection(sources.written())
     options = settle_retries(follow_limits(asked, given))
     if flags.migrates_metadata:
         options = replace(options, roles=tuple(r for r in options.roles if r in _MIGRATING))
     if problems := validate(options):
-        raise ConfigError("invalid configuration: " + "; ".join(problems))
-    complete = resolve(
-        choose_ports(options, given, free_port),
-        platform.node() if hostname is None else hostname,
-        loopback,
-    )
+        raise ConfigError(*(f"invalid configuration: {line}" for line in problems))
+    hostname = platform.node() if hostname is None else hostname
+    complete = resolve(choose_ports(options, given, free_port), hostname, loopback)
     warnings = (*_unknown(sources), *_missed(sources), *_lowered(asked, options, given))
     warnings += tuple(_without_ipv6(complete))
     try:
@@ -153,130 +115,69 @@ def load_config(
         is_name_stored=stored is not None,
         provisions_by_default="auto-provision" not in given,
     )
-    return LoadedConfig(
-        complete, warnings, notices, output, sources.path, frozenset(given), inferred
-    )
+    return LoadedConfig(complete, warnings, notices, output, sources.path, given, inferred)
 
 
-# ---------------------------------------------------------------- reading
+# ---------------------------------------------------------------- what stops a node
 
 
-def _read(flags: Flags, environ: Mapping[str, str], read_file: Callable[[str], str]) -> _Sources:
-    path = flags.config_path or environ.get(CONFIG_VARIABLE) or None
-    file = _read_toml(path, read_file) if path else {}
-    found = list(variables(environ))
-    sources = _Sources(
-        path,
-        {**flags.defaults, **_renamed(leaves(file))},
-        _renamed((key, raw) for key, _, raw in found),
-        {restate_keys.renamed(key, raw)[0]: name for key, name, raw in found},
-        flags.overrides,
-    )
-    _check_tables(sources)
-    return sources
+def _options(sources: Sources) -> NodeOptions:
+    """The options as they were given. Raises a ConfigError that names all wrong keys and values."""
+    from restate_node.node.config.model import load_options
+
+    found, lines = load_options(sources), list(_wrong_keys(sources))
+    remedies = found if isinstance(found, dict) else {}
+    remedies |= restate_keys.refusals(sources.written())
+    for key, remedy in remedies.items():
+        lines.append(f"{sources.origin(key)}: {key} = {_shown(key, sources)}: {remedy}")
+    if isinstance(found, NodeOptions) and not lines:
+        return found
+    raise (CommandLineError if remedies.keys() & sources.flags else ConfigError)(*lines)
 
 
-def _read_toml(path: str, read_file: Callable[[str], str]) -> dict[str, Any]:
-    try:
-        return tomllib.loads(read_file(path))
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"configuration file {path} is not TOML: {error}") from None
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise ConfigError(
-            f"configuration file {path} is not UTF-8 text (line {line}): save it as UTF-8"
-        ) from None
-    except OSError as error:
-        reason = error.strerror or type(error).__name__
-        raise ConfigError(f"configuration file {path} cannot be read: {reason}") from None
-
-
-def _renamed(values: Iterable[tuple[str, Any]]) -> dict[str, Any]:
-    """The values under their current names. Parts of one table are joined."""
-    found: dict[str, Any] = {}
-    for written, value in sorted(values, key=lambda item: restate_keys.precedence(item[0])):
-        key, raw = restate_keys.renamed(written, value)
-        earlier: Any = found.get(key)
-        if isinstance(earlier, dict) and isinstance(raw, dict):
-            raw = cast("dict[str, Any]", earlier | raw)
-        found[key] = raw
-    return found
-
-
-def _check_tables(sources: _Sources) -> None:
-    """Refuses a value where a table belongs."""
-    for key in known_tables() & sources.file.keys():
-        raise ConfigError(f"file {sources.path}: {key} is a table: write [{key}]")
-    for key in known_tables() & sources.variables.keys():
-        name = sources.names[key]
-        raise ConfigError(f"variable {name} is a table: set its keys, such as {name}__KEY")
-
-
-def _refuse(sources: _Sources) -> None:
-    for reason in restate_keys.refusals(sources.written()):
-        raise ConfigError(reason)
+def _wrong_keys(sources: Sources) -> Iterator[str]:
     for key in sources.written():
-        # A warning is not enough: a misspelt key would leave a port open.
-        if key not in known_keys() and key.startswith(_OF_ACCESS):
-            raise ConfigError(f"{sources.origin(key)}: unknown key '{key}'{suggestion(key)}")
+        origin = sources.origin(key)
+        if key in known_tables() and key in sources.names:
+            yield f"{origin} is a table: set its keys, such as {sources.names[key]}__KEY"
+        elif key in known_tables():
+            yield f"{origin}: {key} is a table: write [{key}]"
+        elif key not in known_keys() and key.startswith(_OF_ACCESS):
+            # A warning is not enough: a misspelt key would leave a port open.
+            yield f"{origin}: unknown key '{key}'{suggestion(key)}"
 
 
-# ---------------------------------------------------------------- values
-
-
-def _options(given: Mapping[str, Any], sources: _Sources) -> NodeOptions:
-    def read(key: str, entry: OptionField, default: Any) -> Any:
-        assert isinstance(entry.about, Setting)
-        if key not in given:
-            return default
-        return _value(entry.about, key, given[key], entry.optional, sources)
-
-    return mapped(NodeOptions(), read)
-
-
-def _value(about: Setting, key: str, raw: Any, optional: bool, sources: _Sources) -> Any:
-    if optional and raw in ("", about.unset, about.unset and "infinite"):
-        return None
-    is_secret = key in secret_keys()
-    if is_secret and raw == HIDDEN:
-        raise ConfigError(
-            f"{sources.origin(key)}: {key} = {HIDDEN}: --dump-config has hidden this value: "
-            "write it here, set its variable, or dump with --show-secrets"
-        )
-    try:
-        return parse(about, raw)
-    except ValueError as error:
-        shown = repr(raw) if len(repr(raw)) <= 100 else repr(raw)[:100] + "…"
-        if is_secret:
-            shown = HIDDEN
-        kind = CommandLineError if key in sources.flags else ConfigError
-        raise kind(f"{sources.origin(key)}: {key} = {shown}: {error}") from None
+def _shown(key: str, sources: Sources) -> str:
+    """A wrong value, unless it is secret. A table, or a URL with a user or a query, may be."""
+    text = repr(sources.written()[key])
+    if key in secret_keys() or re.search(r"[@?=]|\{'", text):
+        return HIDDEN
+    return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}…"
 
 
 # ---------------------------------------------------------------- what operators should know
 
 
-def _unknown(sources: _Sources) -> Iterator[str]:
+def _unknown(sources: Sources) -> Iterator[str]:
     for key in sources.written():
         if key not in known_keys() and not restate_keys.is_known(key):
             origin = f" ({sources.names[key]})" if key in sources.names else ""
             yield f"unknown configuration key '{key}'{origin}{suggestion(key)}"
 
 
-def _missed(sources: _Sources) -> Iterator[str]:
-    missed = restate_keys.missed(sources.written())
-    if missed:
+def _missed(sources: Sources) -> Iterator[str]:
+    if missed := restate_keys.missed(sources.written()):
         yield f"not supported yet, so these settings do nothing: {', '.join(missed)}"
 
 
-def _lowered(asked: NodeOptions, options: NodeOptions, given: Mapping[str, Any]) -> Iterator[str]:
+def _lowered(asked: NodeOptions, options: NodeOptions, given: frozenset[str]) -> Iterator[str]:
     wanted = {key: value for key, _, value in walk(asked)}
     for key, about, value in walk(options):
         if about.follows is not None and key in given and value < wanted[key]:
             yield f"{key} = {wanted[key]}: lowered to {about.follows} = {value}; raise that, too"
 
 
-def _unused(sources: _Sources) -> Iterator[str]:
+def _unused(sources: Sources) -> Iterator[str]:
     """One line about all keys that have no effect here."""
     keys = sources.written().keys() - known_keys()
     if found := "; ".join(unused(key for key in keys if not matches(key, restate_keys.MISSED))):

@@ -32,12 +32,9 @@ from restate_node.types.options.choices import RetryKind, TlsMode
 from restate_node.types.options.ingress import IngressOptions
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import OptionField, Setting, mapped, walk
-from restate_node.types.options.validation import is_loopback
+from restate_node.types.options.validation import check_name, is_loopback
 from restate_node.types.options.workers import WorkersOptions
 
-NAME_CHARACTERS_MAX = 128
-_JOINERS = {0x200C: None, 0x200D: None}
-"""Parts of emoji and of words in some scripts, which Python does not call printable."""
 _ANY_ADDRESS = ("0.0.0.0", "::", "")
 Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
 
@@ -78,11 +75,10 @@ def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") ->
         named = replace(named, members=1)
     if not named.node_name:
         raise ConfigError("node-name is not set and this host has no name: set node-name")
-    _check_name("node-name", named.node_name)
-    _check_name("cluster-name", named.cluster_name)
-    if not _is_printable(str(named.location)):
-        shown = ascii(str(named.location))
-        raise ConfigError(f"location {shown} has unprintable characters: remove them")
+    try:
+        check_name(named.node_name)
+    except ValueError as error:
+        raise ConfigError(f"node-name = {named.node_name!a}: {error}") from None
     placed = _bind(named, named, named.tls.mode, loopback)
     admin_tls = named.admin.tls_mode or named.tls.mode
     ingress_tls = named.ingress.tls_mode or named.tls.mode
@@ -98,24 +94,6 @@ def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") ->
     )
     _check_ports(complete)
     return complete
-
-
-def _check_name(key: str, name: str) -> None:
-    """Raise ConfigError unless the name is usable for a directory and in tables."""
-    if name in (".", "..") or len(name) > NAME_CHARACTERS_MAX or not _is_printable(name):
-        shown = ascii(name[:NAME_CHARACTERS_MAX])
-    elif "/" in name or "\\" in name:
-        shown = repr(name)
-    else:
-        return
-    raise ConfigError(
-        f"{key} {shown} cannot be the name of a directory: use up to {NAME_CHARACTERS_MAX} "
-        "printable characters without slashes"
-    )
-
-
-def _is_printable(text: str) -> bool:
-    return text.translate(_JOINERS).isprintable()
 
 
 def follow_limits(options: NodeOptions, given: Container[str]) -> NodeOptions:
@@ -183,7 +161,10 @@ def _bound(
 
 def _inherited_host(node: NodeOptions, bind_ip: str) -> str | None:
     """The host in the node's advertised address, if a port at `bind_ip` can be reached there."""
-    host = urlsplit(node.advertised_address or "").hostname
+    try:
+        host = urlsplit(node.advertised_address or "").hostname
+    except ValueError:
+        raise ConfigError("bind-ip: write an IP address without scheme or port") from None
     if bind_ip == "0.0.0.0" and ":" in (host or ""):
         return None
     return host if bind_ip in (*_ANY_ADDRESS, node.bind_ip) else None

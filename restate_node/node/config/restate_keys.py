@@ -127,14 +127,14 @@ def precedence(key: str) -> int:
     return 0 if key in RETIRED else 2 if key in RENAMED else 1
 
 
-def refusals(given: Mapping[str, Any]) -> Iterator[str]:
-    """Why a node must not start with these keys and values, one line each."""
+def refusals(given: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Each key with whose value a node must not start, and the reason."""
     for key, refusal in REFUSED.items():
         raw = given.get(key)
         word = str(raw).lower()
         is_refused = word in refusal.values if refusal.values else word not in refusal.allowed
         if raw and is_refused:
-            yield f"{key} = {raw}: {refusal.reason}"
+            yield key, refusal.reason
 
 
 def missed(given: Mapping[str, Any]) -> list[str]:

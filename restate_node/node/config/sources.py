@@ -1,24 +1,59 @@
-"""Reads the file and merges it with variables and flags into one tree of raw values.
-
-    file (TOML)  <  RESTATE_A__B_C  <  --flag           the later one wins
-
-pydantic-settings does the merging, over a model that is generated from the option classes. Every
-field of that model is `Any`: values stay as they were written, because our own messages name the
-key, the source and the remedy, and because aliases in kebab case break its `env_prefix`. Keys are
-therefore turned to snake case on the way in and back to kebab case on the way out.
-
-It is imported only if two sources give the same option. It takes 0.15 s of the start, and 8.6 MB.
-"""
+"""Reads the file and the variables, and remembers where each value was written."""
 
 from __future__ import annotations
 
+import tomllib
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
-from restate_node.node.config.keys import known_keys
+from restate_node.node.config.environment import CONFIG_VARIABLE, variables
+from restate_node.node.config.errors import ConfigError
+from restate_node.node.config.flags import Flags
+from restate_node.node.config.keys import leaves
+from restate_node.node.config.restate_keys import precedence, renamed
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """The values of each source by dotted kebab key. Older names are replaced by current ones."""
+
+    path: str | None
+    file: Mapping[str, Any]
+    variables: Mapping[str, Any]
+    names: Mapping[str, str]  # key -> name of its variable
+    flags: Mapping[str, Any]
+
+    def written(self) -> dict[str, Any]:
+        """All keys, with the values that won."""
+        return {**self.file, **self.variables, **self.flags}
+
+    def origin(self, key: str) -> str:
+        """Where the value that won was written."""
+        if key in self.flags:
+            return f"flag --{key}"
+        if key in self.variables:
+            return f"variable {self.names[key]}"
+        return "command line" if self.path is None else f"file {self.path}"
+
+
+def read_sources(
+    flags: Flags, environ: Mapping[str, str], read_file: Callable[[str], str]
+) -> Sources:
+    """Raises ConfigError if the file cannot be read as TOML."""
+    path = flags.config_path or environ.get(CONFIG_VARIABLE) or None
+    file = _read_toml(path, read_file) if path else {}
+    found = list(variables(environ))
+    return Sources(
+        path,
+        {**flags.defaults, **_renamed(leaves(file))},
+        _renamed((key, raw) for key, _, raw in found),
+        {renamed(key, raw)[0]: name for key, name, raw in found},
+        flags.overrides,
+    )
 
 
 def read_text(path: str) -> str:
@@ -28,57 +63,28 @@ def read_text(path: str) -> str:
     return TextIOWrapper(BytesIO(data), encoding).read()
 
 
-def merged(
-    file: Mapping[str, Any], environ: Mapping[str, str], flags: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Dotted key and raw value of every option that was given; other keys are left out."""
-    given = {**file, **environ, **flags}
-    have_common_keys = len(given) < len(file) + len(environ) + len(flags)
-    if have_common_keys:
-        return _by_precedence(file, environ, flags)
-    return {key: given[key] for key in known_keys() if key in given}
+def _read_toml(path: str, read_file: Callable[[str], str]) -> dict[str, Any]:
+    try:
+        return tomllib.loads(read_file(path))
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"configuration file {path} is not TOML: {error}") from None
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise ConfigError(
+            f"configuration file {path} is not UTF-8 text (line {line}): save it as UTF-8"
+        ) from None
+    except OSError as error:
+        reason = error.strerror or type(error).__name__
+        raise ConfigError(f"configuration file {path} cannot be read: {reason}") from None
 
 
-def _by_precedence(
-    file: Mapping[str, Any], environ: Mapping[str, str], flags: Mapping[str, Any]
-) -> dict[str, Any]:
-    from pydantic import create_model
-    from pydantic_settings import (
-        BaseSettings,
-        InitSettingsSource,
-        PydanticBaseSettingsSource,
-        SettingsConfigDict,
-    )
-
-    class SourceMerger(BaseSettings):
-        """Decides which sources there are, and their order."""
-
-        model_config = SettingsConfigDict(extra="ignore")
-
-        @classmethod
-        def settings_customise_sources(
-            cls,
-            settings_cls: type[BaseSettings],
-            init_settings: PydanticBaseSettingsSource,
-            env_settings: PydanticBaseSettingsSource,
-            dotenv_settings: PydanticBaseSettingsSource,
-            file_secret_settings: PydanticBaseSettingsSource,
-        ) -> tuple[PydanticBaseSettingsSource, ...]:
-            return (
-                InitSettingsSource(settings_cls, _identifiers(flags)),
-                InitSettingsSource(settings_cls, _identifiers(environ)),
-                InitSettingsSource(settings_cls, _identifiers(file)),
-            )
-
-    fields: dict[str, Any] = {_identifier(key): (Any, None) for key in known_keys()}
-    found = create_model("Node", __base__=SourceMerger, **fields)().model_dump(exclude_unset=True)
-    return {key: found[_identifier(key)] for key in known_keys() if _identifier(key) in found}
-
-
-def _identifiers(values: Mapping[str, Any]) -> dict[str, Any]:
-    return {_identifier(key): value for key, value in values.items()}
-
-
-def _identifier(key: str) -> str:
-    """`admin.bind-port` as the name of a field: `admin__bind_port`."""
-    return key.replace(".", "__").replace("-", "_")
+def _renamed(values: Iterable[tuple[str, Any]]) -> dict[str, Any]:
+    """The values under their current names. Parts of one table are joined."""
+    found: dict[str, Any] = {}
+    for written, value in sorted(values, key=lambda item: precedence(item[0])):
+        key, raw = renamed(written, value)
+        earlier: Any = found.get(key)
+        if isinstance(earlier, dict) and isinstance(raw, dict):
+            raw = cast("dict[str, Any]", earlier | raw)
+        found[key] = raw
+    return found

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from restate_node.node.config.values import render
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import OptionField, Setting, Table, ValueKind, entries
+from restate_node.types.options.settings import Setting, ValueKind, entries
 
 _EXAMPLE_UNIT = {
     ValueKind.DURATION: "duration, such as 250ms, 5s or 10m",
@@ -43,17 +43,12 @@ def _values(options: Any, defaults: Any, prefix: str = "") -> Iterator[str]:
 
 def _value(about: Setting, key: str, value: Any, default: Any) -> Iterator[str]:
     yield f"# {about.documentation}"
-    yield f"# {_kind(about)}; {_default(about, default)}"
+    usual = f"and maximum: {about.follows}" if about.follows else _written(about, default)
+    yield f"# {_kind(about)}; default {usual}"
     if value is None and (about.unset is None or key == WITHOUT_EFFECT):
         yield f"# {key} ="
     else:
         yield f"{key} = {_written(about, value)}"
-
-
-def _default(about: Setting, default: Any) -> str:
-    if about.follows is not None:
-        return f"default and maximum: {about.follows}"
-    return f"default {_written(about, default)}"
 
 
 def _written(about: Setting, value: Any) -> str:
@@ -74,17 +69,11 @@ def _kind(about: Setting) -> str:
 
 
 def _tables(options: Any, defaults: Any, path: str) -> Iterator[str]:
-    for entry in _nested(options):
+    for entry in entries(options.__class__):
+        if isinstance(entry.about, Setting) or entry.about.prefix:
+            continue
         name = path + entry.key
         value, default = getattr(options, entry.name), getattr(defaults, entry.name)
         yield from ("", f"# {entry.about.documentation}", f"[{name}]")
         yield from _values(value, default)
         yield from _tables(value, default, name + ".")
-
-
-def _nested(options: Any) -> list[OptionField]:
-    return [
-        entry
-        for entry in entries(options.__class__)
-        if isinstance(entry.about, Table) and not entry.about.prefix
-    ]

@@ -187,17 +187,25 @@ def parse_destination(
     text: str, option: str = "worker.snapshots.destination"
 ) -> SnapshotDestination:
     """Parse the location of snapshots or backups. Raises ValueError, which names the option."""
+    try:
+        return destination_of(text)
+    except ValueError as error:
+        # A mistyped URL or a connection string may hold a secret.
+        shown = option if re.search(r"[@?=]", text) else f"{option} = {text!r}"
+        raise ValueError(f"{shown}: {error}") from None
+
+
+def destination_of(text: str) -> SnapshotDestination:
+    """Like `parse_destination`, but the ValueError has only the remedy."""
     scheme, _, rest = text.partition("://")
     bucket, _, path = rest.partition("/")
     prefix = path.strip("/")
     is_key = not prefix or not {"", ".", ".."}.intersection(prefix.split("/"))
     if "@" in bucket or (":" in bucket and "@" in rest):
-        raise ValueError(
-            f"{option}: remove the credentials from the URL: see `restatectl docs backup`"
-        )
+        raise ValueError("remove the credentials from the URL: see `restatectl docs backup`")
     if "?" in text:
         raise ValueError(
-            f"{option}: a destination takes no query: remove the credentials or settings from `?` "
+            "a destination takes no query: remove the credentials or settings from `?` "
             "on, and give them as options or variables. If files already lie under a name with "
             "`?`, first move them to a name without it"
         )
@@ -205,8 +213,4 @@ def parse_destination(
         return BucketDestination(bucket, prefix, scheme)
     if scheme == "file" and not bucket and prefix and "\0" not in rest:
         return DirectoryDestination(rest)
-    # A mistyped URL or a connection string may hold a secret, too.
-    shown = option if re.search(r"[@=]", text) else f"{option} = {text!r}"
-    raise ValueError(
-        f"{shown}: write s3://bucket/prefix or file:///directory; gs:// and az:// work, too"
-    )
+    raise ValueError("write s3://bucket/prefix or file:///directory; gs:// and az:// work, too")

@@ -5,8 +5,8 @@ Every field of the option classes carries, in its annotation, one `Setting` (a v
 
     tick_ms: Annotated[int, duration("How often …", minimum=1)] = 100
 
-The annotation is the one source for four readers, so that they cannot drift apart: the parser of
-configuration files, the printer of `--dump-config`, the generated example files, and the rules.
+The annotation is the one source for all readers, so that they cannot drift apart: the model that
+loads a configuration, its JSON Schema, `--help`, `--dump-config`, and the generated files.
 
 The key in a file is the field's name without its unit, in kebab case: `connect_timeout_ms` is
 written `connect-timeout = "3s"`. A field whose key differs (Restate's word order is not always
@@ -99,6 +99,8 @@ class OptionField:
     key: str
     about: Setting | Table
     optional: bool
+    annotation: Any = None
+    """The type of a value."""
 
 
 def text(documentation: str, key: str | None = None) -> Setting:
@@ -195,7 +197,7 @@ def _entry(name: str, hint: Any) -> OptionField:
     if isinstance(about, Table):
         return OptionField(name, name.replace("_", "-"), about, False)
     optional = type(None) in get_args(hint.__origin__)
-    return OptionField(name, about.key or _key(name, about.kind), about, optional)
+    return OptionField(name, about.key or _key(name, about.kind), about, optional, hint.__origin__)
 
 
 def _key(name: str, kind: ValueKind) -> str:
@@ -262,14 +264,3 @@ def without_secrets(options: Options) -> Options:
         return HIDDEN
 
     return mapped(options, shown)
-
-
-def out_of_bounds(key: str, about: Setting, value: Any) -> str | None:
-    """One line that describes the violated bound. None if the value is within its bounds."""
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        return None
-    if about.minimum is not None and value < about.minimum:
-        return f"{key} = {value}: must be at least {about.minimum}"
-    if about.maximum is not None and value > about.maximum:
-        return f"{key} = {value}: must be at most {about.maximum}"
-    return None

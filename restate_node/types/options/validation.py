@@ -1,64 +1,122 @@
-"""Checks that options do not contradict each other and are within their bounds.
+"""The rules for options beyond their types and bounds: for one value, and between several.
 
-A node starts only if this check finds nothing. So an operator sees a contradiction at the start, in
-one line that says what to change, and not later in production. Pure, so that the simulator can
-check its options against the same rules.
+A node starts only if all rules hold. So an operator sees a mistake at the start, in one line that
+says what to change, and not later in production. Driven by `node.config`.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
+from typing import Any, Final
 
-from restate_node.types.archives.snapshots import parse_destination
+from restate_node.types.archives.snapshots import destination_of
 from restate_node.types.execution.hook_names import parse_hook_name
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import out_of_bounds, walk
+from restate_node.types.options.settings import walk
 from restate_node.types.texts.time_parsing import parse_moment_ms
 
 SECRET_CHARACTERS_MIN = 16
+NAME_CHARACTERS_MAX = 128
 _ANY_TIME_MS = 1 << 41
+_AUDIENCE_CLAIMS = ("aud", "client_id", "azp", "cid", "appid")
+_JOINERS = {0x200C: None, 0x200D: None}
+"""Parts of emoji and of words in some scripts, which Python does not call printable."""
+
+
+# ---------------------------------------------------------------- one value
+
+
+def check_name(name: str) -> None:
+    """Raise ValueError unless the name is usable for a directory and in tables."""
+    is_path = name in (".", "..") or "/" in name or "\\" in name
+    if is_path or len(name) > NAME_CHARACTERS_MAX or not _is_printable(name):
+        raise ValueError(
+            f"cannot be the name of a directory: use up to {NAME_CHARACTERS_MAX} printable "
+            "characters without slashes"
+        )
+
+
+def _is_printable(value: object) -> bool:
+    return str(value).translate(_JOINERS).isprintable()
+
+
+def _rule(holds: Callable[[Any], object], remedy: str) -> Callable[[Any], None]:
+    """A check that raises ValueError with the remedy, if `holds` is false or raises ValueError."""
+
+    def check(value: object) -> None:
+        with suppress(ValueError):
+            if holds(value):
+                return
+        raise ValueError(remedy)
+
+    return check
+
+
+def _check_networks(networks: Collection[str]) -> None:
+    for network in networks:
+        try:
+            ip_network(network)
+        except ValueError as error:
+            raise ValueError(f"{error}: write a network such as 10.0.0.0/8") from None
+
+
+_check_secret = _rule(
+    lambda text: len(text) >= SECRET_CHARACTERS_MIN,
+    f"use at least {SECRET_CHARACTERS_MIN} characters",
+)
+
+VALUE_CHECKS: Final[Mapping[str, Callable[[Any], object]]] = {
+    "roles": _rule(bool, "name at least one role"),
+    "node-name": check_name,
+    "cluster-name": check_name,
+    "location": _rule(_is_printable, "remove the unprintable characters"),
+    "cluster-secret": _check_secret,
+    "previous-cluster-secret": _check_secret,
+    "advertised-ip": _rule(
+        lambda text: not ip_address(text).is_unspecified, "write an IP address of this machine"
+    ),
+    "worker.snapshots.destination": destination_of,
+    "backup.destination": destination_of,
+    "restore-from": destination_of,
+    "restore-to-time": lambda text: parse_moment_ms(text, _ANY_TIME_MS),
+    "default-on-failure": parse_hook_name,
+    "auth.jwt.jwks-url": _rule(
+        re.compile(r"https?://[^@/]+(/[!-~]*)?").fullmatch,
+        "write a URL such as https://login.example.com/jwks.json",
+    ),
+    "auth.jwt.audience-claim": _rule(
+        lambda claim: claim in _AUDIENCE_CLAIMS, f"choose from {', '.join(_AUDIENCE_CLAIMS)}"
+    ),
+    "auth.jwt.algorithms": _rule(
+        lambda names: names and set(names) <= set(ALGORITHMS),
+        f"choose from {', '.join(ALGORITHMS)}",
+    ),
+    **{f"auth.networks.{role}": _check_networks for role, _, _ in walk(NetworkOptions())},
+}
+"""By the key of an option, a function that raises ValueError with the remedy for a wrong value."""
+
+
+# ---------------------------------------------------------------- several values
 
 
 def validate(options: NodeOptions) -> list[str]:
-    """One line for each violated bound or relation. Empty if the options are valid."""
-    found = [out_of_bounds(key, about, value) for key, about, value in walk(options)]
-    bounds = [problem for problem in found if problem]
-    checks = (_relations, _texts, _tls, _auth, _networks, _workers)
-    return bounds + [problem for check in checks for problem in check(options)]
+    """One line for each contradiction between options."""
+    return [problem for check in (_relations, _tls, _auth, _workers) for problem in check(options)]
 
 
 def _relations(options: NodeOptions) -> list[str]:
-    return [line for holds, line in _rules(options) if not holds]
-
-
-def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
     raft, bifrost = options.metadata_server, options.bifrost
-    previous = options.previous_cluster_secret
-    return [
-        (bool(options.roles), "roles = []: name at least one role"),
+    rules = [
+        (options.roles, "roles: --metadata-migration-mode needs admin or metadata-server"),
         (
-            options.advertised_ip is None or _is_host_ip(options.advertised_ip),
-            f"advertised-ip = {options.advertised_ip!r}: write an IP address of this machine",
-        ),
-        (
-            options.cluster_secret is None or len(options.cluster_secret) >= SECRET_CHARACTERS_MIN,
-            f"cluster-secret: use at least {SECRET_CHARACTERS_MIN} characters",
-        ),
-        (
-            not previous or len(previous) >= SECRET_CHARACTERS_MIN,
-            f"previous-cluster-secret: use at least {SECRET_CHARACTERS_MIN} characters",
-        ),
-        (
-            not previous or options.cluster_secret is not None,
+            not options.previous_cluster_secret or options.cluster_secret is not None,
             "previous-cluster-secret: also set the new one as cluster-secret",
-        ),
-        (
-            len(set(options.roles)) == len(options.roles),
-            "roles: name each role once",
         ),
         (
             options.members == 1 or not MEMBER_ROLES.isdisjoint(options.roles),
@@ -79,40 +137,7 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
             "restore-to-time: also set restore-from",
         ),
     ]
-
-
-def _is_host_ip(text: str) -> bool:
-    try:
-        return not ip_address(text).is_unspecified
-    except ValueError:
-        return False
-
-
-def _texts(options: NodeOptions) -> list[str]:
-    """Check the options whose text is parsed only when it is used."""
-    destinations = {
-        "worker.snapshots.destination": options.worker.snapshots.destination,
-        "backup.destination": options.backup.destination,
-        "restore-from": options.restore_from,
-    }
-    problems: list[str] = []
-    for key, text in destinations.items():
-        try:
-            if text is not None:
-                parse_destination(text, key)
-        except ValueError as error:
-            problems.append(str(error))
-    try:
-        if options.restore_to_time is not None:
-            parse_moment_ms(options.restore_to_time, _ANY_TIME_MS)
-    except ValueError as error:
-        problems.append(f"restore-to-time = {error}")
-    try:
-        if options.default_on_failure:
-            parse_hook_name(options.default_on_failure)
-    except ValueError as error:
-        problems.append(f"default-on-failure: {error}")
-    return problems
+    return [line for holds, line in rules if not holds]
 
 
 def _tls(options: NodeOptions) -> list[str]:
@@ -172,30 +197,5 @@ def _auth(options: NodeOptions) -> list[str]:
             jwt.issuer and jwt.audience if jwt.is_on else not (jwt.issuer or jwt.audience),
             "[auth.jwt]: set issuer, audience, and jwks-url or jwks-file",
         ),
-        (
-            jwt.jwks_url is None or re.fullmatch(r"https?://[^@/]+(/[!-~]*)?", jwt.jwks_url),
-            "auth.jwt.jwks-url: write a URL such as https://login.example.com/jwks.json",
-        ),
-        (
-            jwt.audience_claim in ("aud", "client_id", "azp", "cid", "appid"),
-            "auth.jwt.audience-claim: choose from aud, client_id, azp, cid, appid",
-        ),
-        (
-            jwt.algorithms and set(jwt.algorithms) <= set(ALGORITHMS),
-            f"auth.jwt.algorithms: choose from {', '.join(ALGORITHMS)}",
-        ),
     ]
     return [line for holds, line in rules if not holds]
-
-
-def _networks(options: NodeOptions) -> list[str]:
-    problems: list[str] = []
-    for role, _, networks in walk(options.auth.networks):
-        for network in networks:
-            try:
-                ip_network(network)
-            except ValueError as error:
-                problems.append(
-                    f"auth.networks.{role}: {error}: write a network such as 10.0.0.0/8"
-                )
-    return problems

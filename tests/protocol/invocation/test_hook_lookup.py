@@ -19,7 +19,6 @@ from restate_node.types.execution.schema import (
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.validation import validate
 
 DEFAULTS = HandlerDefaults.of(NodeOptions(default_on_failure="Pager/default"))
 
@@ -115,10 +114,3 @@ def test_hooks_that_cannot_be_used(name: str, known: Format, remedy: str) -> Non
     [of_option] = hook_problems(SCHEMA, HandlerDefaults(on_failure=name), formats, [])
     assert " of Cart " in of_service and " of default-on-failure " in of_option
     assert remedy in of_service and of_service.isprintable()
-
-
-def test_a_malformed_option_is_refused() -> None:
-    """Goal: the node does not start with it."""
-    assert validate(NodeOptions(default_on_failure="Alerts")) == [
-        "default-on-failure: write Service/handler, or Object/key/handler"
-    ]

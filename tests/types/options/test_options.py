@@ -9,7 +9,7 @@ import pytest
 
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import Setting, walk
-from restate_node.types.options.validation import validate
+from restate_node.types.options.validation import VALUE_CHECKS, validate
 
 DEFAULTS = NodeOptions()
 
@@ -28,6 +28,10 @@ def change(options: Any, path: list[str], value: Any) -> Any:
 def test_defaults_are_valid() -> None:
     """Goal: a node starts without configuration. How: the rules find no problem in the defaults."""
     assert validate(DEFAULTS) == []
+    defaults = {key: value for key, _, value in walk(DEFAULTS)}
+    for key, check in VALUE_CHECKS.items():
+        if defaults[key] is not None:
+            check(defaults[key])
 
 
 def test_every_option_has_words_and_a_key_of_its_own() -> None:
@@ -43,14 +47,8 @@ def test_every_option_has_words_and_a_key_of_its_own() -> None:
     ("field", "value", "key"),
     [
         ("roles", (), "roles"),
-        ("roles", DEFAULTS.roles + DEFAULTS.roles[:1], "roles"),
-        ("default_num_partitions", 0, "default-num-partitions"),
-        ("default_num_partitions", 65_536, "default-num-partitions"),
-        ("bind_port", 65_536, "bind-port"),
-        ("gossip.tick_interval_ms", 0, "gossip-tick-interval"),
         ("metadata_server.raft_election_ticks", 2, "metadata-server.raft-election-tick"),
         ("bifrost.record_size_limit_bytes", 1 << 30, "bifrost.record-size-limit"),
-        ("worker.snapshots.destination", "ftp://x", "worker.snapshots.destination"),
     ],
 )
 def test_broken_rules_are_named(field: str, value: Any, key: str) -> None:

@@ -1,0 +1,118 @@
+"""The options of a node as one typed model of pydantic-settings.
+
+    classes of `types.options` ─▶ NodeSettings ─┬▶ merges and validates the sources ─▶ NodeOptions
+                                                └▶ the JSON Schema of a file
+
+The model has the tables and keys of a file. Each field has the type, the default and the bounds
+that its option declares. `values.parse` adds the spellings that pydantic cannot know.
+
+Importing this module is slow, so `loading` does that only when it loads a configuration.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from operator import attrgetter
+from typing import Annotated, Any, Final
+
+from pydantic import Field, ValidationError, ValidationInfo, WrapValidator, create_model
+from pydantic_settings import BaseSettings, InitSettingsSource, SettingsConfigDict
+
+from restate_node.node.config.keys import known_options, nested, secret_keys
+from restate_node.node.config.sources import Sources
+from restate_node.node.config.values import parse, remedy, render
+from restate_node.types.options.choices import RetryKind
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import HIDDEN, OptionField, Setting, entries, mapped
+from restate_node.types.options.validation import VALUE_CHECKS
+
+_IS_HIDDEN: Final = (
+    "--dump-config has hidden this value: write it here, set its variable, or dump with "
+    "--show-secrets"
+)
+_WITHOUT_BOUNDS: Final = {(RetryKind.FIXED_DELAY, "factor"), (RetryKind.NONE, "max-attempts")}
+"""A retry policy of this type ignores this key: see `resolution.settle_retries`."""
+_CONFIG: Final = SettingsConfigDict(
+    extra="forbid",
+    allow_inf_nan=False,
+    coerce_numbers_to_str=True,
+    validate_default=False,
+    defer_build=True,
+)
+
+
+class _Settings(BaseSettings):
+    model_config = _CONFIG
+
+    @classmethod
+    def settings_customise_sources(
+        cls, settings_cls: type[BaseSettings], *_: Any, **built_in: Any
+    ) -> tuple[InitSettingsSource, ...]:
+        """Our sources, of which the first wins. They come as the argument `sources`."""
+        sources: Sources = built_in["init_settings"]()["sources"]
+        ranked = sources.flags, sources.variables, sources.file
+        return tuple(InitSettingsSource(settings_cls, nested(values)) for values in ranked)
+
+
+def _fields(defaults: object, path: str = "") -> Iterator[tuple[str, Any]]:
+    """The name and the definition of each field for an option class, whose keys follow `path`."""
+    for entry in entries(type(defaults)):
+        key, about, default = path + entry.key, entry.about, getattr(defaults, entry.name)
+        name, text = key.rpartition(".")[2], about.documentation
+        if isinstance(about, Setting):
+            field = Field(description=text, ge=about.minimum, le=about.maximum)
+            validator = WrapValidator(partial(_validate, key, entry))
+            yield name, (Annotated[entry.annotation, field, validator], default)
+        elif about.prefix:
+            yield from _fields(default, f"{key}-")
+        else:
+            fields = dict(_fields(default, f"{key}."))
+            table = create_model(key.replace(".", "_"), __config__=_CONFIG, **fields)
+            yield name, (table, Field(default_factory=table.model_construct, description=text))
+
+
+def _validate(
+    key: str, entry: OptionField, raw: Any, typed: Callable[[Any], Any], info: ValidationInfo
+) -> Any:
+    """The value of one option. `typed` is pydantic's check of its type, bounds and choices."""
+    about = known_options()[key]
+    if entry.optional and str(raw).lower() in ("", about.unset, about.unset and "infinite"):
+        return None
+    if (info.data.get("type"), entry.key) in _WITHOUT_BOUNDS:
+        return 1
+    if raw == HIDDEN and key in secret_keys():
+        raise ValueError(_IS_HIDDEN)
+    value = typed(parse(about, raw))
+    if key in VALUE_CHECKS:
+        VALUE_CHECKS[key](value)
+    return value
+
+
+NodeSettings: Final = create_model(
+    "NodeSettings", __base__=_Settings, **dict(_fields(NodeOptions()))
+)
+
+
+def load_options(sources: Sources) -> NodeOptions | dict[str, str]:
+    """The options that the sources give, or else the remedy for each key with a wrong value."""
+    arguments: dict[str, Any] = {"sources": sources}
+    try:
+        settings = NodeSettings(**arguments)
+    except ValidationError as error:
+        return dict(_remedy(one["loc"], one.get("ctx", {})) for one in error.errors())
+    return mapped(NodeOptions(), lambda key, _, __: attrgetter(key)(settings))
+
+
+def _remedy(location: tuple[str | int, ...], context: dict[str, Any]) -> tuple[str, str]:
+    key = ".".join(part for part in location if isinstance(part, str))
+    about = known_options()[key]
+    match context:
+        case {"error": ValueError() as ours}:
+            return key, str(ours)
+        case {"ge": minimum}:
+            return key, f"must be at least {render(about, minimum)}"
+        case {"le": maximum}:
+            return key, f"must be at most {render(about, maximum)}"
+        case _:
+            return key, remedy(about)
