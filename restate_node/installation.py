@@ -23,7 +23,8 @@ _RECORD: Final = re.compile(r"(restate_node(?:_slim)?)-(.+)\.dist-info")
 class Extra(Enum):
     """An extra of both distributions, with the modules that show that it is installed."""
 
-    NODE = ("rocksdict", "connectrpc", "jh2", "msgspec", "structlog", "xxhash")
+    NODE = ("rocksdict", "connectrpc", "jh2", "msgspec", "structlog", "xxhash", "pydantic_settings")
+    SDK = ("restate",)
     SQL = ("datafusion", "pyarrow")
     S3 = ("aiobotocore",)
     TRACING = ("opentelemetry.exporter.otlp.proto.grpc", "opentelemetry.exporter.otlp.proto.http")

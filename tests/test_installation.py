@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pickle
+import subprocess
 import sys
+from importlib import import_module
 from random import Random
 
 import pytest
@@ -43,3 +46,32 @@ def test_a_destination_needs_its_library(
     monkeypatch.setitem(sys.modules, extra.value[0], None)
     with pytest.raises(ValueError, match=rf"{scheme}:// needs an extra: .*\[{extra.name.lower()}]"):
         open_url(BackupOptions(), Random(0), f"{scheme}://bucket")
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("extra", "program"),
+    [
+        (Extra.SDK, "from restate_node import Tasks"),
+        (Extra.SDK, "sys.exit(main(['worker', 'restate_node.tasks', '--data-dir=unused']))"),
+        (Extra.NODE, "sys.exit(main([]))"),
+        (Extra.NODE, "import restate_node.sim.__main__"),
+    ],
+)
+def test_an_entry_point_names_its_extra(extra: Extra, program: str) -> None:
+    """Goal: the last line says what to install. How: hide a library from a new interpreter."""
+    hide = f"import sys; sys.modules[{extra.value[0]!r}] = None"
+    code = f"{hide}; from restate_node.__main__ import main; {program}"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 1 and done.stderr.endswith(f"needs an extra: {extra.command}\n")
+    assert ("Traceback" in done.stderr) == ("Tasks" in program)
+
+
+@pytest.mark.parametrize("package", ["embedding", "testing"])
+def test_errors_have_their_public_module(package: str) -> None:
+    """Goal: a traceback shows the name to import, and pickle finds it. How: each exported error."""
+    module = import_module(f"restate_node.{package}")
+    exported = [getattr(module, name) for name in module.__all__]
+    errors = [one for one in exported if isinstance(one, type) and issubclass(one, Exception)]
+    assert {error.__module__ for error in errors} == {module.__name__}
+    assert pickle.loads(pickle.dumps(errors)) == errors

@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 from setuptools import find_namespace_packages, setup
 
 ROOT = Path("../..")
-SEPARATE = ("sql", "s3", "tracing")
+SEPARATE = ("sdk", "sql", "s3", "tracing")
 """The extra `node` has the dependencies of `restate-node` that are in none of these."""
 
 settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))

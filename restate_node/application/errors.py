@@ -34,3 +34,7 @@ class StreamError(Exception):
     """A writer is used in the wrong place, or its attempt has ended. The message is one line. If a
     step lets it pass, the step is retried, and readers lose the text of this attempt.
     """
+
+
+for _error in (EmbeddingError, *EmbeddingError.__subclasses__(), StreamError):
+    _error.__module__ = "restate_node.embedding"  # Tracebacks show the module that programs import.

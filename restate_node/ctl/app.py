@@ -21,33 +21,48 @@ from restate_node.ctl.command import accept_common_options, emit
 from restate_node.ctl.groups import prefix_group
 from restate_node.version import version_line
 
-NOUNS: Final = {
-    "status": "Overview of the cluster: nodes, leaders, logs, metadata",
-    "doctor": "What is wrong with the cluster, and what to do",
-    "nodes": "The nodes of the cluster",
-    "logs": "The logs: chains of segments, tails, records",
-    "partitions": "Partition processors: leaders, followers, progress",
-    "config": "The configuration of the cluster",
-    "metadata": "Raw objects of the metadata store",
-    "metadata-server": "The servers of the metadata store (alias: ms)",
-    "replicated-loglet": "Log servers and single loglets",
-    "snapshots": "Snapshots of partitions",
-    "deployments": "Check new code against open invocations, and move them to it",
-    "workers": "The workers that dial in, and their versions",
-    "schedules": "Handlers that the cluster calls at certain times",
-    "invocations": "Find calls of handlers, and act on one or on many",
-    "storage": "The databases on the disks of the nodes",
-    "sql": "Query nodes, logs and partitions with SQL",
-    "why": "Decisions about a log or a partition, and what an invocation waits for",
-    "backup": "The continuous backup of the cluster",
-    "restore": "Turn new nodes into the cluster of a backup",
-    "hold": "Stop all handlers and timers, until `release`",
-    "release": "Let a cluster on hold run handlers again",
-    "tokens": "Tokens for the admin port and the ingress port",
-    "docs": "The manual: a page, or a section",
-    "completions": "Shell completion of commands and options",
-    "provision": "Turn new nodes into a cluster",
+SECTIONS: Final = {
+    "Inspect": {
+        "status": "Overview of the cluster: nodes, leaders, logs, metadata",
+        "doctor": "What is wrong with the cluster, and what to do",
+        "why": "Decisions about a log or a partition, and what an invocation waits for",
+        "sql": "Query nodes, logs and partitions with SQL",
+    },
+    "Applications": {
+        "invocations": "Find calls of handlers, and act on one or on many",
+        "deployments": "Check new code against open invocations, and move them to it",
+        "workers": "The workers that dial in, and their versions",
+        "schedules": "Handlers that the cluster calls at certain times",
+    },
+    "Cluster": {
+        "provision": "Turn new nodes into a cluster",
+        "config": "The configuration of the cluster",
+        "nodes": "The nodes of the cluster",
+        "partitions": "Partition processors: leaders, followers, progress",
+        "logs": "The logs: chains of segments, tails, records",
+        "tokens": "Tokens for the admin port and the ingress port",
+    },
+    "Data and recovery": {
+        "backup": "The continuous backup of the cluster",
+        "restore": "Turn new nodes into the cluster of a backup",
+        "hold": "Stop all handlers and timers, until `release`",
+        "release": "Let a cluster on hold run handlers again",
+        "snapshots": "Snapshots of partitions",
+        "storage": "The databases on the disks of the nodes",
+    },
+    "Internals": {
+        "metadata": "Raw objects of the metadata store",
+        "metadata-server": "The servers of the metadata store (alias: ms)",
+        "replicated-loglet": "Log servers and single loglets",
+    },
+    "Help": {
+        "docs": "The manual: a page, or a section",
+        "completions": "Shell completion of commands and options",
+    },
 }
+"""The nouns under each heading of `--help`."""
+
+NOUNS: Final = {name: line for nouns in SECTIONS.values() for name, line in nouns.items()}
 """Each noun with its line of help. Its commands are the `app` of `commands/<noun>`."""
 
 ALIASES: Final = {
@@ -66,7 +81,7 @@ def build_app() -> typer.Typer:
     """The whole tool; nouns are loaded when they are chosen."""
     modules = {name: f"restate_node.ctl.commands.{name.replace('-', '_')}" for name in NOUNS}
     app = typer.Typer(
-        cls=prefix_group(ALIASES, modules),
+        cls=prefix_group(ALIASES, modules, sections=SECTIONS),
         help=(
             "Inspects and operates a Restate cluster.\n\n"
             "Any unique prefix of a command works, too: `restatectl log l`.\n\n"

@@ -25,6 +25,20 @@ class PrefixGroup(TyperGroup):
     aliases: ClassVar[Mapping[str, str]] = {"ls": "list"}
     modules: ClassVar[Mapping[str, str]] = {}
     default: ClassVar[str | None] = None
+    sections: ClassVar[Mapping[str, Mapping[str, str]]] = {}
+    """By heading, the commands with their lines of help. Without it, `--help` has one list."""
+
+    def format_help_text(self, ctx: Any, formatter: Any) -> None:
+        """The sections come before the options."""
+        super().format_help_text(ctx, formatter)
+        width = max(map(len, self.list_commands(ctx)), default=0)
+        for heading, commands in self.sections.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), line) for name, line in commands.items()])
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        if not self.sections:
+            super().format_commands(ctx, formatter)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Without a command, the default runs. Without that, the help page is the error."""
@@ -59,7 +73,10 @@ class PrefixGroup(TyperGroup):
 
 
 def prefix_group(
-    aliases: Mapping[str, str], modules: Mapping[str, str] | None = None, default: str | None = None
+    aliases: Mapping[str, str],
+    modules: Mapping[str, str] | None = None,
+    default: str | None = None,
+    sections: Mapping[str, Mapping[str, str]] | None = None,
 ) -> type[PrefixGroup]:
     """A group with these aliases besides the usual ones."""
     return type(
@@ -69,5 +86,6 @@ def prefix_group(
             "aliases": {**PrefixGroup.aliases, **aliases},
             "modules": modules or {},
             "default": default,
+            "sections": sections or {},
         },
     )

@@ -23,6 +23,7 @@ from queue import SimpleQueue
 from typing import Final
 
 from restate_node.node.config.loading import ConfigError, load_config
+from restate_node.node.config.sources import read_text
 from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.terminal import print_any_text
 from restate_node.types.nodes import Role
@@ -64,7 +65,7 @@ def local_nodes(config_directory: Path, base_directory: Path) -> list[LocalNode]
 
 def _local_node(path: Path, base_directory: Path) -> LocalNode:
     arguments = ("--config", str(path), "--base-dir", str(base_directory))
-    options = load_config(arguments, os.environ, lambda name: Path(name).read_text("utf-8")).options
+    options = load_config(arguments, os.environ, read_text).options
     command = (sys.executable, "-m", "restate_node.node", *arguments)
     log = base_directory / f"{options.node_name}.log"
     return LocalNode(str(options.node_name), command, _addresses(options), log)
@@ -141,7 +142,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         wanted = local_nodes(Path(given.config), Path(given.base_dir))
     except ConfigError as error:
-        print(f"local cluster: {error}", file=sys.stderr)
+        for line in error.lines:
+            print(f"local cluster: {line}", file=sys.stderr)
         return 1
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     children: list[NodeProcess] = []

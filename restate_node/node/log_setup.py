@@ -26,6 +26,7 @@ from restate_node.runtime.telemetry import (
     report_drops,
 )
 from restate_node.runtime.terminal import visible
+from restate_node.types.options.choices import LogFormat
 from restate_node.types.options.node import NodeOptions
 
 UNWRITTEN_FILE: Final = "unwritten-audit.log"
@@ -50,6 +51,16 @@ def configure_log(options: NodeOptions) -> Sequence[str]:
 def change_log_filter(options: NodeOptions) -> None:
     """Apply a reloaded `log-filter`."""
     change_filter(parse_log_filter(options.log_filter)[0])
+
+
+def print_on_terminal(text: str, log_format: LogFormat) -> None:
+    """Print text for a person after the lines logged so far. Files, pipes and JSON get none."""
+    if (
+        (writer := log_queue()) is not None
+        and sys.stdout.isatty()
+        and log_format is not LogFormat.JSON
+    ):
+        writer.write(text)
 
 
 def print_failure(message: str) -> None:

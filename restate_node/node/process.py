@@ -34,7 +34,7 @@ from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
 from restate_node.node.diagnostics.bundle_details import read_details
 from restate_node.node.job_child import start_job_process
-from restate_node.node.log_setup import print_failure
+from restate_node.node.log_setup import print_failure, print_on_terminal
 from restate_node.node.marker import MarkerError
 from restate_node.node.members.launcher import (
     member_processes,
@@ -66,6 +66,7 @@ from restate_node.node.serving.http_ports import ADMIN_MODULE, admin_server, mai
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
+from restate_node.node.start_summary import start_summary
 from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
@@ -362,6 +363,9 @@ async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Ev
     hosting.listening.set()
     node.tasks.spawn(TaskKind.BOOT, "readiness", ReadinessMonitor(node, node.host_not_ready).run())
     await _announce(node, addresses, security.open_ports(addresses, node.live.options))
+    if "fabric" in addresses:  # The terminal of an embedded node belongs to its application.
+        options = node.address.applied_to(node.options)
+        print_on_terminal(start_summary(options), options.log_format)
     hosting.serving.set()
     await import_late_parts(node, has_ports=bool(addresses))
 

@@ -21,6 +21,11 @@ from functools import partial
 from multiprocessing import get_context
 from typing import Final, TypeVar
 
+from restate_node.installation import Extra
+
+if not Extra.NODE.is_installed:
+    sys.exit(Extra.NODE.why_missing("the simulator"))
+
 from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.terminal import print_any_text
 from restate_node.sim.faults.budget import QUIET, FaultBudget

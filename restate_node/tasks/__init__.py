@@ -15,6 +15,11 @@
 This package imports only the standard library, the SDK, and the public API of `restate_node`.
 """
 
+from restate_node.installation import Extra
+
+if not Extra.SDK.is_installed:
+    raise ModuleNotFoundError(Extra.SDK.why_missing("a task"), name="restate")
+
 from restate_node.tasks.job import Job
 from restate_node.tasks.job_process import JobProcessError
 from restate_node.tasks.registry import Tasks

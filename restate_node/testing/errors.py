@@ -53,3 +53,7 @@ class NotFound(TestingError):
 
 class DoesNotFit(TestingError):
     """The code departs from a replayed journal. Further journals that do not fit are its notes."""
+
+
+for _error in (TestingError, *TestingError.__subclasses__()):
+    _error.__module__ = "restate_node.testing"  # Tracebacks show the module that tests import.

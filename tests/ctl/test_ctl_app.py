@@ -143,6 +143,14 @@ def test_every_noun_has_a_help_page(arguments: list[str], capsys: pytest.Capture
     assert "RESTATECTL_ADDRESS" in page
 
 
+def test_the_help_groups_the_nouns(capsys: pytest.CaptureFixture[str]) -> None:
+    """Goal: each noun stands once, under a heading, with its whole line. How: read the page."""
+    assert run(["--help"]) == 0
+    page = " ".join(capsys.readouterr().out.split())
+    assert [page.count(f" {name} {line} ") for name, line in NOUNS.items()] == [1] * len(NOUNS)
+    assert page.index("Inspect: status") < page.index("Help: docs") < page.index("Options:")
+
+
 def commands() -> Iterator[list[str]]:
     """The words of every command, from the application itself."""
 

@@ -1,4 +1,4 @@
-"""SIGHUP reloads a node, also one that starts. A node stops when its terminal closes."""
+"""SIGHUP reloads a node, also one that starts. A node greets its terminal, and ends with it."""
 
 from __future__ import annotations
 
@@ -72,6 +72,17 @@ def serves(node: NodeProcess) -> bool:
     return http(f"{node.ingress}/restate/health")[0] == 200
 
 
+@pytest.mark.medium
+def test_a_start_on_a_terminal_ends_with_a_summary(node: NodeProcess) -> None:
+    """Goal: a newcomer sees where to go on. How: read the terminal, and follow what it says."""
+    with open(start_in_terminal(node, "SIG_DFL", logs_there=True)) as terminal:
+        next(line for line in terminal if line.endswith(" is ready.\n"))
+        rows = dict(map(str.strip, next(terminal).split(":", 1)) for _ in range(4))
+        assert http(rows["web UI"])[0] == http(f"{rows['ingress']}restate/health")[0] == 200
+        assert rows["data"] == str(node.data / node.name)
+        assert node.name in subprocess.check_output(rows["next"], shell=True, text=True)
+
+
 def test_a_node_stops_with_its_terminal(node: NodeProcess) -> None:
     """Goal: also if its log goes to a file, and not for a plain SIGHUP. How: a pseudo-terminal."""
     terminal = start_in_terminal(node, "SIG_DFL", logs_there=False)
@@ -81,6 +92,7 @@ def test_a_node_stops_with_its_terminal(node: NodeProcess) -> None:
     os.close(terminal)
     assert node.ended() == 0
     assert logged(node, "stopped", "the terminal has closed")
+    assert "web UI:" not in node.log.read_text()
 
 
 @pytest.mark.slow

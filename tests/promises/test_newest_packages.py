@@ -90,6 +90,8 @@ def test_the_newest_sdk_and_an_agent_work(tmp_path: Path) -> None:
         "hypercorn",
     )
     run(UV, "pip", "install", "--quiet", "--python", python, "--editable", ROOT, *newest)
+    # Beyond the range that we declare.
+    run(UV, "pip", "install", "--quiet", "--python", python, "-P", "restate-sdk", newest[0])
     (tmp_path / "test_agent.py").write_text(AGENT_TEST)
     run(python, "-m", "pytest", tmp_path / "test_agent.py")
     run(python, "-m", "pytest", *(ROOT / "tests" / name for name in WITH_THE_SDK))

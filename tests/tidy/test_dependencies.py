@@ -20,8 +20,8 @@ NEEDED = [
     Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"] + EXTRAS["clouds"]
 ]
 LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
-OF_THE_USER = {"pytest", "django", "restate"}
-"""Only pytest and Django load their plugins, and only an application of the SDK embeds a node."""
+OF_THE_USER = {"pytest", "django"}
+"""Only pytest and Django load their plugins."""
 
 
 def test_each_import_is_declared() -> None:
@@ -39,7 +39,8 @@ def test_each_import_is_declared() -> None:
 
 def test_the_extras_of_the_slim_one_repeat_dependencies() -> None:
     """Goal: both distributions ask for the same versions. How: compare the lines."""
-    assert {*EXTRAS["sql"], *EXTRAS["s3"], *EXTRAS["tracing"]} < {*PROJECT["dependencies"]}
+    repeated = {line for name in ("sdk", "sql", "s3", "tracing") for line in EXTRAS[name]}
+    assert repeated < {*PROJECT["dependencies"]}
     assert {extra.name.lower() for extra in Extra} <= EXTRAS.keys()
 
 

@@ -36,6 +36,7 @@ from restate_node.application.errors import (
 from restate_node.application.host import child_processes
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.long_steps import LongSteps
+from restate_node.installation import Extra
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.real.host.applications import (
     AppImportError,
@@ -104,7 +105,12 @@ def _configure_log() -> None:
 def _block(given: argparse.Namespace) -> Embedding:
     target: ImportTarget = given.application
     os.environ.pop(child_processes.VARIABLE, None)  # A step that starts this program means it.
-    application = load_application(target)
+    try:
+        application = load_application(target)
+    except ModuleNotFoundError as error:
+        if error.name == "restate" and (reason := Extra.SDK.why_missing("a worker")):
+            raise ConfigurationError(reason) from None
+        raise
     if python_sdk.lacks_services(application):
         raise ConfigurationError(f"{target} has no services: give them to restate.app([…])")
     # This program has nothing else to do than to wait for its node.
