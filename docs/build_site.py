@@ -62,8 +62,8 @@ def _copy(source: Path, pages: Path, seen: set[Path]) -> None:
 
 def _begin_with_the_example(front_page: Path) -> None:
     """Readers of the site have no clone yet, so its commands come second."""
-    introduction, commands, example, *rest = front_page.read_text("utf-8").split("\n## ")
-    front_page.write_text("\n## ".join((introduction, example, commands, *rest)), "utf-8")
+    introduction, commands, uses, example, *rest = front_page.read_text("utf-8").split("\n## ")
+    front_page.write_text("\n## ".join((introduction, example, commands, uses, *rest)), "utf-8")
 
 
 def _on_site(path: str) -> str:

@@ -18,6 +18,7 @@ from tests.embedding.embedded_nodes import end_node
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import READY_WITHIN_S, eventually, http
 from tests.promises.pages import Paste, Shell, pastes, perform, section, terminal, with_ports
+from tests.tasks.test_first_task import FIRST_TASK
 from tests.tidy.sources import ROOT
 
 pytestmark = pytest.mark.process
@@ -46,7 +47,6 @@ def run_the_first_example(shell: Shell) -> None:
     """Paste it, and compare the output. Each shell has its own words around `Killed`."""
     (paste,) = pastes(section((ROOT / "README.md").read_text("utf-8"), "A first example"))
     printed = re.sub(".*Killed.*", "Killed", shell.paste(paste.commands))
-    printed = printed[printed.find("charged") :]  # pip may warn about its own settings.
     assert re.sub("(?m)^attempt failed .*\n", "", printed) == paste.shown
 
 
@@ -110,11 +110,11 @@ def test_a_program_prints_what_its_page_shows(
 )
 def test_an_installation_needs_no_checkout(shell: Shell, tmp_path: Path, install: str) -> None:
     """Goal: the package has all that the first hour needs. How: install it into a new environment;
-    run `dev` with the bare SDK, and then the first example and the shop with their packages.
+    run `dev`, the first example and a task, and then the shop with its packages.
     """
     printed = shell.paste(
         f"git clone --quiet {ROOT} source && {UV} venv --seed --python {sys.executable} && "
-        f". .venv/bin/activate && {install} && {UV} pip install restate-sdk && echo installed"
+        f". .venv/bin/activate && {install} && echo installed"
     )
     assert printed.endswith("installed\n"), printed
     shutil.rmtree(tmp_path / "source")
@@ -126,6 +126,8 @@ def test_an_installation_needs_no_checkout(shell: Shell, tmp_path: Path, install
         assert call(f"{ready(dev)}/Cart/a/add", 2) == 2
 
     run_the_first_example(shell)
+    task = f"cd $(mktemp -d) && cat > jobs.py <<'END'\n{FIRST_TASK}END\npython jobs.py"
+    assert shell.paste(task) == "7 at 150 dpi\n"
     packages = re.search(r"^\| \[shop\].*`(.*)`", EXAMPLES, re.MULTILINE)
     assert packages
     shell.paste(f"{UV} pip install {packages[1]}")
