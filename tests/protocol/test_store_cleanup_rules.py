@@ -61,3 +61,4 @@ def test_one_doubtful_replica_keeps_the_store(defect: dict[str, Any] | None) -> 
     doubtful = None if defect is None else replace(HEALTHY, **defect)
     assert is_redundant(Lsn(9), {N2: HEALTHY, N3: HEALTHY})
     assert not is_redundant(Lsn(9), {N2: HEALTHY, N3: doubtful})
+    assert not is_redundant(Lsn(1), {N2: replace(HEALTHY, durable_lsn=None)})

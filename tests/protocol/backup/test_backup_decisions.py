@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -93,6 +93,8 @@ def test_a_time_outside_the_ranges_is_refused(at_ms: int) -> None:
 
 
 @given(st.integers(0, 250))
+@example(51)
+@example(90)
 def test_expiry_keeps_every_time_from_the_horizon_on(horizon_ms: int) -> None:
     """Goal: it also keeps the newest full backup, and none that is needless."""
 
@@ -157,6 +159,19 @@ def test_hold_and_orders(
         found, OWN, 3, is_owner_silent=True, is_held=is_held, is_ordered=is_ordered
     )
     assert decision in decided if isinstance(decision, str) else decided == decision
+
+
+def test_an_increment_is_never_written_twice() -> None:
+    """Goal: the next number overwrites no increment, and leaves no gap."""
+    assert CATALOG.with_increment(increment(21, 12)).next_number == 22
+
+
+def test_a_damaged_end_is_never_left_out_silently() -> None:
+    """Goal: a restore of the newest time fails, and one of a named time works."""
+    catalog = Catalog(OWN, BASES, damaged_end="increment 21 is corrupt")
+    assert catalog.bases_for(200)[0] == BASES[-1]
+    with pytest.raises(BackupError, match="increment 21 is corrupt"):
+        catalog.bases_for(None)
 
 
 def test_extra_full_backups_expire_early() -> None:

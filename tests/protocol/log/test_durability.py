@@ -50,6 +50,7 @@ def test_points_by_mode(
     [
         (None, 1, 1, Mode.REPLICA_SET_ONLY),
         (None, 2, 1, Mode.BALANCED),
+        (None, 1, 2, Mode.BALANCED),
         (None, 1, 3, Mode.BALANCED),
         (Mode.NONE, 3, 3, Mode.NONE),
     ],

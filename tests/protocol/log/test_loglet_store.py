@@ -375,3 +375,29 @@ def test_answer(
 def test_span_of_a_run() -> None:
     """Goal: a run covers its records. How: compare."""
     assert span(run(3, 3)) == spans((3, 6))[0]
+
+
+@pytest.mark.parametrize(("first", "decision"), [(6, AlreadyDurable), (7, Admit)])
+def test_a_repair_fills_a_hole_above_the_trim_point(first: int, decision: type) -> None:
+    """Goal: a missing record is never confirmed. How: 5 to 8 were skipped, and 6 is trimmed."""
+    state = loglet(staged=0)
+    state.admit(store(9, 1, known=9), SEQUENCER)
+    state.durable(offset(10))
+    state.trim(TrimLoglet(LOGLET, known_global_tail=offset(9), trim_point=offset(6)))
+    assert type(state.admit(store(first, 1, repair=True), OTHER)) is decision
+
+
+@pytest.mark.parametrize(("trim_point", "decision"), [(4, PersistTrim), (5, Reject)])
+def test_a_trim_moves_no_tail_behind_a_seal(trim_point: int, decision: type) -> None:
+    """Goal: the seal is the last staged write. How: trims around the tail 5, while it waits."""
+    state = loglet(staged=0)
+    state.begin_seal(Seal(LOGLET, SEQUENCER))
+    trim = TrimLoglet(LOGLET, known_global_tail=offset(9), trim_point=offset(trim_point))
+    assert type(state.trim(trim)) is decision and state.staged_tail == 5
+
+
+def test_an_ended_loglet_takes_no_store() -> None:
+    """Goal: a log server that has lost its seal still stops the former sequencer. How: no seal."""
+    state = loglet(staged=0)
+    state.ended()
+    assert state.admit(store(5, 1), SEQUENCER) == Reject(Status.SEALED)

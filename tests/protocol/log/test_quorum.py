@@ -8,6 +8,7 @@ from itertools import chain, combinations, product
 import pytest
 
 from restate_node.protocol.log.quorum import FMajority, NodesetChecker
+from restate_node.types.cluster.hosts import member_name
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import (
@@ -195,3 +196,19 @@ def test_members_by_use() -> None:
     assert quorum.effective == ids((1, 2, 3, 4, 5, 9))
     assert quorum.writable == ids((1, 2))
     assert quorum.readable == ids((1, 2, 3, 4, 5, 9))
+
+
+@pytest.mark.parametrize(
+    ("holders", "is_quorum"), [((1, 2), False), ((1, 3), True), ((2, 3), True)]
+)
+def test_members_of_one_host_are_one_copy(
+    holders: tuple[PlainNodeId, ...], is_quorum: bool
+) -> None:
+    """Goal: a committed record survives the loss of a host. How: nodes 1 and 2 share one."""
+    nodes = {}
+    for number, name in enumerate(("a", member_name("a", 2), "b"), start=1):
+        life, roles = GenerationalNodeId(PlainNodeId(number), 1), frozenset((Role.LOG_SERVER,))
+        nodes[life.id] = Node(name, life, "", roles, StorageState.READ_WRITE)
+    configuration = NodesConfiguration(Version(1), "test", nodes)
+    quorum = NodesetChecker(nodes, configuration, ReplicationProperty.of_nodes(2))
+    assert quorum.write_quorum(holders) == is_quorum

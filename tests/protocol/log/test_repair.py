@@ -105,3 +105,10 @@ def test_targets_serve_the_spread() -> None:
     scope = RepairScope(two_zones(), nodes(1, 2, 3, 4), nodes(3, 1, 4, 2))
     digests: Digests = {1: [(3, 8, EXISTS)], 2: [], 3: [], 4: []}
     assert plan(scope, digests) == RepairPlan((step(3, 9, (1,), (4,)),))
+
+
+def test_a_repair_continues_after_records_that_need_no_copy() -> None:
+    """Goal: later records get theirs. How: two of three log servers are left for three copies."""
+    scope = RepairScope(copies(3, 3, writable=2), nodes(1, 2), nodes(1, 2), is_proven=True)
+    digests: Digests = {1: [(3, 8, EXISTS)], 2: [(3, 5, EXISTS)]}
+    assert plan(scope, digests) == RepairPlan((step(6, 9, (1,), (2,)),))

@@ -160,3 +160,13 @@ def test_options_are_validated(limits: dict[str, int]) -> None:
     """Goal: limits that cannot work are refused. How: table."""
     with pytest.raises(ValueError, match="must"):
         sequencer(**limits)
+
+
+def test_an_open_append_keeps_the_sequencer_busy() -> None:
+    """Goal: a drain waits for it. How: first it waits, and then it is in flight."""
+    one = sequencer()
+    assert one.is_idle
+    one.submit(batch(), "a")
+    assert not one.is_idle
+    group_of(one)
+    assert not one.is_idle

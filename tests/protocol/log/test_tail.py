@@ -197,3 +197,12 @@ def test_the_trim_point_is_collected() -> None:
     tally.add(PlainNodeId(1), info(5, trim_point=3))
     tally.add(PlainNodeId(2), info(5, trim_point=2))
     assert tally.trim_point == 3
+
+
+@pytest.mark.parametrize("trim_point", [0, 3])
+def test_the_trim_point_is_the_highest_answer(trim_point: int) -> None:
+    """Goal: no record counts as trimmed unless a log server says so. How: two answers."""
+    search = TailQuorumTracker(copies(3, 2))
+    search.add(PlainNodeId(1), info(5, trim_point=trim_point))
+    search.add(PlainNodeId(2), info(5))
+    assert search.trim_point == trim_point

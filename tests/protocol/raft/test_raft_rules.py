@@ -356,3 +356,59 @@ def test_the_election_timeout_follows_failed_terms(calm_ticks: int, timeout: int
         core.tick()
         silent_ticks += 1
     assert timeout <= silent_ticks <= 1.5 * timeout
+
+
+@pytest.mark.parametrize(
+    ("message", "reply"),
+    [
+        (
+            Heartbeat(PEER, ME, Term(4), Index(0), 0),
+            AppendEntriesReply(ME, PEER, Term(5), False, Index(0)),
+        ),
+        (PreVote(PEER, ME, Term(4), Index(9), Term(4)), PreVoteReply(ME, PEER, Term(5), False)),
+        (PreVote(PEER, ME, Term(5), Index(9), Term(4)), PreVoteReply(ME, PEER, Term(5), False)),
+    ],
+)
+def test_a_sender_that_is_behind_is_refused(message: RaftMessage, reply: RaftMessage) -> None:
+    """Goal: it learns the term, and gains nothing. How: the vote of term 5 is given."""
+    core = replica(voted_for=OTHER)
+    core.receive(message)
+    assert work(core) == (reply,)
+
+
+@pytest.mark.parametrize("transfer", [False, True])
+def test_a_follower_with_a_leader_votes_only_in_a_transfer(transfer: bool) -> None:
+    """Goal: no candidate deposes a live leader. How: a request directly after a heartbeat."""
+    core = replica()
+    core.receive(Heartbeat(OTHER, ME, Term(5), Index(0), 0))
+    work(core)
+    core.receive(Vote(PEER, ME, Term(6), Index(0), Term(0), transfer))
+    assert work(core) == ((VoteReply(ME, PEER, Term(6), True),) if transfer else ())
+
+
+@pytest.mark.parametrize(
+    ("sent", "kept"), [((1,), (1, 2)), ((1, 2, 2), (1, 2, 2)), ((1, 3), (1, 3)), ((3,), (3,))]
+)
+def test_entries_are_merged_after_a_snapshot(sent: tuple[int, ...], kept: tuple[int, ...]) -> None:
+    """Goal: known entries are skipped, and conflicting ones replaced. How: terms from index 3."""
+    log = RaftLog(snapshot_at(2), entries(1, 1, 1, 2), Index(2))
+    log.merge(entries(1, 1, *sent)[2:])
+    assert tuple(log.between(Index(3), log.last_index)) == entries(1, 1, *kept)[2:]
+
+
+def test_a_replaced_change_of_voters_loses_its_effect() -> None:
+    """Goal: no replica counts majorities of voters that never were. How: replace that entry."""
+    change = Entry(Index(1), Term(1), EntryKind.CONFIGURATION, encode_voters(ALONE))
+    log = RaftLog(snapshot_at(0), [change], Index(0))
+    assert log.voters == ALONE
+    log.merge(entries(2))
+    assert log.voters == THREE
+
+
+def test_a_second_compaction_keeps_the_later_entries() -> None:
+    """Goal: only what the snapshot covers is deleted. How: from the base 2 to 3, of 5."""
+    stored = entries(1, 1, 1, 2, 2)
+    log = RaftLog(snapshot_at(2), stored, Index(3))
+    log.applied = Index(3)
+    log.compact(Index(3), snapshot_at(3))
+    assert tuple(log.between(log.first_index, log.last_index)) == stored[3:]
