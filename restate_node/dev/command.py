@@ -36,7 +36,8 @@ def main(arguments: Sequence[str]) -> int:
     try:
         asyncio.run(_run(given))
     except* DevError as errors:
-        print(f"restate-node dev: {visible(str(_first(errors)))}", file=sys.stderr)
+        for line in _first(errors).args:
+            print(f"restate-node dev: {visible(str(line))}", file=sys.stderr)
         code = EXIT_FAILED
     except* (asyncio.CancelledError, KeyboardInterrupt, BrokenPipeError):
         pass

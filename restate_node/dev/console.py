@@ -11,7 +11,7 @@ from restate_node.runtime.terminal import visible
 
 
 class DevError(Exception):
-    """The command cannot go on. The message is one line that names the remedy."""
+    """The command cannot go on. Each argument is one line that names a remedy."""
 
 
 def say(*lines: str) -> None:

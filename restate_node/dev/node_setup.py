@@ -72,7 +72,7 @@ def _load(flags: list[str], variables: dict[str, str]) -> LoadedConfig:
     try:
         return load_config(flags, {**os.environ, **variables}, read_text, free_port=free_port)
     except ConfigError as error:
-        raise DevError(str(error)) from None
+        raise DevError(*error.lines) from None
 
 
 def _ports(asked: LoadedConfig, host: str) -> Iterator[tuple[str, str]]:

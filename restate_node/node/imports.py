@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from functools import cache
 from importlib import import_module
@@ -14,9 +15,11 @@ from restate_node.node.lazy_dataclasses import compile_methods_lazily
 
 @cache
 def speed_up_imports() -> None:
-    """The part that affects only our own modules. A program may call it before it knows that it
-    will run a node.
+    """The part that a program of the node calls before it loads its configuration, and so before
+    it knows that it will run a node.
     """
+    # The application's environment may have plugins that record each validation, with our secrets.
+    os.environ["PYDANTIC_DISABLE_PLUGINS"] = "true"
     compile_methods_lazily()
     find_bytecode_directly("restate_node")
 

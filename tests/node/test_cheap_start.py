@@ -40,14 +40,20 @@ def test_a_node_starts_without_its_late_parts() -> None:
 
 
 @pytest.mark.medium
-def test_only_a_configuration_needs_pydantic() -> None:
-    """Goal: help, versions and further members do not pay for it. How: a new interpreter."""
+def test_only_a_configuration_needs_pydantic(tmp_path: Path) -> None:
+    """Goal: help, versions and further members do not pay for it, and no plugin of pydantic sees a
+    configuration. How: a new interpreter, with a plugin that is a module of the standard library.
+    """
+    (package := tmp_path / "plugin-1.dist-info").mkdir()
+    (package / "entry_points.txt").write_text("[pydantic]\nplugin = this:plugin\n")
     assert holds(
+        f"sys.path.append({str(tmp_path)!r}); "
         "from restate_node.__main__ import main; from restate_node.ctl.__main__ import run; "
         "import restate_node.node.members.child_process; "
         "main(['--help']); main(['--version']); assert 'pydantic' not in sys.modules; "
         "run(['status', '--help']); assert 'pydantic_settings' not in sys.modules; "
-        "main(['--dump-config']); assert 'pydantic_settings' in sys.modules"
+        "main(['--dump-config']); assert 'pydantic_settings' in sys.modules; "
+        "assert 'this' not in sys.modules"
     )
 
 
