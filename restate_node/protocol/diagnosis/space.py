@@ -10,7 +10,8 @@ from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
 from restate_node.protocol.diagnosis.formatting import node_ids, size, span
 from restate_node.protocol.diagnosis.trends import is_filling
-from restate_node.types.diagnosis.facts import UNFINISHED, DiskFacts, DiskUsage
+from restate_node.protocol.disk_space import is_low, reserve_bytes, room_needed
+from restate_node.types.diagnosis.facts import UNFINISHED, DiskFacts, DiskUsage, StoredRows
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 
@@ -98,32 +99,56 @@ def _other_bytes(disk: DiskFacts, usage: DiskUsage) -> int:
 
 
 def _remedy(disk: DiskFacts) -> Remediation:
-    """The remedy for what takes most of the disk."""
-    usage = disk.usage
-    if usage is None or _store_bytes(usage) < _other_bytes(disk, usage):
+    """The remedy for the largest part of the stores, if that frees enough."""
+    if (usage := disk.usage) is None:
         return ENLARGE
-    if usage.log_bytes > usage.partition_bytes:
+    first = "Enlarge the disk"
+    if _other_bytes(disk, usage) > _store_bytes(usage):
+        if _is_enough(disk, 0):  # Only a forecast, and the stores may have no part in it.
+            return ENLARGE
+        first = "Other files take most of the disk. Delete some, enlarge the disk"
+    if usage.log_bytes > usage.partition_bytes and _is_enough(disk, usage.log_bytes):
         action = "The cluster trims its logs by itself, unless another finding prevents that."
         return Remediation(f"{action} To wait for it, run", WAIT, ENLARGE.risk)
-    if not usage.rows:
-        return ENLARGE
-    purgeable = [one for one in usage.rows if one.kind not in ("state", UNFINISHED)]
-    if 4 * sum(one.size_bytes for one in purgeable) < sum(one.size_bytes for one in usage.rows):
-        if (largest := usage.rows[0]).kind == UNFINISHED:
-            return Remediation(
-                "Enlarge the disk, or end invocations that you no longer need, and then purge "
-                "them. To see them, run",
-                f"restatectl invocations list --service {shlex.quote(largest.service)} "
-                "--status unfinished",
-            )
+    rows = [one for one in usage.rows if one.kind not in ("state", UNFINISHED)]
+    if 4 * _row_bytes(rows) < _row_bytes(usage.rows):
+        rows = [one for one in usage.rows if one.kind == usage.rows[0].kind]
+    # Rows are measured before compression, so only their share of the partitions is known.
+    freed_bytes = usage.partition_bytes * _row_bytes(rows) // max(1, _row_bytes(usage.rows))
+    if rows and _is_enough(disk, usage.log_bytes + freed_bytes):
+        return _deletion(rows[0], first)
+    return ENLARGE
+
+
+def _is_enough(disk: DiskFacts, freed_bytes: int) -> bool:
+    """Whether the disk would be neither full nor nearly full with that much more space."""
+    free_bytes = disk.free_bytes + freed_bytes
+    needed_bytes = room_needed(reserve_bytes(disk.size_bytes), had_room=not disk.is_full)
+    return free_bytes >= needed_bytes and not is_low(free_bytes, disk.size_bytes)
+
+
+def _row_bytes(rows: Iterable[StoredRows]) -> int:
+    return sum(one.size_bytes for one in rows)
+
+
+def _deletion(rows: StoredRows, first: str) -> Remediation:
+    """How to delete these rows, as the alternative to the `first` advice."""
+    service = shlex.quote(rows.service)
+    if rows.kind == UNFINISHED:
+        return Remediation(
+            f"{first}, or end invocations that you no longer need, and then purge them. "
+            "To see them, run",
+            f"restatectl invocations list --service {service} --status unfinished",
+        )
+    if rows.kind == "state":
         return Remediation(  # A node without SQL must be able to run the command.
-            "Enlarge the disk, or clear state. To see the largest objects on a node with SQL, run "
+            f"{first}, or clear state. To see the largest objects on a node with SQL, run "
             f'`restatectl sql "{LARGEST_OBJECTS}"`. The node frees the space of cleared state by '
             "itself. To free it at once, run",
             "restatectl storage compact",
         )
     return Remediation(
-        f"Enlarge the disk, or purge completed invocations. {COMPACTION} To purge, run",
-        f"restatectl invocations purge --service {shlex.quote(purgeable[0].service)}",
+        f"{first}, or purge completed invocations. {COMPACTION} To purge, run",
+        f"restatectl invocations purge --service {service}",
         "Their results are lost. A call with the same idempotency key or workflow id runs again.",
     )

@@ -41,7 +41,9 @@ def from_peers(*values: str) -> list[Change]:
 
 TABLE: list[tuple[list[Change], str, str, str]] = [
     ([filled(0, 1, results=1)], "disk-filling", "other files", "purge"),
-    ([filled(0, 40, state=40)], "disk-filling", "other files", "clear"),
+    ([filled(0, 5, state=40)], "disk-filling", "other files", "clear"),
+    ([filled(0, 12, state=8, results=4)], "disk-filling", "other files", "purge"),
+    ([filled(0, 30, results=30)], "disk-filling", "Other files take most", "trims"),
     ([filled(2, 1)], "disk-filling", "other files", "trims"),
     ([filled(0, 60, results=60)], "disk-filling", "purge", "other files"),
     ([node(3, log_store=HANGS)], "log-store-failed", "by itself", "restart"),
