@@ -11,67 +11,66 @@ import hashlib
 import inspect
 import itertools
 import json
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final, NamedTuple, cast
 
 import restate
 
-from restate_node.tasks.values import Signature
+from restate_node.tasks.records import JobAttempt, TaskName
+from restate_node.tasks.signature import Signature
 
 
-@dataclass(frozen=True, slots=True)
-class RunningJob:
-    unique_id: str
-    """`ID/UUID`. The id alone comes from the job's key, so a later job with that key has it too."""
-    sends: dict[str, Iterator[int]] = field(default_factory=dict[str, Iterator[int]])
-
-    @property
-    def id(self) -> str:
-        return self.unique_id.partition("/")[0]
+class _Running(NamedTuple):
+    attempt: JobAttempt
+    sends: dict[str, Iterator[int]]
+    """Counts the children of this attempt, by their digests."""
 
 
-RUNNING: Final[ContextVar[RunningJob | None]] = ContextVar("job", default=None)
+RUNNING: Final = ContextVar[_Running | None]("job", default=None)
 
 
-def child_key(target: tuple[str, str], arguments: str) -> str | None:
-    """None outside of a job."""
+def child_key(task: TaskName, arguments: str) -> str | None:
+    """The key for the next job that the running job enqueues. None outside of a job."""
     if (parent := RUNNING.get()) is None:
         return None
-    text = json.dumps([target, json.loads(arguments)], sort_keys=True)
+    text = json.dumps([task, json.loads(arguments)], sort_keys=True)
     digest = hashlib.sha256(text.encode()).hexdigest()[:32]
-    return f"{parent.unique_id}/{digest}/{next(parent.sends.setdefault(digest, itertools.count()))}"
+    count = next(parent.sends.setdefault(digest, itertools.count()))
+    return f"{parent.attempt.unique_id}/{digest}/{count}"
 
 
 class TaskFunction:
-    """A function that takes and returns JSON. No retry helps with a value that does not fit."""
+    """A user's function, with JSON as its arguments and its result."""
 
-    def __init__(self, function: Callable[..., Any], name: str) -> None:
+    def __init__(self, task: TaskName, function: Callable[..., object]) -> None:
+        self.task = task
         self.function = function
-        self.signature = Signature(function, name)
+        self.signature = Signature(function, task.handler)
         self.is_async = inspect.iscoroutinefunction(function)
 
-    def call(self, unique_id: str, arguments: str) -> Any:
-        with self._running(unique_id, arguments) as (args, kwargs):
+    def call(self, attempt: JobAttempt) -> str:
+        """Run the attempt in this thread. Raises what the function raises, and TerminalError for a
+        value that does not fit.
+        """
+        with self._running(attempt) as (args, kwargs):
             result = self.function(*args, **kwargs)
             # An async task outside of a worker's loop, or one behind a plain decorator.
             return self._encoded(asyncio.run(result) if inspect.iscoroutine(result) else result)
 
-    async def acall(self, unique_id: str, arguments: str) -> Any:
-        with self._running(unique_id, arguments) as (args, kwargs):
-            return self._encoded(await self.function(*args, **kwargs))
+    async def acall(self, attempt: JobAttempt) -> str:
+        """As `call`, on the running loop. The function MUST be async."""
+        with self._running(attempt) as (args, kwargs):
+            return self._encoded(await cast("Awaitable[object]", self.function(*args, **kwargs)))
 
     @contextmanager
-    def _running(
-        self, unique_id: str, arguments: str
-    ) -> Generator[tuple[list[Any], dict[str, Any]]]:
+    def _running(self, attempt: JobAttempt) -> Generator[tuple[list[object], dict[str, object]]]:
         try:
-            decoded = self.signature.decode(arguments)
+            decoded = self.signature.decode(attempt.arguments)
         except TypeError as error:
             raise restate.TerminalError(str(error), 400) from None
-        token = RUNNING.set(RunningJob(unique_id))
+        token = RUNNING.set(_Running(attempt, {}))
         try:
             yield decoded
         except SystemExit as error:  # In an async step, it would repeat the job without end.
@@ -79,8 +78,8 @@ class TaskFunction:
         finally:
             RUNNING.reset(token)
 
-    def _encoded(self, result: object) -> Any:
+    def _encoded(self, result: object) -> str:
         try:
-            return self.signature.result(result, encodes=True)
+            return self.signature.encode_result(result)
         except TypeError as error:
             raise restate.TerminalError(str(error)) from None

@@ -38,10 +38,9 @@ def main(lifeline: int, channel: int, worker: int) -> None:
         os.close(lifeline)
         _let_sigterm_end_forks()
         os.set_inheritable(channel, False)
-        stream = socket.socket(fileno=channel).makefile("rw")
-        order = json.loads(stream.readline())
-        sys.path[:] = order["path"]
-        import_module("restate_node.tasks.job_process").serve(stream, order)
+        stream = socket.socket(fileno=channel).makefile("rwb")
+        sys.path[:] = json.loads(stream.readline())["path"]
+        import_module("restate_node.tasks.process_main").serve(stream)
     os.close(channel)
     threading.Thread(target=_kill_when_asked, args=(job, lifeline, worker), daemon=True).start()
     while (ended := os.wait())[0] != job:

@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+import time
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from contextlib import suppress
+from functools import partial
+from typing import Final, Generic, TypeVar
 
 from restate_node.tasks import node_calls
-from restate_node.tasks.node_calls import aask, ask
+from restate_node.tasks.node_access import NodeAccess, aask, ask
+from restate_node.tasks.records import JobStatus, Json
 
 Result = TypeVar("Result", covariant=True)
 
-JobStatus: TypeAlias = Literal["waiting", "started", "succeeded", "failed", "cancelled"]
+RELAYED_WAIT_S_MAX: Final = 1.0
+"""The process of a job makes one call at a time, so it waits for a result in parts."""
 
 
 class Job(Generic[Result]):
     """What `delay` returns. Each method has an async form, whose name begins with `a`."""
 
-    def __init__(self, id: str, restore: Callable[[Any], Result], eager: Mapping[str, Any]) -> None:
+    def __init__(
+        self, id: str, restore: Callable[[Json], Result], eager: Mapping[str, Json]
+    ) -> None:
         self.id = id
         """The id of its invocation, such as `inv_1…`."""
         self._restore = restore
@@ -37,7 +46,9 @@ class Job(Generic[Result]):
         """
         if self.id in self._eager:
             return self._restore(self._eager[self.id])
-        return self._restore(ask(node_calls.result, self.id, timeout_s))
+        if NodeAccess.relay is not None:
+            return self._restore(self._wait_in_parts(timeout_s))
+        return self._restore(self._wait(timeout_s))
 
     def status(self) -> JobStatus | None:
         """`waiting`, `started`, `succeeded`, `failed` or `cancelled`.
@@ -46,7 +57,7 @@ class Job(Generic[Result]):
             None if the node does not have the job: its retention is over, or it was cancelled
             before it began.
         """
-        return "succeeded" if self.id in self._eager else ask(node_calls.status, self.id)
+        return "succeeded" if self.id in self._eager else ask(partial(node_calls.status, self.id))
 
     def cancel(self) -> bool:
         """Cancel the job.
@@ -54,18 +65,34 @@ class Job(Generic[Result]):
         Returns:
             False if it has ended, is unknown, or was cancelled before.
         """
-        return self.id not in self._eager and ask(node_calls.cancel, self.id)
+        return self.id not in self._eager and ask(partial(node_calls.cancel, self.id))
 
     async def aresult(self, timeout_s: float | None = None) -> Result:
         """See `result`."""
         if self.id in self._eager:
             return self.result()
-        return self._restore(await aask(node_calls.result, self.id, timeout_s))
+        if NodeAccess.relay is not None:
+            return await asyncio.to_thread(self.result, timeout_s)
+        return self._restore(await aask(partial(node_calls.result, self.id, timeout_s)))
 
     async def astatus(self) -> JobStatus | None:
         """See `status`."""
-        return "succeeded" if self.id in self._eager else await aask(node_calls.status, self.id)
+        return (
+            "succeeded"
+            if self.id in self._eager
+            else await aask(partial(node_calls.status, self.id))
+        )
 
     async def acancel(self) -> bool:
         """See `cancel`."""
-        return self.id not in self._eager and await aask(node_calls.cancel, self.id)
+        return self.id not in self._eager and await aask(partial(node_calls.cancel, self.id))
+
+    def _wait(self, timeout_s: float | None) -> Json:
+        return ask(partial(node_calls.result, self.id, timeout_s), needs_handlers=True)
+
+    def _wait_in_parts(self, timeout_s: float | None) -> Json:
+        end_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+        while end_s - time.monotonic() > RELAYED_WAIT_S_MAX:
+            with suppress(TimeoutError):
+                return self._wait(RELAYED_WAIT_S_MAX)
+        return self._wait(end_s - time.monotonic())

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import json
 import math
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial, update_wrapper
 from importlib import import_module
-from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Self, TypeVar, cast, overload
 from uuid import uuid4
 
 from restate_node.tasks import node_calls
 from restate_node.tasks.execution import TaskFunction, child_key
 from restate_node.tasks.job import Job
+from restate_node.tasks.node_access import NodeCall, aask, ask
+from restate_node.tasks.options import checked_seconds
+from restate_node.tasks.records import JobAttempt, JobRequest, Json
 
 Arguments = ParamSpec("Arguments")
 Returned = TypeVar("Returned", covariant=True)
@@ -24,8 +28,10 @@ Result = TypeVar("Result", covariant=True)
 
 @dataclass(slots=True)
 class EagerMode:
+    """Whether the jobs of a `Tasks` run in their callers, and their results by id."""
+
     is_on: bool
-    results: dict[str, Any] = field(default_factory=dict[str, Any])
+    results: dict[str, Json] = field(default_factory=dict[str, Json])
 
 
 class Task(Generic[Arguments, Returned, Result]):
@@ -40,24 +46,16 @@ class Task(Generic[Arguments, Returned, Result]):
         restate.HttpError: With 404, no worker with this task has ever run.
     """
 
-    def __init__(
-        self,
-        service: str,
-        name: str,
-        function: TaskFunction,
-        rule: dict[str, Any] | None,
-        eager: EagerMode,
-    ) -> None:
+    def __init__(self, function: TaskFunction, request: JobRequest, eager: EagerMode) -> None:
         update_wrapper(self, function.function)
-        self.name = name
+        self.name = function.task.handler
         """The name of its handler."""
         self._function = function
         self._eager = eager
-        self._send: dict[str, Any] = {"target": (service, name), "rule": rule}
-        self._send |= {"after_s": 0, "at_s": None, "expires_s": None, "key": None}
+        self._request = request
 
     def __call__(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Returned:
-        return self._function.function(*args, **kwargs)
+        return cast(Returned, self._function.function(*args, **kwargs))
 
     def delay(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Job[Result]:
         """Enqueue a job. When this returns, the job is on disk."""
@@ -67,12 +65,11 @@ class Task(Generic[Arguments, Returned, Result]):
         """`delay` for async code."""
         arguments = self._function.signature.encode(args, kwargs)
         if not self._eager.is_on:
-            return self.job(await node_calls.aask(node_calls.send, self._prepared(arguments)))
+            return self.job(await aask(self._send(arguments)))
         if not self._function.is_async:
             return await asyncio.to_thread(self._enqueue, arguments)
-        job_id = _eager_id()
-        self._eager.results[job_id] = await self._function.acall(job_id, arguments)
-        return self.job(job_id)
+        attempt = _eager_attempt(arguments)
+        return self._eager_job(attempt, await self._function.acall(attempt))
 
     def delay_on_commit(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
         """Check the arguments now, and enqueue when Django's default database has committed."""
@@ -98,45 +95,47 @@ class Task(Generic[Arguments, Returned, Result]):
         Raises:
             ValueError: An option is wrong.
         """
-        changed = copy.copy(self)
-        send = changed._send = dict(self._send)
+        request = self._request
         if at is not None and (after_s is not None or at.utcoffset() is None):
             raise ValueError("at= needs a time zone, and excludes after_s=")
         if at is not None:
-            send["at_s"] = at.timestamp()
+            request = replace(request, at_s=at.timestamp())
         if after_s is not None:
-            send |= {
-                "after_s": max(0, checked_seconds("after_s", after_s, -math.inf)),
-                "at_s": None,
-            }
+            delay_s = max(0, checked_seconds("after_s", after_s, -math.inf))
+            request = replace(request, after_s=delay_s, at_s=None)
         if expires_s is not None:
-            send["expires_s"] = checked_seconds("expires_s", expires_s)
+            request = replace(request, expires_s=checked_seconds("expires_s", expires_s))
         if key is not None:
-            send["key"] = str(key)
+            request = replace(request, key=str(key))
+        changed = copy.copy(self)
+        changed._request = request
         return changed
 
     def job(self, id: str) -> Job[Result]:
         """The job of this task that has this id."""
-        restore = partial(self._function.signature.result, encodes=False)
+        restore = cast("Callable[[Json], Result]", self._function.signature.decode_result)
         return Job(id, restore, self._eager.results)
 
     def _enqueue(self, arguments: str) -> Job[Result]:
         if not self._eager.is_on:
-            return self.job(node_calls.ask(node_calls.send, self._prepared(arguments)))
-        job_id = _eager_id()
-        self._eager.results[job_id] = self._function.call(job_id, arguments)
-        return self.job(job_id)
+            return self.job(ask(self._send(arguments)))
+        attempt = _eager_attempt(arguments)
+        return self._eager_job(attempt, self._function.call(attempt))
 
-    def _prepared(self, arguments: str) -> dict[str, Any]:
-        key = self._send["key"]
-        key = child_key(self._send["target"], arguments) if key is None else key
-        return self._send | {"arguments": arguments, "key": key}
+    def _send(self, arguments: str) -> NodeCall[str]:
+        request = self._request
+        key = child_key(request.task, arguments) if request.key is None else request.key
+        return partial(node_calls.send, replace(request, arguments=arguments, key=key))
+
+    def _eager_job(self, attempt: JobAttempt, result: str) -> Job[Result]:
+        self._eager.results[attempt.id] = json.loads(result)
+        return self.job(attempt.id)
 
 
 class TaskDecorator:
     """What `Tasks.task(…)` returns. The job of an async function has the awaited result."""
 
-    def __init__(self, add: Callable[[Callable[..., Any]], Task[..., Any, Any]]) -> None:
+    def __init__(self, add: Callable[[Callable[..., object]], Task[..., object, object]]) -> None:
         self._add = add
 
     @overload
@@ -147,15 +146,10 @@ class TaskDecorator:
     def __call__(
         self, function: Callable[Arguments, Result], /
     ) -> Task[Arguments, Result, Result]: ...
-    def __call__(self, function: Callable[..., Any], /) -> Task[..., Any, Any]:
+    def __call__(self, function: Callable[..., object], /) -> Task[..., object, object]:
         return self._add(function)
 
 
-def checked_seconds(name: str, given: Any, above: float = 0) -> float:
-    if type(given) not in (int, float) or not above < given < math.inf:
-        raise ValueError(f"{name}={given!r} is not a time: give seconds")
-    return given
-
-
-def _eager_id() -> str:
-    return f"eager_{uuid4().hex}"
+def _eager_attempt(arguments: str) -> JobAttempt:
+    job_id = f"eager_{uuid4().hex}"
+    return JobAttempt(job_id, job_id, arguments)

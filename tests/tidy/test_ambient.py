@@ -13,7 +13,8 @@ from tests.tidy.sources import dotted, imported, nodes, of_package
 TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to_thread)$")
 TASK_EXCEPTIONS = {
     "restate_node/application/api/blocking_node.py": "a call, for which its caller waits",
-    "restate_node/tasks/node_calls.py": "a call, for which its caller waits",
+    "restate_node/tasks/node_access.py": "a call, for which its caller waits",
+    "restate_node/tasks/job.py": "a wait for a result, in the process of a job",
     "restate_node/tasks/task.py": "an eager job, for which its caller waits",
     "restate_node/testing/cluster_node.py": "a send, which ends with the cluster",
     "restate_node/dev/process_group.py": "a thread waits for a process, which the block ends",
@@ -51,8 +52,9 @@ AMBIENT = re.compile(
 )
 AMBIENT_EXCEPTIONS = {
     "restate_node/application/api/open_nodes.py": "the clock of a user's program",
+    "restate_node/tasks/job.py": "it times a wait, without a loop",
     "restate_node/tasks/job_process.py": "it times a process, without a loop",
-    "restate_node/tasks/node_calls.py": "the clock of a service that has no node",
+    "restate_node/tasks/node_access.py": "the clock of a service that has no node",
     "restate_node/dev/directory.py": "a program for people: it draws the name of a cluster",
     "restate_node/dev/supervisor.py": "a program of its own, which has no loop",
     "restate_node/dev/session.py": "a program for people: it prints the calls from now on",
@@ -77,8 +79,9 @@ AMBIENT_EXCEPTIONS = {
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
-    "restate_node/tasks/django/backend.py": "any thread of a site may open the node",
+    "restate_node/tasks/django/options.py": "any thread of a site may open the node",
     "restate_node/tasks/guard.py": "a program of its own, which must notice its parent's end",
+    "restate_node/tasks/process_main.py": "the threads of a job share one socket",
     "restate_node/tasks/job_process.py": "it starts the process of a job",
     "restate_node/sdk/step_function.py": "catches an error in the threads of steps",
     "restate_node/dev/supervisor.py": "a program of its own, which must notice its parent's end",

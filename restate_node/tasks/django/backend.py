@@ -1,10 +1,11 @@
 """A backend for `django.tasks`, and for the package `django-tasks` before Django 6.
 
-Each queue is one task of a `Tasks`, which imports Django's task by its path. A result needs no
-table: the job's input has the call, and its output or its failure has the record of the run.
+Each queue is one task of ours, whose job imports Django's task by its path. So a worker need not
+know all tasks at its start.
 """
 
-# pyright: reportMissingTypeStubs=false
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false
+# Django has no annotations.
 
 from __future__ import annotations
 
@@ -12,52 +13,45 @@ import json
 import os
 import re
 import socket
-import threading
 import traceback
-from base64 import b64decode
-from datetime import datetime
-from functools import cache, cached_property
-from importlib import import_module
-from importlib.util import find_spec
-from pkgutil import resolve_name
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cache, cached_property, partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from uuid import uuid4
 
 import restate
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
+from django.db import transaction
 from django.utils import timezone
 
-import restate_node
-from restate_node.embedding import ConfigurationError, current_node
-from restate_node.tasks import Task, Tasks, node_calls
-from restate_node.tasks.execution import RUNNING, child_key
-
-OPTIONS: Final = {"data_dir", "connect", "token_file", "ca_file", "service", "include"}
-RECORD: Final = "\nrecord: "
-"""In the message of a failure, it separates the text for people from the record of the run."""
-TRACEBACK_CHARACTERS_MAX: Final = 16_000
-INPUT_VALUE_FIELD: Final = 14
-
-_transaction: Final[Any] = import_module("django.db.transaction")
-_opening: Final = threading.Lock()
-
-
-def _package() -> str:
-    """With Django 6, an application may still use the earlier package."""
-    uses_package = "django_tasks" in settings.INSTALLED_APPS or not find_spec("django.tasks")
-    return "django_tasks" if uses_package else "django.tasks"
-
-
-_api: Final[Any] = import_module(_package())
-_base, _errors, _signals = (
-    import_module(f"{_api.__name__}.{name}") for name in ("base", "exceptions", "signals")
+from restate_node.tasks import Tasks, node_calls
+from restate_node.tasks.django.api import (
+    BaseTaskBackend,
+    base,
+    exceptions,
+    normalize_json,
+    signals,
+    task_backends,
 )
-_BaseBackend: Final[Any] = import_module(f"{_api.__name__}.backends.base").BaseTaskBackend
+from restate_node.tasks.django.options import BackendOptions
+from restate_node.tasks.django.records import TaskCall, TaskRun, task_result
+from restate_node.tasks.execution import RUNNING, TaskFunction, child_key
+from restate_node.tasks.node_access import ask
+from restate_node.tasks.options import TaskOptions
+from restate_node.tasks.records import JobRequest, TaskName
+
+if TYPE_CHECKING:
+    from restate_node.tasks.django.records import DjangoTask, TaskResult
+
+TRACEBACK_CHARACTERS_MAX: Final = 16_000
+ERROR_CHARACTERS_MAX: Final = 200
+HOST_CHARACTERS_MAX: Final = 50
+"""Django allows 64 for the id of a worker."""
 
 
-class Backend(_BaseBackend):
-    """Django makes one for each thread. They share the node of their process."""
+class Backend(BaseTaskBackend):
+    """Django makes one backend for each thread. They share the node of their process."""
 
     supports_defer = True
     supports_async_task = True
@@ -65,202 +59,133 @@ class Backend(_BaseBackend):
     supports_priority = False
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        _BaseBackend.__init__(self, alias, params)
-        given = set(self.options)
-        if given - OPTIONS or len(given & {"data_dir", "connect"}) != 1:
-            raise ImproperlyConfigured(
-                f"TASKS[{alias!r}]['OPTIONS'] needs either 'data_dir' or 'connect', and may have "
-                "'token_file', 'ca_file', 'service' and 'include'"
-            )
+        super().__init__(alias, params)
+        self.checked_options = BackendOptions.of(alias, params.get("OPTIONS", {}))
 
-    @cached_property
+    @property
     def jobs(self) -> Tasks:
-        return self._served[0]
+        """The application that runs the queues."""
+        return self._served.jobs
 
-    def node_flags(self) -> list[str]:
-        """Those of `restate-node worker`."""
-        if "data_dir" in self.options:
-            return [f"--data-dir={self.options['data_dir']}"]
-        files = [name for name in ("token_file", "ca_file") if name in self.options]
-        return [
-            f"--connect={self.options['connect']}",
-            f"--name={settings.SETTINGS_MODULE.partition('.')[0]}",
-            *(f"--{name.replace('_', '-')}={self.options[name]}" for name in files),
-        ]
-
-    def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
+    def enqueue(
+        self, task: DjangoTask, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> TaskResult:
+        """Store the call now, or at the commit of the default database's transaction."""
         self.validate_task(task)
-        call = {"task": task.module_path, "queue": task.queue_name, "backend": self.alias}
-        result = self._result(task, "", {"args": args, "kwargs": kwargs}, "READY", {})
-        call |= _stored({"args": result.args, "kwargs": result.kwargs})
-        queue = self._served[1][_handler_of(task.queue_name if self.queues else "default")]
-        key = child_key((self.jobs.service.name, queue.name), json.dumps(call))
-        at = task.run_after and task.run_after.astimezone()
-        call |= {"enqueued_at": _now(), "run_after": task.run_after and task.run_after.isoformat()}
-        self._open_node()
+        times = _now(), task.run_after and task.run_after.isoformat()
+        call = TaskCall(
+            task.module_path, task.queue_name, self.alias, _stored(args), _stored(kwargs), *times
+        )
+        request = self._request(task, call)
+        self.checked_options.open_node()
 
-        def announce(job_id: str) -> Any:
-            sent = self._result(task, job_id, call, "READY", {})
-            _signals.task_enqueued.send(type(self), task_result=sent)
+        def send() -> TaskResult:
+            job_id = ask(partial(node_calls.send, request))
+            sent = task_result(task, job_id, call, "READY", TaskRun())
+            signals.task_enqueued.send(type(self), task_result=sent)
             return sent
 
-        if not _transaction.get_connection().in_atomic_block:
-            return announce(queue.using(at=at, key=key).delay(**call).id)
+        if not transaction.get_connection().in_atomic_block:
+            return send()
         # Libraries such as Wagtail count on the rows of their transaction, as with a queue in the
         # database.
-        key = key or uuid4().hex
-        job_id = node_calls.ask(node_calls.id_of_key, self.jobs.service.name, queue.name, key)
-        queue.using(at=at, key=key).delay_on_commit(**call)
-        _transaction.on_commit(lambda: announce(job_id))
-        return self._result(task, job_id, call, "READY", {})
+        key = request.key or uuid4().hex
+        request = replace(request, key=key)
+        job_id = ask(partial(node_calls.id_of_key, request.task, key))
+        transaction.on_commit(send)
+        return task_result(task, job_id, call, "READY", TaskRun())
 
-    def get_result(self, result_id: str) -> Any:
-        self._open_node()
-        missing = _errors.TaskResultDoesNotExist(result_id)
-        try:
-            journal = node_calls.ask(node_calls.journal, str(result_id))
-        except restate.HttpError as error:
-            raise (missing if error.status_code in (400, 404) else error) from None
-        job = self.jobs.job(result_id)
-        if journal["service"] != self.jobs.service.name or (status := job.status()) is None:
-            raise missing
-        call = json.loads(
-            _field(_field(b64decode(journal["entries"][0]["message"]), INPUT_VALUE_FIELD), 1)
-        )
-        task = _task_of(call)
+    def get_result(self, result_id: str) -> TaskResult:
+        """Raises TaskResultDoesNotExist unless the node has such a job of this backend."""
+        self.checked_options.open_node()
+        job = self.jobs.job(str(result_id))
+        stored = ask(partial(node_calls.arguments, self.jobs.service.name, job.id))
+        if stored is None or (status := job.status()) is None:
+            raise exceptions.TaskResultDoesNotExist(result_id)
+        call = TaskCall.of(json.loads(stored))
+        result = partial(task_result, call.imported_task(), job.id, call)
         if status in ("waiting", "started"):
-            return self._result(
-                task, job.id, call, "READY" if status == "waiting" else "RUNNING", {}
-            )
+            return result("READY" if status == "waiting" else "RUNNING", TaskRun())
         try:
-            return self._result(task, job.id, call, "SUCCESSFUL", job.result())
+            return result("SUCCESSFUL", TaskRun.of(job.result()))
         except restate.HttpError as error:
-            text, is_ours, record = (
-                json.loads(error.body or "{}").get("message", "").rpartition(RECORD)
-            )
-            run: dict[str, Any] = (
-                json.loads(record) if is_ours else {"error": "restate.exceptions.TerminalError"}
-            )
-            run["traceback"] = text.partition("\n")[2] or record
-            return self._result(task, job.id, call, "FAILED", run)
+            message = json.loads(error.body or "{}").get("message", "")
+            return result("FAILED", TaskRun.of_failure(message))
 
-    def run(self, call: dict[str, Any]) -> dict[str, Any]:
-        """The body of a job. Returns the record of the run, or raises a TerminalError with it."""
-        task, job = _task_of(call), RUNNING.get()
+    def run(self, call: TaskCall) -> TaskRun:
+        """The body of a job. If the task fails, this raises a TerminalError with the run."""
+        task, job = call.imported_task(), RUNNING.get()
         assert job is not None, "only a job calls this"
-        run: dict[str, Any] = {
-            "started_at": _now(),
-            "worker": f"{socket.gethostname()[:50]}:{os.getpid()}",
-        }
-        running = self._result(task, job.id, call, "RUNNING", run)
-        _signals.task_started.send(type(self), task_result=running)
-        context = [_base.TaskContext(task_result=running)] if task.takes_context else []
+        result = partial(task_result, task, job.attempt.id, call)
+        worker = f"{socket.gethostname()[:HOST_CHARACTERS_MAX]}:{os.getpid()}"
+        run = TaskRun(started_at=_now(), worker=worker)
+        running = result("RUNNING", run)
+        signals.task_started.send(type(self), task_result=running)
+        context = [base.TaskContext(task_result=running)] if task.takes_context else []
         try:
-            value = task.call(*context, *call["args"], **call["kwargs"])
-            checked = self._result(task, "", {"args": [value], "kwargs": {}}, "READY", {})
-            run["value"] = _stored(checked.args[0])
+            value = _stored(task.call(*context, *call.args, **call.kwargs))
         except BaseException as error:
+            kind = f"{type(error).__module__}.{type(error).__qualname__}"
             text = traceback.format_exc()[-TRACEBACK_CHARACTERS_MAX:]
-            run |= {
-                "finished_at": _now(),
-                "error": f"{type(error).__module__}.{type(error).__qualname__}",
-            }
-            failed = self._result(task, job.id, call, "FAILED", run | {"traceback": text})
-            _signals.task_finished.send(type(self), task_result=failed)
-            headline = f"{call['task']}: {repr(error)[:200]}".replace("\n", " ")
-            raise restate.TerminalError(f"{headline}\n{text}{RECORD}{json.dumps(run)}") from error
-        run["finished_at"] = _now()
-        result = self._result(task, job.id, call, "SUCCESSFUL", run)
-        _signals.task_finished.send(type(self), task_result=result)
+            run = replace(run, finished_at=_now(), error=kind, traceback=text)
+            signals.task_finished.send(type(self), task_result=result("FAILED", run))
+            headline = f"{call.task}: {repr(error)[:ERROR_CHARACTERS_MAX]}"
+            raise restate.TerminalError(run.as_failure(headline)) from error
+        run = replace(run, finished_at=_now(), value=value)
+        signals.task_finished.send(type(self), task_result=result("SUCCESSFUL", run))
         return run
 
-    @cached_property
-    def _served(self) -> tuple[Tasks, dict[str, Task[..., Any, Any]]]:
-        suffix = "" if self.alias == "default" else _handler_of(f"_{self.alias}")
-        names = frozenset(map(_handler_of, self.queues or ["default"]))
-        return _tasks(self.options.get("service", f"DjangoTasks{suffix}"), names)
-
-    def _open_node(self) -> None:
-        """A worker, or a program that has opened a node itself, keeps that node."""
-        with _opening:
-            try:
-                if not node_calls.through_worker:
-                    current_node()
-            except ConfigurationError:
-                if "data_dir" in self.options:
-                    restate_node.embedded(None, self.options["data_dir"]).start()
-                    return
-                files = {name: self.options.get(name) for name in ("token_file", "ca_file")}
-                restate_node.connect(None, self.options["connect"], **files).start()
-
-    def _result(self, task: Any, id: str, call: Any, status: str, run: dict[str, Any]) -> Any:
-        failure = {"exception_class_path": run.get("error"), "traceback": run.get("traceback")}
-        result = _base.TaskResult(
-            task=task,
-            id=id,
-            status=_base.TaskResultStatus[status],
-            enqueued_at=_time_of(call.get("enqueued_at")),
-            started_at=_time_of(run.get("started_at")),
-            last_attempted_at=_time_of(run.get("started_at")),
-            finished_at=_time_of(run.get("finished_at")),
-            args=call["args"],
-            kwargs=call["kwargs"],
-            backend=self.alias,
-            errors=[_base.TaskError(**failure)] if "error" in run else [],
-            worker_ids=[run["worker"]] if "worker" in run else [],
+    def _request(self, task: DjangoTask, call: TaskCall) -> JobRequest:
+        """Raises ValueError if the arguments are too large."""
+        queue, request = self._served.queues[_handler_of(call.queue if self.queues else "default")]
+        return replace(
+            request,
+            arguments=queue.signature.encode((), vars(call)),
+            key=child_key(request.task, call.without_times()),
+            at_s=task.run_after and task.run_after.timestamp(),
         )
-        object.__setattr__(result, "_return_value", run.get("value"))
-        return result
+
+    @cached_property
+    def _served(self) -> _Served:
+        suffix = "" if self.alias == "default" else _handler_of(f"_{self.alias}")
+        names = frozenset(map(_handler_of, cast("set[str]", self.queues) or ["default"]))
+        return _serve(self.checked_options.service or f"DjangoTasks{suffix}", names)
 
 
 def served_backends() -> list[Backend]:
-    return [backend for backend in _api.task_backends.all() if isinstance(backend, Backend)]
+    """The entries of `TASKS` that use a node."""
+    return [one for one in cast("list[object]", task_backends.all()) if isinstance(one, Backend)]
+
+
+class _Served(NamedTuple):
+    jobs: Tasks
+    queues: dict[str, tuple[TaskFunction, JobRequest]]
+    """By the names of their handlers."""
 
 
 @cache
-def _tasks(service: str, names: frozenset[str]) -> tuple[Tasks, dict[str, Task[..., Any, Any]]]:
-    def run(**call: Any) -> Any:
-        return _api.task_backends[call["backend"]].run(call)
+def _serve(service: str, handlers: frozenset[str]) -> _Served:
+    def run(**document: object) -> object:
+        call = TaskCall.of(document)
+        return cast(Backend, task_backends[call.backend]).run(call).as_document()
 
     # The version of the code is a digest of the source tree that has this module.
     run.__module__ = settings.SETTINGS_MODULE or __name__
-    jobs = Tasks(service)
-    return jobs, {name: jobs.task(name=name)(run) for name in sorted(names)}
+    served = _Served(Tasks(service), {})
+    for name in sorted(handlers):
+        queue = TaskFunction(TaskName(service, name), run)
+        served.queues[name] = queue, served.jobs.service.add_task(queue, TaskOptions())
+    return served
 
 
-def _task_of(call: dict[str, Any]) -> Any:
-    task = resolve_name(call["task"])
-    if not isinstance(task, _base.Task):
-        raise restate.TerminalError(f"{call['task']} is no task", 400)
-    found: Any = task
-    run_after = _time_of(call["run_after"])
-    return found.using(backend=call["backend"], queue_name=call["queue"], run_after=run_after)
-
-
-def _stored(value: Any) -> Any:
+def _stored(value: object) -> Any:
     """Django accepts numbers as keys. They become text, as in a backend with a database."""
-    return json.loads(json.dumps(value, allow_nan=False))
+    return json.loads(json.dumps(normalize_json(value), allow_nan=False))
 
 
 def _handler_of(queue: str) -> str:
     return re.sub(r"[^A-Za-z0-9_]|^(?=[0-9])", "_", queue)
 
 
-def _field(message: bytes, number: int) -> bytes:
-    """One field of a protobuf message in which each field has a length."""
-    at = 0
-    while True:
-        tag, at, length, shift = message[at], at + 1, 0, 0
-        while shift == 0 or message[at - 1] & 0x80:
-            length, at, shift = length | (message[at] & 0x7F) << shift, at + 1, shift + 7
-        if tag >> 3 == number:
-            return message[at : at + length]
-        at += length
-
-
 def _now() -> str:
     return timezone.now().isoformat()
-
-
-def _time_of(text: str | None) -> datetime | None:
-    return None if text is None else datetime.fromisoformat(text)

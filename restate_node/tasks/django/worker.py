@@ -15,6 +15,6 @@ app = restate.app(
     [
         jobs.service
         for backend in served_backends()
-        for jobs in (backend.jobs, *map(resolve_name, backend.options.get("include", ())))
+        for jobs in (backend.jobs, *map(resolve_name, backend.checked_options.include))
     ]
 )

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Any, Final
+from typing import Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
@@ -26,8 +26,8 @@ class Command(BaseCommand):
         for name, text in PASSED_ON.items():
             parser.add_argument(f"--{name}", help=text)
 
-    def handle(self, *args: Any, **options: Any) -> None:
-        nodes = {tuple(backend.node_flags()) for backend in served_backends()}
+    def handle(self, *args: object, **options: object) -> None:
+        nodes = {backend.checked_options.worker_flags() for backend in served_backends()}
         if len(nodes) != 1:
             raise CommandError("TASKS needs a backend of restate-node, and all must name one node")
         given = {name: options[name.replace("-", "_")] for name in PASSED_ON}

@@ -1,0 +1,27 @@
+"""The modules of Django's API for tasks: `django.tasks`, or the package `django-tasks`."""
+
+# pyright: reportMissingTypeStubs=false
+
+from importlib import import_module
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+from django.conf import settings
+
+__all__ = ["BaseTaskBackend", "base", "exceptions", "normalize_json", "signals", "task_backends"]
+
+if TYPE_CHECKING:
+    from django_tasks import base, exceptions, signals, task_backends
+    from django_tasks.backends.base import BaseTaskBackend
+    from django_tasks.utils import normalize_json
+else:
+    # With Django 6, an application may still use the earlier package.
+    _uses_package = "django_tasks" in settings.INSTALLED_APPS or not find_spec("django.tasks")
+    _name = "django_tasks" if _uses_package else "django.tasks"
+    task_backends = import_module(_name).task_backends
+    base = import_module(f"{_name}.base")
+    exceptions = import_module(f"{_name}.exceptions")
+    signals = import_module(f"{_name}.signals")
+    BaseTaskBackend = import_module(f"{_name}.backends.base").BaseTaskBackend
+    _utilities = import_module("django_tasks.utils" if _uses_package else "django.utils.json")
+    normalize_json = _utilities.normalize_json

@@ -1,0 +1,69 @@
+"""The `OPTIONS` of a backend, and the node that they name."""
+
+# pyright: reportMissingTypeStubs=false
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields
+from typing import Any, Final
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+
+import restate_node
+from restate_node.tasks.node_access import NodeAccess, open_node
+
+_opening: Final = threading.Lock()
+
+
+@dataclass(frozen=True, slots=True)
+class BackendOptions:
+    """`docs/django-tasks.md` describes each option."""
+
+    data_dir: str | os.PathLike[str] | None = None
+    connect: str = ""
+    token_file: str | None = None
+    ca_file: str | None = None
+    service: str | None = None
+    include: Sequence[str] = ()
+
+    @staticmethod
+    def of(alias: str, given: Mapping[str, Any]) -> BackendOptions:
+        """Raises ImproperlyConfigured."""
+        nodes = {"data_dir", "connect"}
+        others = [field.name for field in fields(BackendOptions) if field.name not in nodes]
+        if len(given.keys() & nodes) != 1 or given.keys() - nodes - set(others):
+            raise ImproperlyConfigured(
+                f"TASKS[{alias!r}]['OPTIONS'] needs either 'data_dir' or 'connect', and may have "
+                + ", ".join(map(repr, others))
+            )
+        return BackendOptions(**given)
+
+    def worker_flags(self) -> tuple[str, ...]:
+        """The flags with which `restate-node worker` reaches the node."""
+        if self.data_dir is not None:
+            return (f"--data-dir={self.data_dir}",)
+        flags = {
+            "connect": self.connect,
+            "name": settings.SETTINGS_MODULE.partition(".")[0],
+            "token-file": self.token_file,
+            "ca-file": self.ca_file,
+        }
+        return tuple(f"--{name}={value}" for name, value in flags.items() if value is not None)
+
+    def open_node(self) -> None:
+        """Open the node, unless this process has one. Raises EmbeddingError."""
+        with _opening:
+            if NodeAccess.relay is None and open_node() is None:
+                self._start()
+
+    def _start(self) -> None:
+        if self.data_dir is not None:
+            restate_node.embedded(None, self.data_dir).start()
+            return
+        restate_node.connect(
+            None, self.connect, token_file=self.token_file, ca_file=self.ca_file
+        ).start()

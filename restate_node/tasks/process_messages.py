@@ -1,0 +1,110 @@
+"""What a worker and the process of a job tell each other.
+
+    `job_process`  ── Order ─▶              `process_main`
+                   ◀─ Started ──            the time limit begins
+                   ◀─ Call, its outcome ─▶  the job uses the node of its worker
+                   ◀─ Ended ──
+
+The messages are pickled, as in `multiprocessing`: only these two processes have the socket. The
+job's arguments and result stay JSON within them.
+"""
+
+from __future__ import annotations
+
+import pickle
+import traceback
+from collections.abc import Callable
+from dataclasses import dataclass
+from io import BufferedIOBase
+from typing import Generic, NoReturn, TypeAlias, TypeVar
+
+import restate
+from restate.exceptions import RetryableError
+
+from restate_node.embedding import EmbeddingError
+from restate_node.tasks.errors import JobProcessError
+from restate_node.tasks.node_access import NodeCall
+from restate_node.tasks.records import JobAttempt, TaskName
+
+Value = TypeVar("Value", covariant=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Returned(Generic[Value]):
+    value: Value
+
+    def unwrap(self) -> Value:
+        return self.value
+
+
+@dataclass(frozen=True, slots=True)
+class Raised:
+    """An exception, as the arguments of a class that both processes have."""
+
+    kind: type[Exception]
+    arguments: tuple[object, ...]
+    traceback: str
+
+    def unwrap(self) -> NoReturn:
+        error = self.kind(*self.arguments)
+        error.add_note(self.traceback)
+        raise error
+
+
+Outcome: TypeAlias = Returned[Value] | Raised
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """An attempt to run, and how a new interpreter finds its function."""
+
+    task: TaskName
+    attempt: JobAttempt
+    module: str | None
+    file: str | None
+    """That of a script, which cannot be imported by a name."""
+    argv: list[str]
+    has_django: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Started:
+    """The function is imported, and is called next."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    call: NodeCall[object]
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    outcome: Outcome[str]
+
+
+def write(
+    stream: BufferedIOBase, message: Order | Started | Call | Outcome[object] | Ended
+) -> None:
+    """Raises OSError if the other process has ended."""
+    stream.write(pickle.dumps(message))
+    stream.flush()
+
+
+def outcome_of(work: Callable[[], Value], *, is_job: bool) -> Outcome[Value]:
+    """Run a job, or one of its calls. An exception keeps its class if the receiver acts on that."""
+    try:
+        return Returned(work())
+    except BaseException as error:
+        trace = traceback.format_exc().rstrip()
+        match error:
+            case restate.TerminalError():
+                return Raised(restate.TerminalError, (error.message, error.status_code), trace)
+            case RetryableError():
+                arguments = error.message, error.status_code, error.retry_after
+                return Raised(RetryableError, arguments, trace)
+            case restate.HttpError() if not is_job:
+                return Raised(type(error), (error.status_code, error.message, error.body), trace)
+            case TimeoutError() | EmbeddingError() if not is_job:
+                return Raised(type(error), (str(error),), trace)
+            case _:
+                return Raised(JobProcessError, (f"{type(error).__name__}: {error}",), trace)
