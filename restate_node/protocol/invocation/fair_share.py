@@ -8,19 +8,25 @@ A service may hold seven slots for each one that is free, and a deployment fifte
 This is the dynamic threshold by which switches share their buffers (Choudhury and Hahne, 1998). It
 needs no list of services, and leaves few slots unused.
 
+A handler that holds less than a sixteenth of the free slots may exceed both shares. So the backlog
+of one handler does not stop the other handlers of its service.
+
 Driven by `roles.worker.invoker.slots`.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
 PER_FREE_SLOT_OF_SERVICE: Final = 7
 PER_FREE_SLOT_OF_DEPLOYMENT: Final = 15
+FREE_SLOTS_PER_EXTRA_RUN: Final = 16
 ALWAYS_SHARED_FROM: Final = 1000
 """A node with this many slots keeps some free for services that are not registered yet."""
+
+_Name = TypeVar("_Name")
 
 
 class SlotOwner(msgspec.Struct, frozen=True, gc=False):
@@ -28,6 +34,8 @@ class SlotOwner(msgspec.Struct, frozen=True, gc=False):
 
     service: str
     deployment: str
+    handler: str | None = None
+    """None asks for the share of the whole service."""
 
 
 class FairShareLimiter:
@@ -38,6 +46,7 @@ class FairShareLimiter:
         self.taken = 0
         self._services: dict[str, int] = {}
         self._deployments: dict[str, int] = {}
+        self._handlers: dict[tuple[str, str | None], int] = {}
 
     def held_by(self, service: str) -> int:
         return self._services.get(service, 0)
@@ -50,6 +59,9 @@ class FairShareLimiter:
         held = self.held_by(holder.service)
         if not held or (is_only_service and self.limit < ALWAYS_SHARED_FROM):
             return free > 0
+        own = self._handlers.get((holder.service, holder.handler), 0)
+        if holder.handler and own < free // FREE_SLOTS_PER_EXTRA_RUN:
+            return True
         return (
             free > 1
             and held < free * PER_FREE_SLOT_OF_SERVICE
@@ -58,15 +70,18 @@ class FairShareLimiter:
 
     def take(self, holder: SlotOwner) -> None:
         self.taken += 1
+        handler = holder.service, holder.handler
+        self._handlers[handler] = self._handlers.get(handler, 0) + 1
         self._services[holder.service] = self._services.get(holder.service, 0) + 1
         self._deployments[holder.deployment] = self._deployments.get(holder.deployment, 0) + 1
 
     def release(self, holder: SlotOwner) -> None:
         self.taken -= 1
+        _count_down(self._handlers, (holder.service, holder.handler))
         _count_down(self._services, holder.service)
         _count_down(self._deployments, holder.deployment)
 
 
-def _count_down(counts: dict[str, int], name: str) -> None:
+def _count_down(counts: dict[_Name, int], name: _Name) -> None:
     if (left := counts.pop(name) - 1) > 0:
         counts[name] = left

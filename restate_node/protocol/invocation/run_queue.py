@@ -1,7 +1,7 @@
 """The runs of a partition that wait for a slot.
 
-    Mailer    1 2 3 4 5 6 …     one line for each service, so that the backlog of one service
-    Greeter   a b               does not hold up the others
+    Jobs/mail    1 2 3 4 5 6 …  one line for each handler, so that the backlog of one handler
+    Jobs/reset   a b            does not hold up the others
 
 There may be millions, so an entry is small, and the garbage collector does not track it.
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -21,6 +21,9 @@ from restate_node.types.execution.invocations import RawInvocationId
 
 OLDEST_SEARCHED_MAX: Final = 256
 """A new leader queues runs by their ids, which are random. This many give a good estimate."""
+
+HandlerName: TypeAlias = tuple[str, str]
+"""Service and handler."""
 
 
 class QueuedRun(msgspec.Struct, frozen=True, gc=False):
@@ -36,46 +39,50 @@ class RunQueue:
     """Holds at most one run of each invocation."""
 
     def __init__(self) -> None:
-        self._lines: dict[str, OrderedDict[RawInvocationId, QueuedRun]] = {}
-        """By service. No line is empty."""
+        self._lines: dict[HandlerName, OrderedDict[RawInvocationId, QueuedRun]] = {}
+        """No line is empty."""
         self.size = 0
 
     def size_of(self, service: str) -> int:
         """How many runs of this service wait."""
-        return len(self._lines.get(service, ()))
+        return sum(len(line) for name, line in self._lines.items() if name[0] == service)
+
+    def has(self, name: HandlerName) -> bool:
+        """Whether a run of this handler waits."""
+        return name in self._lines
 
     def find(self, invocation: RawInvocationId) -> QueuedRun | None:
         """The waiting run of an invocation."""
         return next((line[invocation] for line in self._lines.values() if invocation in line), None)
 
     def services(self) -> Iterator[tuple[str, int, int]]:
-        """For each service, how many runs wait, and since when."""
-        for service, line in self._lines.items():
+        """For each handler: its service, how many runs wait, and since when."""
+        for (service, _), line in self._lines.items():
             first = islice(line.values(), OLDEST_SEARCHED_MAX)
             yield service, len(line), min(run.since_ms for run in first)
 
-    def add(self, service: str, invocation: RawInvocationId, run: QueuedRun) -> None:
-        """Append a run to the line of its service."""
-        line = self._lines.get(service) or self._lines.setdefault(service, OrderedDict())
+    def add(self, name: HandlerName, invocation: RawInvocationId, run: QueuedRun) -> None:
+        """Append a run to the line of its handler."""
+        line = self._lines.get(name) or self._lines.setdefault(name, OrderedDict())
         assert invocation not in line, "an invocation waits only once"
         line[invocation] = run
         self.size += 1
 
-    def pop(self, service: str) -> tuple[RawInvocationId, QueuedRun]:
-        """Take the next run of a service, which MUST have one."""
-        line = self._lines[service]
+    def pop(self, name: HandlerName) -> tuple[RawInvocationId, QueuedRun]:
+        """Take the next run of a handler, which MUST have one."""
+        line = self._lines[name]
         entry = line.popitem(last=False)
         if not line:
-            del self._lines[service]
+            del self._lines[name]
         self.size -= 1
         return entry
 
     def remove(self, invocation: RawInvocationId) -> bool:
         """Take out the run of an invocation. False if none waits."""
-        for service, line in self._lines.items():
+        for name, line in self._lines.items():
             if line.pop(invocation, None) is not None:
                 if not line:
-                    del self._lines[service]
+                    del self._lines[name]
                 self.size -= 1
                 return True
         return False

@@ -93,6 +93,7 @@ class RunInvocation(msgspec.Struct, frozen=True, gc=False):
     invocation: RawInvocationId
     run: int
     service: str
+    handler: str
 
 
 class StopRun(msgspec.Struct, frozen=True, gc=False):

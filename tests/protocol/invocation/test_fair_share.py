@@ -45,3 +45,16 @@ def test_a_service_that_came_late_gets_the_same_share() -> None:
         shares.release(first)
         filled(shares, second)
     assert held == (70, 71)
+
+
+def test_a_backlog_leaves_slots_to_the_other_handlers() -> None:
+    """Goal: each handler of a service gets some, and other services keep most of the rest. How:
+    three handlers take all that they may, one after the other.
+    """
+    shares, taken = FairShareLimiter(24_000), []
+    for handler in ("mail", "reset", "export"):
+        before, holder = shares.taken, SlotOwner("Jobs", "dp_1", handler)
+        while shares.may_take(holder, is_only_service=False):
+            shares.take(holder)
+        taken.append(shares.taken - before)
+    assert taken == [21_000, 176, 166]

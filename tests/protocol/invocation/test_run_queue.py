@@ -13,12 +13,12 @@ def queue_of(services: str) -> RunQueue:
     """Run n is of the service with the nth letter, and waits since the time n."""
     queue = RunQueue()
     for number, service in enumerate(services):
-        queue.add(service, raw_id(1, number), QueuedRun(1, number))
+        queue.add((service, "h"), raw_id(1, number), QueuedRun(1, number))
     return queue
 
 
 def drained(queue: RunQueue, service: str = "a") -> list[int]:
-    return [queue.pop(service)[1].since_ms for _ in range(queue.size_of(service))]
+    return [queue.pop((service, "h"))[1].since_ms for _ in range(queue.size_of(service))]
 
 
 def test_each_service_has_a_line() -> None:
@@ -41,7 +41,7 @@ def test_the_age_does_not_depend_on_the_order() -> None:
     """Goal: a new leader reports the age of a backlog, too. How: the oldest run comes last."""
     queue = queue_of("")
     for since_ms in (7, 9, 2):
-        queue.add("a", raw_id(1, since_ms), QueuedRun(1, since_ms))
+        queue.add(("a", "h"), raw_id(1, since_ms), QueuedRun(1, since_ms))
     assert list(queue.services()) == [("a", 3, 2)]
 
 

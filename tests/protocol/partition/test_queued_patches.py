@@ -56,7 +56,7 @@ def test_patches_and_invocations_take_turns() -> None:
     book.finish(first)
     assert book.state("Counter", "k") == {"x": b"1"}
     assert book.of(RunInvocation)[-1] == RunInvocation(
-        second, 1, book.record(second).target.service
+        second, 1, book.record(second).target.service, book.record(second).target.handler
     )
     book.report(second, sdk.set_state("y", b"second"))
     assert book.state("Counter", "k") == {"x": b"1", "y": b"second"}

@@ -167,7 +167,8 @@ def _start(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
     context.put(write_running(invocation, True))
-    context.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
+    service, handler = record.target.service, record.target.handler
+    context.effects.append(RunInvocation(invocation, record.run + 1, service, handler))
     return move(
         context,
         invocation,

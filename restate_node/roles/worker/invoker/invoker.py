@@ -1,6 +1,6 @@
 """Runs the invocations of one partition, as long as this node leads it.
 
-    RunInvocation ─▶ queue ─▶ a run, if the node has a slot for its service (`slots`)
+    RunInvocation ─▶ queue ─▶ a run, if the node has a slot for its handler (`slots`)
     Stored        ─▶ the run: it notifies its SDK
     StopRun       ─▶ the run is cancelled
 
@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final
 
 from restate_node.protocol.invocation.fair_share import SlotOwner
-from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
+from restate_node.protocol.invocation.run_queue import HandlerName, QueuedRun, RunQueue
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation
 from restate_node.protocol.partition.rows.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
@@ -60,7 +60,8 @@ class Invoker:
             for invocation in found:
                 record = None if invocation in named else read_invocation(store, invocation)
                 if record is not None:
-                    self._add(invocation, record.run, record.target.service, is_inherited=True)
+                    handler = record.target.service, record.target.handler
+                    self._add(invocation, record.run, handler, is_inherited=True)
             await asyncio.sleep(0)
             found = running(store, found[-1])
         self._named = None
@@ -90,9 +91,9 @@ class Invoker:
         has_slot = self._slots.is_free_for(self._slots.holder(service))
         return has_slot and len(self._runs) < NEAR_RUNS_MAX
 
-    def is_full_for(self, service: str) -> bool:
+    def is_full_for(self, service: str, handler: str) -> bool:
         """Whether a new call would add to a backlog for which the node has no more memory."""
-        return self._slots.are_queues_full and self._queue.size_of(service) > 0
+        return self._slots.are_queues_full and self._queue.has((service, handler))
 
     def find(self, invocation: RawInvocationId) -> InvocationRun | None:
         """The run of an invocation, for introspection."""
@@ -129,7 +130,7 @@ class Invoker:
         return list(self._runs.values())
 
     def queued(self) -> Iterator[tuple[str, int, int]]:
-        """For each service, how many runs wait for their turn, and since when."""
+        """For each handler: its service, how many runs wait for their turn, and since when."""
         return self._queue.services()
 
     # ------------------------------------------------------------ what the log says
@@ -139,7 +140,7 @@ class Invoker:
         if self._named is not None:
             self._named.add(effect.invocation)
         self.stop(effect.invocation)
-        self._add(effect.invocation, effect.run, effect.service)
+        self._add(effect.invocation, effect.run, (effect.service, effect.handler))
 
     def stop(self, invocation: RawInvocationId) -> None:
         """Stop the run of the invocation, if there is one."""
@@ -181,25 +182,31 @@ class Invoker:
         return worker.process if worker else None
 
     def _add(
-        self, invocation: RawInvocationId, number: int, service: str, is_inherited: bool = False
+        self,
+        invocation: RawInvocationId,
+        number: int,
+        handler: HandlerName,
+        is_inherited: bool = False,
     ) -> None:
-        holder = self._slots.holder(service)
+        holder = self._slots.holder(*handler)
         if self._slots.is_free_for(holder):
             self._start(invocation, number, holder, is_inherited)
         elif (record := read_invocation(self._context.store, invocation)) is not None:
             self._queue.add(
-                service, invocation, QueuedRun(number, record.modified_at_ms, is_inherited)
+                handler, invocation, QueuedRun(number, record.modified_at_ms, is_inherited)
             )
             self._slots.queued_count += 1
-            self._slots.wait(service, self._start_next)
+            self._slots.wait(handler, self._start_next)
 
-    def _start_next(self, service: str) -> None:
-        if self._queue.size_of(service):
-            invocation, queued = self._queue.pop(service)
+    def _start_next(self, handler: HandlerName) -> None:
+        if self._queue.has(handler):
+            invocation, queued = self._queue.pop(handler)
             self._slots.queued_count -= 1
-            self._start(invocation, queued.number, self._slots.holder(service), queued.is_inherited)
-        if self._queue.size_of(service):
-            self._slots.wait(service, self._start_next)
+            self._start(
+                invocation, queued.number, self._slots.holder(*handler), queued.is_inherited
+            )
+        if self._queue.has(handler):
+            self._slots.wait(handler, self._start_next)
 
     def _start(
         self, invocation: RawInvocationId, number: int, holder: SlotOwner, is_inherited: bool

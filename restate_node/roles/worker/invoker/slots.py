@@ -1,14 +1,14 @@
 """The limits that the invokers of a node share. They bound its memory, however many partitions it
 leads.
 
-    running   a run holds a slot; services that wait for one take turns, and so do their invokers
+    running   a run holds a slot; handlers that wait for one take turns, and so do their invokers
     queued    the other runs; above the limit, leaders refuse new calls
 
 While the cluster is on hold, no run gets a slot. While many run, only a few more begin in each turn
 of the loop. Runs that begin together also end together, so a backlog would move in waves that fill
 all slots, and each other call would wait for several of them.
 
-Invariant: no invoker waits for a service that may take a slot.
+Invariant: no invoker waits for a handler that may take a slot.
 
 Drives `protocol.invocation.fair_share`.
 """
@@ -20,14 +20,15 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
+from restate_node.protocol.invocation.run_queue import HandlerName
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
 
 PACED_ABOVE_RUNS: Final = 256
 STARTS_PER_TURN_MAX: Final = 8
 
-OnFree: TypeAlias = Callable[[str], None]
-"""Starts a waiting run of that service, if there still is one."""
+OnFree: TypeAlias = Callable[[HandlerName], None]
+"""Starts a waiting run of that handler, if there still is one."""
 
 
 class SlotPool:
@@ -46,7 +47,7 @@ class SlotPool:
         self.queued_count = 0
         self._queued_max = queued_max
         self._schema = schema
-        self._turns: dict[str, dict[OnFree, None]] = {}
+        self._turns: dict[HandlerName, dict[OnFree, None]] = {}
         self._paced_starts = 0
 
     @property
@@ -59,13 +60,13 @@ class SlotPool:
         self.shares.limit = running_max
         self.release(())
 
-    def holder(self, service: str) -> SlotOwner:
+    def holder(self, service: str, handler: str | None = None) -> SlotOwner:
         deployment = self._schema.value.latest_deployment(service)
-        return SlotOwner(service, "" if deployment is None else deployment.id)
+        return SlotOwner(service, "" if deployment is None else deployment.id, handler)
 
     def is_free_for(self, holder: SlotOwner) -> bool:
-        """Whether a new run may begin without overtaking others of its service."""
-        return holder.service not in self._turns and self._may_take(holder)
+        """Whether a new run may begin without overtaking others of its handler."""
+        return (holder.service, holder.handler) not in self._turns and self._may_take(holder)
 
     def take(self, holder: SlotOwner) -> None:
         """Take a slot that is free for this holder."""
@@ -75,35 +76,35 @@ class SlotPool:
             if self._paced_starts == STARTS_PER_TURN_MAX:
                 asyncio.get_running_loop().call_soon(self._resume_starts)
 
-    def wait(self, service: str, on_free: OnFree) -> None:
+    def wait(self, handler: HandlerName, on_free: OnFree) -> None:
         """Call `on_free` once, after a `release`. A caller that waits already keeps its turn."""
-        self._turns.setdefault(service, {})[on_free] = None
+        self._turns.setdefault(handler, {})[on_free] = None
 
     def leave(self, on_free: OnFree) -> None:
-        """Wait for no service any more."""
-        for service, waiting in list(self._turns.items()):
+        """Wait for no handler any more."""
+        for handler, waiting in list(self._turns.items()):
             waiting.pop(on_free, None)
             if not waiting:
-                del self._turns[service]
+                del self._turns[handler]
 
     def release(self, holders: Iterable[SlotOwner]) -> None:
         """Free slots, and offer them to the waiting invokers."""
         for holder in holders:
             self.shares.release(holder)
-        while self._turns and (service := self._next_service()) is not None:
-            waiting = self._turns.pop(service)
+        while self._turns and (handler := self._next_handler()) is not None:
+            waiting = self._turns.pop(handler)
             on_free = next(iter(waiting))
             del waiting[on_free]
             if waiting:
-                self._turns[service] = waiting
-            on_free(service)
+                self._turns[handler] = waiting
+            on_free(handler)
 
     def _resume_starts(self) -> None:
         self._paced_starts = 0
         self.release(())
 
-    def _next_service(self) -> str | None:
-        return next((name for name in self._turns if self._may_take(self.holder(name))), None)
+    def _next_handler(self) -> HandlerName | None:
+        return next((name for name in self._turns if self._may_take(self.holder(*name))), None)
 
     def _may_take(self, holder: SlotOwner) -> bool:
         if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:

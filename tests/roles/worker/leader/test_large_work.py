@@ -262,19 +262,20 @@ async def test_a_backlog_begins_over_many_turns() -> None:
     """
     slots, begun = SlotPool(24_000, 24_000, Watch(Schema(Version(0)))), Counter[str]()
 
-    def backlog_of(size: int) -> Callable[[str], None]:
-        def start(service: str) -> None:
-            slots.take(slots.holder(service))
+    def backlog_of(size: int) -> Callable[[tuple[str, str]], None]:
+        def start(handler: tuple[str, str]) -> None:
+            service, _ = handler
+            slots.take(slots.holder(*handler))
             begun[service] += 1
             if begun[service] < size:
-                slots.wait(service, start)
+                slots.wait(handler, start)
 
         return start
 
-    slots.wait("Many", backlog_of(1000))
+    slots.wait(("Many", "run"), backlog_of(1000))
     slots.release(())
     assert begun.total() == PACED_ABOVE_RUNS + STARTS_PER_TURN_MAX
-    slots.wait("Other", backlog_of(1))
+    slots.wait(("Other", "run"), backlog_of(1))
     await asyncio.sleep(0)
     assert (begun["Other"], begun.total()) == (1, PACED_ABOVE_RUNS + 2 * STARTS_PER_TURN_MAX)
     for _ in range(1000 // STARTS_PER_TURN_MAX):
