@@ -116,7 +116,7 @@ def _with_defaults(given: Mapping[str, str]) -> dict[str, str]:
     reconnects = {} if "reconnect.backoff.ms" in given else {"reconnect.backoff.max.ms": "1000"}
     # Only this event shows the offsets of transaction markers at the end of a partition.
     ends = {"enable.partition.eof": "true"}
-    fetches = {} if given.keys() & SMALL_FETCHES else SMALL_FETCHES
+    fetches = {} if "message.max.bytes" in given else SMALL_FETCHES
     return {**DEFAULT_PROPERTIES, **reconnects, **fetches, **given, **FIXED_PROPERTIES, **ends}
 
 

@@ -38,7 +38,13 @@ def test_an_error_that_passes() -> None:
 
 
 @pytest.mark.parametrize(
-    "given", [{}, {"message.max.bytes": "40000000"}, {"fetch.max.bytes": "52428800"}]
+    "given",
+    [
+        {},
+        {"message.max.bytes": "40000000"},
+        {"fetch.max.bytes": "52428800"},
+        {"fetch.max.bytes": "262144"},
+    ],
 )
 def test_the_default_sizes_yield(given: dict[str, str]) -> None:
     """Goal: librdkafka finds no conflict with a user's sizes. How: it creates a consumer."""
