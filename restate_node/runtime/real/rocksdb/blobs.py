@@ -170,14 +170,16 @@ class BlobCollector:
 
     def _free(self, database: Rdict, rows: Rdict, kept_share: float, step_bytes: int) -> None:
         fitting_bytes = max(FILE_WASTE_BYTES, _free_bytes(rows) // 2)
-        rows.set_options({_STEP_BYTES: str(min(step_bytes, fitting_bytes))})
+        if fitting_bytes < step_bytes:  # `set_options` syncs a file while it holds the GIL.
+            rows.set_options({_STEP_BYTES: str(fitting_bytes)})
         try:
             compact(database, rows, None, None)  # Only this shows which blobs are deleted.
             self._move_oldest(
                 database, rows, lambda use: use.deleted_bytes > kept_share * use.blob_bytes
             )
         finally:
-            rows.set_options({_STEP_BYTES: str(step_bytes)})
+            if fitting_bytes < step_bytes:
+                rows.set_options({_STEP_BYTES: str(step_bytes)})
         if self._is_stopping:
             raise OSError("the store was closed meanwhile")
 
