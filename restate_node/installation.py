@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import warnings
 from collections.abc import Iterable
 from enum import Enum
@@ -94,3 +95,8 @@ def _exists(module: str) -> bool:
         return find_spec(module) is not None
     except ModuleNotFoundError:
         return False
+
+
+def installation_paths() -> tuple[str, ...]:
+    """The interpreter of this process, and a file of its package."""
+    return sys.executable, os.path.abspath(__file__)

@@ -24,6 +24,7 @@ from restate_node.application.connection.socket_pipe import SocketPipe
 from restate_node.application.errors import ConfigurationError, NotSentError, TransientConnectError
 from restate_node.application.host.helper_processes import library_path, start_helper
 from restate_node.application.host.log_forwarding import logger, relay_log
+from restate_node.installation import installation_paths
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
@@ -79,7 +80,9 @@ class LocalDialer:
         link, host, pid = owner.new_link(), socket.gethostname(), os.getpid()
         SocketPipe(near, link)
         owner.spawn(relay_log(link))
-        joining = LocalJoinRequest(__version__, "", host, pid, self._options, lock_inode)
+        joining = LocalJoinRequest(
+            __version__, "", host, pid, self._options, lock_inode, installation_paths()
+        )
         try:
             answer = accepted(await ask(link, "POST", JOIN, (), encoded(joining)))
         except (StreamBroken, TransientConnectError):

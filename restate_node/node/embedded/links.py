@@ -13,10 +13,12 @@ import asyncio
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
 import msgspec
 import structlog
 
+from restate_node.installation import installation_paths
 from restate_node.node.embedded.log_relay import LogRelay
 from restate_node.node.embedded.quiescence import until_idle
 from restate_node.node.embedded.version_manager import VersionManager
@@ -46,6 +48,8 @@ from restate_node.workers.link_exchange import LinkedProcess
 from restate_node.workers.worker import Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
+
+INSTALLATION_POLL_S: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,16 +133,29 @@ class LinkServer:
         for stream in self._joins:
             respond(stream, *self._last_answer)
 
-    async def drain(self) -> None:
-        """Begin no further attempt, and give the steps of processes that end a grace period. Those
-        of the others go on, and the next node gets their leases.
-        """
+    def withdraw_workers(self) -> None:
+        """Begin no further attempt. Running steps go on, and the next node gets their leases."""
         for session, _ in self._sessions.values():
             session.withdraw()
+
+    async def outlast_leaving_workers(self) -> None:
+        """Wait for the steps of the processes that end, for at most their stop timeouts."""
         registrars = [registrar for _, registrar in self._sessions.values() if registrar.is_leaving]
         time_s = max((registrar.stop_timeout_s for registrar in registrars), default=0)
         drains = (registrar.worker.drain() for registrar in registrars if registrar.worker)
         await wait_at_most(time_s, asyncio.gather(*drains))
+
+    async def watch_installation(self) -> None:
+        """Step down when this node's installation is deleted, as with the directory of an old
+        release. The node could no longer import a module, or start a query. But it stays until a
+        process has an installation that can start the next node.
+        """
+        own = installation_paths()
+        while _exist(own) or not any(  # noqa: ASYNC110
+            user.installation != own and _exist(user.installation) for user in self._users.values()
+        ):
+            await asyncio.sleep(INSTALLATION_POLL_S)
+        self._step_down("its installation was removed")
 
     async def close(self) -> None:
         """End all links. Their processes repeat open calls at the next node."""
@@ -216,3 +233,7 @@ class LinkServer:
         self._stop(reason)
         self._last_answer = NOT_NOW, ""
         return AdmissionError(*self._last_answer)
+
+
+def _exist(paths: tuple[str, ...]) -> bool:
+    return all(map(os.path.exists, paths))

@@ -3,9 +3,12 @@
     no link for a while                 it stops; at once if it has a port that the next one needs
     SIGTERM or SIGINT                   it stops after the last link
     … again, or the application stays   it stops, after the steps of processes that end
+    it steps down for another node      it stops at once: leases carry the running steps
 
 A service manager sends its signal to the application and to the node at once. The application
 needs the node to store the results of its last steps.
+
+Invariant: the node admits processes for as long as it waits for a step.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.node.embedded.links import LinkServer
+from restate_node.runtime.tasks import task_group
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 
@@ -49,9 +53,14 @@ class ShutdownMonitor:
                 self.stop("the application has ended")
         if reason.value is None:
             await wait_at_most(APPLICATION_S_MAX, self._until_alone(links))
+        async with task_group() as group:
+            steps = group.create_task(links.outlast_leaving_workers())
+            steps.add_done_callback(lambda _: self.stop("received a signal"))
+            await reason.until(bool)
+            steps.cancel()
         links.refuse(None)
-        await links.drain()
-        return reason.value or "received a signal"
+        links.withdraw_workers()
+        return str(reason.value)
 
     async def _until_alone(self, links: LinkServer) -> None:
         while links.count.value and self._signals.value == 1 and self._reason.value is None:

@@ -86,6 +86,8 @@ class _Process:
     sources: dict[str, str]
     since: int
     found: Deployment
+    tree: str | None
+    """The version that it has offered. It may have joined another one: see `_identify`."""
     refusal: str | None = None
     """Why its code cannot be registered."""
 
@@ -117,7 +119,7 @@ class VersionManager:
         """Let a process run handlers, if it has the code for that. Raises AdmissionError."""
         found = await discover_worker(connection, APPLICATION_URI)
         served = {name for worker in self._processes for name in worker.services}
-        if served and served.isdisjoint(found.services):
+        if served and self._is_other_application(offer, found, served):
             raise AdmissionError(
                 REFUSED,
                 f"another application ({', '.join(sorted(served))}) uses "
@@ -127,7 +129,11 @@ class VersionManager:
         epoch = self._stored.history.epoch
         since = epoch if offer.since is None else min(offer.since, epoch)
         worker = Worker(connection, APPLICATION_URI, frozenset(found.services), offer.slots, origin)
-        process = _Process(version, offer.program, offer.sources, since, found)
+        process = _Process(version, offer.program, offer.sources, since, found, offer.version)
+        for other in self._processes.values():
+            # A pool without changes has joined the running version, which this release retires.
+            if other.tree == version:
+                other.version = version
         self._processes[worker] = process
         is_starting = offer.since is None
         await self._choose(at_once=is_starting, starting=worker if is_starting else None)
@@ -154,6 +160,16 @@ class VersionManager:
     def _withdraw(self, worker: Worker) -> None:
         self.checks.cancel(worker)
         self._node.workers.local.remove(worker)
+
+    def _is_other_application(
+        self, offer: ServeRequest, found: Deployment, served: set[str]
+    ) -> bool:
+        """The pools of one application have one source tree. During a deploy they have two, but
+        then their services are registered already.
+        """
+        known = deployment_at(self._registry.schema, APPLICATION_URI)
+        is_new = served.union(known.services if known else ()).isdisjoint(found.services)
+        return is_new and all(one.tree != offer.version for one in self._processes.values())
 
     def _identify(self, offer: ServeRequest, found: Deployment) -> str:
         """Changed handlers or options under a known name make a version of their own. A process

@@ -49,3 +49,5 @@ class LocalJoinRequest(JoinRequest):
     """None leaves them as they are, or as they were in the last run."""
     lock_inode: int = 0
     """Of the start lock, which tells a directory from its copy."""
+    installation: tuple[str, ...] = ()
+    """The `installation_paths` of the process."""
