@@ -98,6 +98,8 @@ class DispatchInfo(msgspec.Struct, frozen=True):
     """It has had its turn once, so it goes to the front of the queue."""
     is_cancelled: bool = False
     """It probably needs no thread, so it does not wait behind its handler's backlog."""
+    is_resumed: bool = False
+    """Its invocation has begun earlier. Such attempts take turns with the oldest ones."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):

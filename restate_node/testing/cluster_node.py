@@ -20,7 +20,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from restate_node.application.api.client import SdkResponse
 from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.api.open_nodes import LoopNode, test_clusters
-from restate_node.roles.http_ingress.responses import status_answer
+from restate_node.roles.http_ingress.responses import failure_answer, status_answer
 from restate_node.sdk import python_sdk
 from restate_node.testing.client import Client, _invocations
 from restate_node.testing.errors import NotFound, NotPossible, NotRegistered
@@ -168,7 +168,7 @@ class ClusterNode:
         attached = await self._cluster.attach_to(raw_id, wait=False)
         if attached.status is AttachStatus.NOT_FOUND:
             _response(None)
-        return json.loads(status_answer(attached, ()).body)
+        return json.loads(status_answer(attached, (), is_job=True).body)
 
     def _is_handler(self, parts: list[str]) -> bool:
         """Whether the last part is the name of a handler, which may be `send`."""
@@ -218,6 +218,5 @@ def _response(outcome: Outcome | None) -> SdkResponse:
     """Raises the SDK's `HttpError` for a failure."""
     outcome = outcome or Failure(404, "not found")
     if isinstance(outcome, Failure):
-        body = json.dumps({"code": outcome.code, "message": outcome.message})
-        raise SdkResponse(outcome.code, body.encode()).error()
+        raise SdkResponse(outcome.code, failure_answer(outcome, ()).body).error()
     return SdkResponse(200, bytes(outcome.value))

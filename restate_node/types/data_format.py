@@ -102,6 +102,7 @@ class Feature(Enum):
     STREAM_AMENDMENTS = Format.SIXTH, "retracted, incomplete and session text (`wal.AmendStream`)"
     STEP_STARTS = Format.SEVENTH, "a step has the time of its start (`ProposedEntry.held_ms`)"
     TRIAL_ATTEMPTS = Format.SEVENTH, "claims for trials, which only 0.7.0 makes (`workers.relay`)"
+    EARLY_SENDS = Format.NINTH, "jobs of tasks that are not registered yet (`types.execution.jobs`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

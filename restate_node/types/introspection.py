@@ -96,6 +96,7 @@ SYS_INVOCATION = _table(
     restarted_as  The invocation that restarts this one.
     stop_reason  `cancelled` or `killed`.
     invoked_as  How a handler invoked it: `call`, `send`, or `event` for a hook.
+    job_name  The dotted path of a Django task, while its journal is kept.
     """,
     id_column="id",
     service_column="target_service_name",

@@ -73,7 +73,11 @@ class _Waiter(NamedTuple):
 
 
 class WaitQueue:
-    """The first slot that arrives goes to the oldest request."""
+    """Slots go to the oldest request and to the oldest resumed one, in turn.
+
+    So an invocation that wakes up does not wait behind a backlog of new ones. If resumed ones
+    always came first, handlers that poll would keep all new ones from starting.
+    """
 
     def __init__(
         self, wanted: SlotRequest, local: SlotProvider, loads: Counter[SlotProvider]
@@ -90,6 +94,8 @@ class WaitQueue:
         """The requests that may overflow, and are not in that queue yet."""
         self._returned = OrderedDict[asyncio.Future[SlottedExchange], None]()
         """The requests that a worker has handed back. They are older than the others."""
+        self._resumed = OrderedDict[asyncio.Future[SlottedExchange], None]()
+        self._is_turn_of_resumed = False
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -150,6 +156,8 @@ class WaitQueue:
         if head.dispatch is not None and head.dispatch.has_waited:
             self._returned[opened] = None
             self._returned.move_to_end(opened, last=False)
+        elif head.dispatch is not None and head.dispatch.is_resumed:
+            self._resumed[opened] = None
         self._claim_enough()
         if redirect is not None and not opened.done():
             self._unshared[opened] = self._waiters[opened]
@@ -169,6 +177,7 @@ class WaitQueue:
 
     def _forget(self, opened: asyncio.Future[SlottedExchange]) -> None:
         self._returned.pop(opened, None)
+        self._resumed.pop(opened, None)
         self._unshared.pop(opened, None)
         if self._waiters.pop(opened, None) is not None:
             self._claim_enough()
@@ -233,7 +242,12 @@ class WaitQueue:
         while self._waiters:
             if self._returned:
                 self._waiters.move_to_end(self._returned.popitem(last=False)[0], last=False)
+            elif self._resumed:
+                self._is_turn_of_resumed = not self._is_turn_of_resumed
+                if self._is_turn_of_resumed:
+                    self._waiters.move_to_end(next(iter(self._resumed)), last=False)
             opened, waiter = self._waiters.popitem(last=False)
+            self._resumed.pop(opened, None)
             if not opened.done():
                 return opened, waiter
         return None

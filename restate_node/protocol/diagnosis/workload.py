@@ -25,6 +25,7 @@ from restate_node.types.diagnosis.facts import (
     WorkFacts,
 )
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
+from restate_node.types.execution.jobs import NO_WORKER
 from restate_node.types.texts.plurals import counted
 
 GRACE_PERIOD_MS: Final = {FailureSource.DEPLOYMENT: 2_000, FailureSource.HANDLER: 10_000}
@@ -263,13 +264,25 @@ def mismatches(cluster: ClusterAnalysis) -> Iterator[Finding]:
 def handlers(cluster: ClusterAnalysis) -> Iterator[Finding]:
     for group in _lasting(cluster, FailureSource.HANDLER, lambda one: one.handler):
         first, count = group[0], _count(group)
+        waits = by_number(count, "waits", "wait")
+        if first.message.startswith(NO_WORKER):
+            reason = first.message.removeprefix(NO_WORKER)
+            text = (
+                f"{counted(count, 'job')} of {first.handler} {waits} for other workers: {reason}."
+            )
+            action = "Deploy workers with the code of the caller, or cancel the jobs."
+        else:
+            text = (
+                f"Attempts of {first.handler} have failed for {span(first.for_ms)} "
+                f"({_why(first)}): {counted(count, 'call')} {waits} for a retry."
+            )
+            action = "Fix the handler, or what it calls."
         yield FindingCode.HANDLER_FAILS.finding(
             Severity.WARNING,
             (first.handler, first.example),
-            f"Attempts of {first.handler} have failed for {span(first.for_ms)} ({_why(first)}): "
-            f"{counted(count, 'call')} {by_number(count, 'waits', 'wait')} for a retry.",
+            text,
             _examples(group),
-            _inspect(first.example, "Fix the handler, or what it calls."),
+            _inspect(first.example, action),
         )
 
 

@@ -6,7 +6,7 @@ Driven by `roles.admin.replay.checks`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from restate_node.protocol.schema_registration import deployment_at
@@ -38,6 +38,8 @@ class CheckScope:
     skip: frozenset[str]
     """Services and handlers, as `Order` or `Order/run`."""
     is_move: bool = False
+    only_begun_of: tuple[str, ...] = ()
+    """In these services, only the invocations that are pinned or paused are checked."""
 
     def home_of(self, service: str, pinned: str | None) -> str | None:
         """The deployment on which an invocation would run now."""
@@ -88,11 +90,26 @@ def scope_of_check(
     return CheckScope(schema, dict.fromkeys(code.services, code), sources, frozenset(skip))
 
 
+def without_waiting_jobs(scope: CheckScope) -> CheckScope:
+    """The scope for a deploy. A job that has not begun fits any code: it waits until a worker can
+    run it. So the time of a deploy does not grow with the backlog.
+    """
+    services = filter(None, map(scope.schema.service, scope.schema.service_names()))
+    return replace(scope, only_begun_of=tuple(one.name for one in services if one.has_only_tasks))
+
+
 def scope_of_move(
     schema: Schema, source: str, code: Mapping[str, Deployment], skip: Iterable[str] = ()
 ) -> CheckScope:
     """The invocations that are pinned to `source`."""
-    return CheckScope(schema, code, frozenset([source]), frozenset(skip), is_move=True)
+    return CheckScope(
+        schema,
+        code,
+        frozenset([source]),
+        frozenset(skip),
+        is_move=True,
+        only_begun_of=schema.service_names(),
+    )
 
 
 def successors(schema: Schema, source: str, wanted: Deployment | None) -> dict[str, Deployment]:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, assert_never
 
 import structlog
@@ -25,6 +26,7 @@ from restate_node.access.auth_middleware import AccessDenied, AuthContext, Authe
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.http_ingress.content_types import check_input, content_type_of
 from restate_node.roles.http_ingress.grpc_call import GrpcCall, is_grpc
+from restate_node.roles.http_ingress.handler_lookup import HandlerLookup
 from restate_node.roles.http_ingress.ingestion import IngestionService
 from restate_node.roles.http_ingress.invocation_lookup import parse_invocation_name
 from restate_node.roles.http_ingress.paths import (
@@ -76,12 +78,14 @@ from restate_node.types.execution.invocations import (
     NOT_FOUND,
     WORKFLOW_ALREADY_INVOKED,
     Failure,
+    Header,
     Invocation,
     Outcome,
     RawInvocationId,
     Success,
     id_text,
 )
+from restate_node.types.execution.jobs import EARLY_HEADER, STATUS_PARAMETER
 from restate_node.types.execution.journal import SignalIndex
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.schema import (
@@ -91,18 +95,12 @@ from restate_node.types.execution.schema import (
     Schema,
 )
 from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope
-from restate_node.types.execution.targets import ServiceType
 from restate_node.types.messages.invocations import AttachReply, AttachStatus, SubmitReply
 from restate_node.types.texts.timestamps import moment_text
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
 
 logger = structlog.get_logger(__name__)
-
-REGISTER_AGAIN: Final = (
-    "Start a worker that has this handler. If it is new at the registered address of an HTTP "
-    'deployment, register that with "force": true.'
-)
 
 NOT_YET: Final = "the invocation exists but has not completed yet"
 REJECTED_CODE: Final = 500
@@ -145,6 +143,7 @@ class Ingress:
         self._memory = memory
         self._client = client
         self._defaults = defaults
+        self._handlers = HandlerLookup(schema, defaults, client)
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
         self._cut_off = cut_off
@@ -226,7 +225,7 @@ class Ingress:
         if request.method == "OPTIONS":
             return _preflight(request)
         if request.auth is None:
-            path = parse_path(request.raw_path, self._type_of)
+            path = parse_path(request.raw_path, partial(self._handlers.type_of, request))
         else:
             path = self._permitted_path(request, request.auth)
         match path:
@@ -265,7 +264,7 @@ class Ingress:
         AccessDenied.
         """
         try:
-            path = parse_path(request.raw_path, self._type_of)
+            path = parse_path(request.raw_path, partial(self._handlers.type_of, request))
         except Exception:
             auth.require(AccessRole.INVOKE)
             raise
@@ -319,8 +318,8 @@ class Ingress:
         """Check the head of a call. The result has no argument yet. Raises IngressError,
         BadScope.
         """
-        handler = self._handler(path)
-        request.call = path
+        handler = self._handlers.handler(request, path)
+        request.call = path if handler.deployment else None
         allow(request, "GET", "POST")
         _check_room(self._no_room())
         idempotency_key = request.idempotency_key()
@@ -339,6 +338,8 @@ class Ingress:
         if path.scope is not None and not self._client.has_scopes:
             raise IngressError(503, NOT_UPGRADED)
         headers, scope, ticket = request.passed_on(), path.scope, request.ticket
+        if not handler.deployment:
+            headers = (Header(EARLY_HEADER, "1"), *headers)
         return CallRequest(
             handler, path.key, b"", headers, idempotency_key, delay_ms, scope, limit_key, ticket
         )
@@ -389,7 +390,8 @@ class Ingress:
         attaching = self._client.fetch(invocation, memory, wait=wait)
         attached = await self._waiting.wait(attaching, id_field, receive)
         if path.wanted is RequestedInfo.STATUS and attached.status is not AttachStatus.NOT_FOUND:
-            return status_answer(attached, (id_field,))
+            is_job = request.parameter(STATUS_PARAMETER) is not None
+            return status_answer(attached, (id_field,), is_job=is_job)
         match attached.status:
             case AttachStatus.NOT_FOUND:
                 return _unknown(id_field, wait)
@@ -465,27 +467,6 @@ class Ingress:
             await answered(self._client.notify(invocation, signal(SignalIndex(number), outcome)))
             return IngressResponse(202)
 
-    # ------------------------------------------------------------ schema
-
-    def _type_of(self, service: str) -> ServiceType:
-        known = self._schema.value.service(service)
-        if known is None:
-            raise _unknown_service(self._schema.value, service)
-        return known.type
-
-    def _handler(self, path: CallPath) -> ResolvedHandler:
-        handler = self._schema.value.handler(path.service, path.handler, self._defaults.value)
-        if handler is None:
-            raise IngressError(
-                404,
-                f"the service '{path.service}' exists, but the handler '{path.handler}' was not "
-                "found, check that the handler exists in the latest registered service version. "
-                + REGISTER_AGAIN,
-            )
-        if not handler.public:
-            raise IngressError(400, "the invoked service is not public")
-        return handler
-
 
 def _check_room(no_room: str | None) -> None:
     """Reject new calls if a disk is full. Existing invocations continue: their outcomes and
@@ -520,13 +501,6 @@ async def _send_in_pieces(body: bytes, send: Send) -> None:
         piece, more = body[start:end], end < len(body)
         async with asyncio.timeout(PIECE_TIMEOUT_S):
             await send({"type": "http.response.body", "body": piece, "more_body": more})
-
-
-def _unknown_service(schema: Schema, service: str) -> IngressError:
-    if schema.problem is not None:
-        return IngressError(503, f"the registered services cannot be read here: {schema.problem}")
-    text = f"service '{service}' not found, make sure to register the service before calling it."
-    return IngressError(404, f"{text} {REGISTER_AGAIN}")
 
 
 def _unknown(id_field: tuple[bytes, bytes], wait: bool) -> IngressResponse:

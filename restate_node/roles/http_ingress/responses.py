@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from restate_node.runtime.asgi import Receive, Send
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.execution.jobs import STATUS_PARAMETER
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.messages.invocations import AttachReply, AttachStatus
 
@@ -79,11 +80,15 @@ def error_answer(status: int, message: str) -> tuple[Headers, bytes]:
     return answer.headers, answer.body
 
 
-def status_answer(attached: AttachReply, headers: Headers) -> IngressResponse:
+def status_answer(
+    attached: AttachReply, headers: Headers, *, is_job: bool = False
+) -> IngressResponse:
     """The response to a status request: whether an invocation has started or ended."""
-    if attached.status is AttachStatus.NOT_READY:
-        return json_answer(200, {"stage": "started" if attached.has_begun else "created"}, headers)
     content: dict[str, Any] = {"stage": "completed"}
+    if attached.status is AttachStatus.NOT_READY:
+        content["stage"] = "started" if attached.has_begun else "created"
+    if is_job:
+        content[STATUS_PARAMETER] = attached.job_status
     if isinstance(attached.outcome, Failure):
         content["error"] = _described(attached.outcome)
     return json_answer(200, content, headers)

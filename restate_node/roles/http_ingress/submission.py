@@ -153,6 +153,11 @@ class InvocationClient:
         return self._cluster_format.has(Feature.SCOPES)
 
     @property
+    def has_early_sends(self) -> bool:
+        """Whether all nodes know these. An older leader would let one reach a private handler."""
+        return self._cluster_format.has(Feature.EARLY_SENDS)
+
+    @property
     def piece_bytes(self) -> int:
         """Arguments above this size are sent in pieces. Format 1 does not know pieces."""
         return INLINE_BYTES_MAX if self._cluster_format.has(Feature.PIECES) else RECORD_BYTES_MAX

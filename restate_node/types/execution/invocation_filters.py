@@ -138,6 +138,7 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
     last_failure: str | None = None
     target_service_key: str | None = None
     idempotency_key: str | None = None
+    job_name: str | None = None
 
     @property
     def failure(self) -> str | None:

@@ -25,6 +25,7 @@ from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.execution.handler_durations import Durations, first_durations
 from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.jobs import TASK_KEY
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.options.choices import OnAttemptsExhausted
@@ -196,6 +197,12 @@ class Service:
         return 1 + len(self.handlers)
 
     @property
+    def has_only_tasks(self) -> bool:
+        """Whether all its invocations are jobs (`types.execution.jobs`)."""
+        handlers = self.handlers.values()
+        return bool(handlers) and all(TASK_KEY in handler.metadata for handler in handlers)
+
+    @property
     def is_session(self) -> bool:
         """Whether it is a session object of the Python SDK, which hides its entries `sync`."""
         hidden = self.metadata.get(HIDDEN_NAMES_KEY, "").split(",")
@@ -291,6 +298,8 @@ class ResolvedHandler(Durations[int]):
     """Its service has the metadata of a session object, whose attempts ignore the journal."""
     has_timeouts: bool = False
     """Whether handler, service or configuration sets the inactivity or the abort timeout."""
+    is_task: bool = False
+    """Its invocations are jobs (`types.execution.jobs`)."""
 
     @property
     def step_timeout_ms(self) -> int:
@@ -310,6 +319,9 @@ class ResolvedHandler(Durations[int]):
 
 HIDDEN_NAMES_KEY: Final = "dev.restate.tooling.journal.hidden.names"
 _DEFAULTS: Final = HandlerDefaults()
+_NO_DEPLOYMENT: Final = Deployment(
+    id="", uri="", mode=ProtocolMode.BIDIRECTIONAL, http_version=HttpVersion.HTTP_2
+)
 _Found: TypeAlias = tuple[HandlerDefaults, ResolvedHandler]
 
 
@@ -386,6 +398,14 @@ class Schema:
         home = self.home_of(service, handler)
         return home and self.handler(service, handler, defaults, home.id)
 
+    def expected_handler(
+        self, service: str, handler: str, declared: Overrides, defaults: HandlerDefaults
+    ) -> ResolvedHandler:
+        """The options of a send that precedes its handler's registration. It has no deployment."""
+        new = Service(name=service, type=ServiceType.SERVICE, handlers={})
+        expected = Handler(name=handler, kind=TargetKind.SERVICE, overrides=declared)
+        return _resolve(_NO_DEPLOYMENT, self.service(service) or new, expected, defaults)
+
     def service(self, name: str) -> Service | None:
         """The latest revision of a service."""
         deployment = self._latest.get(name)
@@ -427,6 +447,7 @@ def _resolve(
         deployment=deployment.id,
         revision=service.revision,
         is_session=service.is_session,
+        is_task=TASK_KEY in handler.metadata,
         has_timeouts=defaults.has_timeouts or _sets_timeouts(own) or _sets_timeouts(around),
         on_failure=handler.metadata.get(
             ON_FAILURE, service.metadata.get(ON_FAILURE, defaults.on_failure)

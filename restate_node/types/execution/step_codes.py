@@ -11,7 +11,7 @@ UNSERIALIZABLE_RESULT: Final = 590
 STEP_ERROR_MESSAGE: Final = 0x03FE
 """A `StepError` as JSON. A worker sends it only in an attempt with a lease."""
 _OWN_FILE: Final = re.compile(
-    r"(-packages/restate|/restate_node/(sdk|runtime|application)|/concurrent/futures)/"
+    r"(-packages/restate|/restate_node/(sdk|runtime|application|tasks)|/concurrent/futures)/"
 )
 _FRAME: Final = '\n  File "'
 _HEADING: Final = "Traceback (most recent call last):"

@@ -20,6 +20,7 @@ from enum import IntEnum
 from typing import Any
 
 from restate_node.types.execution.invocations import Invocation, Outcome, RawInvocationId
+from restate_node.types.execution.jobs import JobStatus
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference
 from restate_node.types.execution.targets import Target
@@ -116,6 +117,8 @@ class AttachReply(Message, frozen=True):
     """The size of an outcome that is missing because it exceeds the limit of the request."""
     large: LargeValue | None = None
     """As in `SubmitReply`."""
+    job_status: JobStatus | None = None
+    """Only for a request that has not waited. Leaders before 0.9.0 leave it out."""
 
 
 class NotifyInvocation(Message, frozen=True):
@@ -326,6 +329,8 @@ class ReadRows(Message, frozen=True):
     """
     key_prefix: str = ""
     """The state of objects whose keys do not begin so may be left out."""
+    only_begun_of: tuple[str, ...] = ()
+    """The invocations of these services may be left out, unless they are pinned or paused."""
 
     @property
     def is_timed(self) -> bool:

@@ -16,7 +16,7 @@ from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.invocations.selection import Filter, Row, filtered, query
 from restate_node.ctl.output.columns import Column, Columns, Instant
 from restate_node.ctl.output.render import Report, notes
-from restate_node.types.data_format import format_of
+from restate_node.types.data_format import Format, format_of
 from restate_node.types.execution.invocation_filters import (
     FAILURE_CHARACTERS_MAX,
     FAILURE_SQL,
@@ -41,6 +41,10 @@ def _created(row: Row) -> Instant:
     return Instant(unix_ms_of(datetime.fromisoformat(row["created_at"])))
 
 
+def _named_target(row: Row) -> str:
+    return f"{row['target']} ({name})" if (name := row.get("job_name")) else row["target"]
+
+
 def _first_line(failure: str) -> str:
     line = failure.partition("\n")[0]
     return line if len(line) <= SHOWN_CHARACTERS_MAX else f"{line[: SHOWN_CHARACTERS_MAX - 1]}…"
@@ -48,7 +52,9 @@ def _first_line(failure: str) -> str:
 
 COLUMNS: Final = Columns[Row](
     Column("ID", "id", _value("id")),
-    Column("TARGET", "target", _value("target")),
+    Column("TARGET", "", _named_target),
+    Column("", "target", _value("target")),
+    Column("", "job_name", _value("job_name")),
     Column("", "scope", _value("scope")),
     Column("STATUS", "status", _value("state")),
     Column("CREATED", "created_at", _created),
@@ -95,9 +101,10 @@ async def newest(session: Session, selection: Selection, rows_max: int) -> list[
                 session.cluster, route, request, list[SelectedRow], timeout_ms
             )
             return [_shown(row, known) for row in rows]
+    names = "target, job_name" if known >= Format.NINTH else "target"
     return await query(
         session,
-        f"""select id, target, scope, created_at, pinned_deployment_id, restarted_from,
+        f"""select id, {names}, scope, created_at, pinned_deployment_id, restarted_from,
             case when status <> 'completed' then status
                 when completion_result = 'success' then 'succeeded'
                 when {stopped_sql(known)} then 'stopped' else 'failed' end as state,

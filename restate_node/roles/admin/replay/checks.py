@@ -35,6 +35,7 @@ from restate_node.protocol.invocation.check_scope import (
     scope_of_check,
     scope_of_move,
     successors,
+    without_waiting_jobs,
 )
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.schema_registration import deployment_at
@@ -179,14 +180,21 @@ class ReplayChecker:
         return await _all_pages(lambda at: self.move(source, replace(wanted, after=at), follower))
 
     async def check(
-        self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
+        self,
+        address: DeploymentAddress,
+        wanted: CheckDeployment,
+        act: Act | None = None,
+        *,
+        is_deploy: bool = False,
     ) -> CheckPage:
         """A page of the check against the code at the address."""
         self._require_format()
         source = None if wanted.source is None else self.deployment(wanted.source).id
         position, code = _position(wanted.after, CheckCursor), await self._code_at(address)
         scope = scope_of_check(self.schema.value, code, source, wanted.skip)
-        page = _PageBuilder(self, scope, position, act)
+        page = _PageBuilder(
+            self, without_waiting_jobs(scope) if is_deploy else scope, position, act
+        )
         if wanted.after is None:
             await self._require_names(wanted.skip, [code])
             await page.check_schedules()
@@ -250,12 +258,16 @@ class ReplayChecker:
 
     async def export(self, text: str) -> bytes:
         """The line of a journal file for the invocation with this id."""
+        return await self.read_journal(text, encode_journal)
+
+    async def read_journal(self, text: str, read: Callable[[Journal], bytes]) -> bytes:
+        """What `read` makes of the journal of the invocation with this id."""
         self._require_format()
         invocation = _invocation(text)
         try:
             async with self.stored.journal(invocation) as journal:
                 if journal is not None:
-                    return encode_journal(journal)
+                    return read(journal)
         except JournalTooLarge as error:
             raise ReplayCheckError(HTTPStatus.CONFLICT, f"cannot export {text}: {error}") from None
         missing = f"{id_text(invocation)} does not exist, or its journal is no longer kept"
@@ -374,7 +386,9 @@ class _PageBuilder:
             (one for one in self._stored.partitions if one >= position.partition), None
         )
         if partition is not None:
-            listed, after = await self._stored.open_ones(partition, position.after)
+            listed, after = await self._stored.open_ones(
+                partition, position.after, scope.only_begun_of
+            )
             position.partition = partition + 1 if after is None else partition
             position.after = after or b""
             return [one for one in listed if scope.concerns(one.service, one.pinned)]

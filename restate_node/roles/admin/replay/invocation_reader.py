@@ -81,13 +81,20 @@ class InvocationReader:
         return sorted(self._table.value.partitions)
 
     async def open_ones(
-        self, partition: PartitionId, after: bytes
+        self, partition: PartitionId, after: bytes, only_begun_of: tuple[str, ...] = ()
     ) -> tuple[list[InvocationSummary], bytes | None]:
-        """A page, and the position of the next. The newest come first, so the list has an end."""
-        page = await self._rows(replace(_listing(partition, _OPEN), after=after))
-        return [
-            one for one in map(InvocationSummary._make, page.rows) if one.status != COMPLETED
-        ], page.after
+        """A page, and the position of the next. The newest come first, so the list has an end.
+        See `ReadRows` for `only_begun_of`.
+        """
+        request = replace(_listing(partition, _OPEN), after=after, only_begun_of=only_begun_of)
+        page = await self._rows(request)
+        listed = [
+            one
+            for one in map(InvocationSummary._make, page.rows)
+            if one.status != COMPLETED
+            and (one.pinned or one.status == PAUSED or one.service not in only_begun_of)
+        ]
+        return listed, page.after
 
     async def completed_ones(
         self, deployments: tuple[str, ...], before_ms: int | None

@@ -64,7 +64,7 @@ async def pause_misfits(
         return None
 
     while True:
-        page = await checks.check(address, wanted, resume)
+        page = await checks.check(address, wanted, resume, is_deploy=True)
         for group in page.misfits:
             if group.subject == "open" and group.misfit.needs_pause:
                 await _pause(checks, controls, checks.deployment(deployment).id, group)

@@ -5,6 +5,7 @@ POST /deployments/{deployment}/move             a page of a move
 POST /deployments/{deployment}/pause-misfits    for code that has changed at its address
 GET  /deployments/uses                          what needs each deployment
 GET  /invocations/{invocation}/journal          a line of a journal file
+GET  /internal/invocations/{invocation}/input   the argument, for the result of a Django task
 
 A check sends the payloads of journals to an address, so it needs the role of a registration.
 """
@@ -35,19 +36,29 @@ from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, r
 from restate_node.roles.admin.rest.routes import serves
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.cluster.access import AccessRole
+from restate_node.types.execution.jobs import INPUT_ROUTE
 from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
     DeploymentUsageList,
     MoveInvocations,
 )
+from restate_node.types.execution.replays import Journal
 from restate_node.types.execution.schema import CONNECTED
+from restate_node.wire.service_commands import argument
 
 
 class PausedMismatches(msgspec.Struct):
     """One line for each kind of mismatch, with the command that helps."""
 
     lines: list[str]
+
+
+class InvocationInput(msgspec.Struct):
+    """The service that an invocation has called, and its argument."""
+
+    service: str
+    input: bytes
 
 
 class ReplayRoutes:
@@ -114,6 +125,18 @@ class ReplayRoutes:
         with _answering():
             line = await self._checks.export(request.path_params["invocation"])
         return Response(line, media_type="application/json")
+
+    @serves(f"GET {INPUT_ROUTE}", {200: InvocationInput}, role=AccessRole.READ, is_audited=True)
+    async def read_input(self, request: Request) -> Response:
+        """Read the argument of an invocation."""
+
+        def encode(journal: Journal) -> bytes:
+            value, _ = argument(journal.entries[0])
+            return msgspec.json.encode(InvocationInput(journal.target.service, value))
+
+        with _answering():
+            body = await self._checks.read_journal(request.path_params["invocation"], encode)
+        return Response(body, media_type="application/json")
 
 
 def address_of_code(checks: ReplayChecker, wanted: CheckDeployment) -> DeploymentAddress:

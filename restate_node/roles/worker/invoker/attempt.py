@@ -168,6 +168,11 @@ class Attempt:
         """False while it waits for a connection, or for the slot of a worker."""
         return self._exchange is not None
 
+    @property
+    def has_proposed(self) -> bool:
+        """Whether its handler has sent an entry, which may not be stored yet."""
+        return self.has_reported or bool(self._held)
+
     async def drive(self, head: RequestHead) -> AttemptResult:
         """Run to the end of the attempt. It reads the journal once the connection is open.
 

@@ -2,7 +2,7 @@
 
     first incident ─▶ a window of 10 s: 10 lines, the others are counted ─▶ one line for each kind
 
-Fed by `roles.worker.leader.observer`.
+Fed by `roles.worker.leader.observer`. `run` logs each failed attempt here, too.
 """
 
 from __future__ import annotations
@@ -13,7 +13,11 @@ from typing import Final
 
 import structlog
 
+from restate_node.protocol.invocation.retry import NextStep, describe_next
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.incidents import Incident, IncidentStatus
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.targets import Target
 
 logger = structlog.get_logger(__name__)
 
@@ -75,5 +79,33 @@ class FailureLog:
         self._examples.clear()
 
 
+def log_failed_attempt(
+    invocation: RawInvocationId,
+    target: Target,
+    deployment: str | None,
+    failure: AttemptFailure,
+    attempts: int,
+    step: NextStep,
+) -> None:
+    logger.warning(
+        "attempt failed",
+        handler=f"{target.service}/{target.handler}",
+        invocation=id_text(invocation),
+        deployment=deployment,
+        error_code=failure.error_code.value,
+        reason=failure.message[:REASON_CHARACTERS_MAX],
+        attempts=attempts,
+        then=describe_next(step),
+    )
+
+
+def internal_failure(invocation: RawInvocationId, error: Exception) -> AttemptFailure:
+    """Log a fault of this node. It fails only the attempt, so the retry policy applies."""
+    logger.error("internal error in an attempt", invocation=id_text(invocation), exc_info=error)
+    text = f"internal error ({type(error).__name__}): the log of the leader has the details"
+    return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
+
+
 def _reason(incident: Incident) -> str:
-    return incident.message[:REASON_CHARACTERS_MAX]
+    """The worker has logged the traceback that the message of a Django task contains."""
+    return incident.message[:REASON_CHARACTERS_MAX].partition("\nTraceback (")[0]

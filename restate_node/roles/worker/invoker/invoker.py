@@ -71,6 +71,17 @@ class Invoker:
         if self._context.leases is not None:
             await self._context.leases.sweep(self._process_of)
 
+    async def follow_releases(self) -> None:
+        """After each registration, retry the jobs that wait for one. Runs until cancelled."""
+        schema = self._context.services.schema
+        revision = schema.revision
+        while True:
+            await schema.changed(revision)
+            revision = schema.revision
+            for run in [run for run in self._runs.values() if run.waits_for_release]:
+                run.go_on()
+                await asyncio.sleep(0)
+
     def close(self) -> None:
         """Stop all runs. Their progress is stored in the tables."""
         self._slots.queued_count -= self._queue.size
@@ -100,6 +111,11 @@ class Invoker:
         if self._queue.size and (queued := self._queue.find(invocation)) is not None:
             return InvocationRun(invocation, queued.number, self._context, self._observer)
         return self._runs.get(invocation)
+
+    def has_proposed(self, invocation: RawInvocationId) -> bool:
+        """Whether an attempt of the invocation runs, and has sent an entry."""
+        run = self._runs.get(invocation)
+        return run is not None and run.attempt is not None and run.attempt.has_proposed
 
     def may_run_step(self, invocation: RawInvocationId) -> bool:
         """Whether a worker may have a step of it outside of any attempt."""
@@ -158,6 +174,8 @@ class Invoker:
             run.stored(effect)
             if not effect.is_report and run.waits_for_worker:
                 self._requeue_if_cancelled(run, effect)
+            elif not effect.is_report and run.waits_for_release:  # It may be cancelled.
+                run.go_on()
 
     def go_on(self, invocation: RawInvocationId, number: int) -> None:
         """Try again now."""

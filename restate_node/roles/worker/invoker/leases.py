@@ -61,6 +61,7 @@ class TermLeases:
         self._schema = schema
         self._now_s = asyncio.get_running_loop().time
         self.dispatch = DispatchInfo(partition.id, epoch)
+        self.resumed_dispatch = DispatchInfo(partition.id, epoch, is_resumed=True)
         self.unreleased: dict[RawInvocationId, tuple[str, float]] = {}
         """The process of each such attempt, and the time of its end."""
         self._fenced: set[GenerationalNodeId] = set()

@@ -25,12 +25,12 @@ from msgspec.structs import asdict, replace
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.crashes import Crash, unseen_crash
 from restate_node.protocol.invocation.interruptions import Interrupted
+from restate_node.protocol.invocation.jobs import retry_headers
 from restate_node.protocol.invocation.retry import (
     Kill,
     PauseInvocation,
     RetryAfter,
     RetryPolicy,
-    describe_next,
     next_step,
 )
 from restate_node.protocol.invocation.run_state import (
@@ -46,12 +46,14 @@ from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.invocations.incidents import is_event
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
+from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan, with_trace
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
+from restate_node.roles.worker.invoker.failure_log import internal_failure, log_failed_attempt
 from restate_node.roles.worker.invoker.failures import (
     FailureTracker,
     retry_policy,
@@ -61,9 +63,7 @@ from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.run_journal import RunJournal, StaleRunError
-from restate_node.roles.worker.invoker.spans import (
-    InvocationSpans,
-)
+from restate_node.roles.worker.invoker.spans import InvocationSpans
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.services import (
@@ -76,13 +76,8 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.attempts import (
-    ATTEMPT_FAILED,
-    AttemptFailure,
-    ErrorCode,
-    SessionStart,
-)
-from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.attempts import AttemptFailure, SessionStart
+from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.progress import (
     BackingOff,
@@ -114,7 +109,7 @@ _TROUBLES: Final = (Interrupted, AttemptFailure, Crash)
 _MAY_FAIL: Final = (Completed, Failed, Paused)
 
 _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
-"""None: a worker has handed the attempt back."""
+"""None: a worker has handed the attempt back, or the run has ended without one."""
 
 
 class InvocationRun:
@@ -141,6 +136,9 @@ class InvocationRun:
     """Whether its last trouble was an interruption, such as the loss of a relay."""
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
+    _release_waits = 0
+    waits_for_release = False
+    """It is a job that no worker can run yet."""
     is_inherited = False
     """An earlier leader may have made attempts of it."""
 
@@ -216,7 +214,8 @@ class InvocationRun:
         except StaleRunError:
             return
         finally:
-            if self.retry_count and type(self.machine.end) is not BackingOff:
+            has_failed = self.retry_count or self._release_waits
+            if has_failed and type(self.machine.end) is not BackingOff:
                 self._context.services.failing.forget(self.invocation)
 
     # ------------------------------------------------------------ what the log says
@@ -325,6 +324,8 @@ class InvocationRun:
         if isinstance(destination, AttemptFailure):
             self._observer.attempt_began()
             return destination
+        if refusal := job_gate.refusal(self.invocation, record, destination, self._context.store):
+            return self._note((), Failed(refusal))
         if destination.has_workers and (leases := self._leases()) is not None:
             return await self._try_on_worker(record, destination, leases)
         self._dispatcher = None
@@ -356,7 +357,8 @@ class InvocationRun:
             if is_single and self._has_lost_step(leases, record.target.service):
                 return unseen_crash(self._suspicion)
             destination = chosen
-        result = await self._drive(record, destination, leases.dispatch)
+        dispatch = leases.resumed_dispatch if record.commands > 1 else leases.dispatch
+        result = await self._drive(record, destination, dispatch)
         if not isinstance(result, ServiceError):
             return result
         dispatcher = self._dispatcher_for(leases)
@@ -401,6 +403,8 @@ class InvocationRun:
         headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
         if is_event(self.invocation, record):
             headers += ((HOOK_HEADER, "1"),)
+        if (failures := self._failures) and failures.last and destination.handler.is_task:
+            headers += retry_headers(failures.counts, failures.last)
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
         self.machine.attempt_began(self._context.clock.unix_ms())
@@ -410,7 +414,7 @@ class InvocationRun:
         except (StaleRunError, StoreCorrupted):
             raise  # Corruption ends the term, and the next leader continues the run.
         except Exception as error:
-            result = self._unexpected(error)
+            result = internal_failure(self.invocation, error)
         finally:
             if not self.reports.unwritten:
                 self.memory.clear()
@@ -447,7 +451,8 @@ class InvocationRun:
         """See `Run`."""
         services = self._context.services
         redirect = None
-        if destination.may_overflow and self.attempt and self._target and not self._suspicion:
+        may_overflow = destination.may_overflow and not (self._suspicion or self._release_waits)
+        if may_overflow and self.attempt and self._target:
             redirect = partial(self.attempt.redirect, self._target, head)
         if self._dispatcher is not None:
             return self._open_dispatched(self._dispatcher, destination, head, redirect)
@@ -496,19 +501,10 @@ class InvocationRun:
         failure, target, context = self.machine.timeout, self._target, self._context
         if failure is None or target is None:
             return
-        now_ms, until_next_ms = context.clock.unix_ms(), destination.handler.step_timeout_ms
-        context.services.failing.failed(
-            self.invocation, self._called(target), failure, now_ms, until_next_ms
-        )
+        self._show_failing(target, failure, destination.handler.step_timeout_ms)
         hook = hook_of(target, context.services, context.rng)
         if hook is not None and self.machine.announce_timeout():
             context.log.report(AnnounceTimeout(self.invocation, self.number, hook), lambda: None)
-
-    def _unexpected(self, error: Exception) -> AttemptFailure:
-        """A fault of this node fails only the attempt, so the retry policy applies."""
-        logger.exception("internal error in an attempt", invocation=id_text(self.invocation))
-        text = f"internal error ({type(error).__name__}): the log of the leader has the details"
-        return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
     async def _wait_after(self, trouble: Interrupted | AttemptFailure | Crash) -> None:
         self._was_interrupted = isinstance(trouble, Interrupted)
@@ -523,8 +519,30 @@ class InvocationRun:
         if isinstance(decision, Restart):
             await asyncio.sleep(decision.pause_s)
             await self.reports.all_stored()
-        else:
+        elif not await self._wait_for_release(decision.failure):
             await self._wait_after_failure(*decision)
+
+    async def _wait_for_release(self, failure: AttemptFailure) -> bool:
+        """False unless this is a job that needs other code. Such a failure is not counted."""
+        context, record = self._context, self._journal.read_record()
+        wait = job_gate.release_wait(self.invocation, record, failure, self._release_waits, context)
+        if isinstance(wait, Failure):
+            self._note((), Failed(wait))
+        elif wait is not None:
+            self._release_waits += 1
+            self._show_failing(record.target, wait.reason, wait.pause_ms)
+            self.machine.failed(wait.reason)
+            self.waits_for_release = True
+            target = record.target if wait.frees_slots else replace(record.target, scope=None)
+            await self._back_off(target, wait.pause_ms, (), 0)
+            self.waits_for_release = False
+            self.machine.recovered()
+        return wait is not None
+
+    def _show_failing(self, target: Target, failure: AttemptFailure, until_next_ms: int) -> None:
+        """Let `doctor` count the invocation until its next attempt."""
+        now_ms, failing = self._context.clock.unix_ms(), self._context.services.failing
+        failing.failed(self.invocation, self._called(target), failure, now_ms, until_next_ms)
 
     async def _wait_after_failure(self, failure: AttemptFailure, is_free: bool) -> None:
         """Note the failure. Then report the end of the run, or wait for the next attempt."""
@@ -540,21 +558,10 @@ class InvocationRun:
         )
         self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
         target = record.target
-        logger.warning(
-            "attempt failed",
-            handler=f"{target.service}/{target.handler}",
-            invocation=id_text(self.invocation),
-            deployment=self.deployment,
-            error_code=failure.error_code.value,
-            reason=failure.message[:500],
-            attempts=counts.attempts,
-            then=describe_next(step),
-        )
-        if isinstance(step, RetryAfter):
-            now_ms, failing = self._context.clock.unix_ms(), self._context.services.failing
-            failing.failed(self.invocation, self._called(target), failure, now_ms, step.delay_ms)
+        log_failed_attempt(self.invocation, target, self.deployment, failure, counts.attempts, step)
         match step:
             case RetryAfter(delay_ms):
+                self._show_failing(target, failure, delay_ms)
                 await self._back_off(target, delay_ms, events, counts.attempts)
             case PauseInvocation():
                 self._drop_drafts()

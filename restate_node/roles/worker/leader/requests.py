@@ -19,6 +19,7 @@ import msgspec
 
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.fabric.router import Reply
+from restate_node.protocol.invocation.jobs import final_status
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import (
     ArgumentMissing,
@@ -28,6 +29,7 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.invocations.journal_prefix import preview
 from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.invocations.termination import stop_of
 from restate_node.protocol.partition.rows.bookmark_table import read_last_record
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
@@ -64,6 +66,7 @@ from restate_node.types.execution.invocations import (
     id_text,
     partition_key_of_id,
 )
+from restate_node.types.execution.jobs import JobStatus
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.rules import PauseQueue
 from restate_node.types.execution.schedules import (
@@ -278,12 +281,16 @@ class LeaderRequests:
         if record is None:
             reply(AttachReply(AttachStatus.NOT_FOUND))
         elif record.stage is Stage.COMPLETED:
-            reply(_ended(record, request.stored_bytes_max, self._large(record.outcome)))
+            status = final_status(record.outcome, stop_of(self._store, request.invocation, record))
+            reply(_ended(record, status, request.stored_bytes_max, self._large(record.outcome)))
         elif request.wait:
             self._submissions.wait(request.invocation, reply, None, self._loop.time())
         else:
-            has_begun = record.stage not in (Stage.SCHEDULED, Stage.INBOXED)
-            reply(AttachReply(AttachStatus.NOT_READY, has_begun=has_begun))
+            has_step = record.commands > 1 or self._invoker.has_proposed(request.invocation)
+            status = "started" if has_step else "waiting"
+            reply(
+                AttachReply(AttachStatus.NOT_READY, has_begun=record.has_begun, job_status=status)
+            )
 
     def notify(self, request: NotifyInvocation, reply: Reply) -> None:
         """Write a signal; reply when it is in the log. Raises RpcFailure."""
@@ -566,7 +573,9 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
 """Each request has a field `partition`, by which the manager finds the leader."""
 
 
-def _ended(record: InvocationRecord, bytes_max: int, large: LargeValue | None) -> AttachReply:
+def _ended(
+    record: InvocationRecord, status: JobStatus, bytes_max: int, large: LargeValue | None
+) -> AttachReply:
     outcome, large_bytes = record.outcome, 0
     if bytes_max and isinstance(outcome, Success) and len(outcome.value) > bytes_max:
         outcome, large_bytes = None, len(outcome.value)
@@ -577,6 +586,7 @@ def _ended(record: InvocationRecord, bytes_max: int, large: LargeValue | None) -
         record.target,
         large_outcome_bytes=large_bytes,
         large=large,
+        job_status=status,
     )
 
 

@@ -125,6 +125,7 @@ class LeaderServices:
         self._tasks = [
             spawn(kind, f"running invocations of partition {number}", self.invoker.begin()),
             spawn(kind, f"leases of partition {number}", self.invoker.sweep_leases()),
+            spawn(kind, f"waiting jobs of partition {number}", self.invoker.follow_releases()),
             spawn(kind, f"timers of partition {number}", self._timers.run()),
             spawn(kind, f"rules of partition {number}", self.rules.run()),
             spawn(kind, f"outbox of partition {number}", self.outbox.run()),

@@ -126,6 +126,10 @@ def _fits(traits: GroupKey, group: InvocationGroup, table: SqlTable, request: Re
         return False
     if request.has_failed is not None and traits.has_failed is not request.has_failed:
         return False
+    if traits.service in request.only_begun_of and not (
+        traits.deployment or traits.stage is Stage.PAUSED
+    ):
+        return False
     if traits.stage is not Stage.COMPLETED:
         if request.ended_from_ms is not None:
             return False

@@ -43,6 +43,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
 from restate_node.protocol.partition.rows.tables import KIND_BYTES
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.invoker.job_gate import headers_of
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
 from restate_node.types import introspection as sql
@@ -55,6 +56,7 @@ from restate_node.types.execution.invocations import (
     id_text,
     partition_key_of_id,
 )
+from restate_node.types.execution.jobs import NAME_HEADER
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.rules import queue_id_text
 from restate_node.version import RESTATE_VERSION
@@ -109,7 +111,16 @@ def invocation_values(view: PartitionView, key: bytes, raw: bytes, wanted: Wante
         values["status"] = status_of(record, run)
     if "stop_reason" in wanted and (stop := stop_of(view.store, invocation, record)) is not None:
         values["stop_reason"] = stop.name.lower()
+    if "job_name" in wanted and record.entries and _may_be_job(view, record):
+        values["job_name"] = headers_of(view.store, invocation).get(NAME_HEADER)
     return values
+
+
+def _may_be_job(view: PartitionView, record: InvocationRecord) -> bool:
+    """This spares the lists of all other handlers a read of each input."""
+    target, services = record.target, view.services
+    handler = services.schema.value.handler(target.service, target.handler, services.defaults.value)
+    return handler is None or handler.is_task
 
 
 def status_values(_: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:

@@ -43,7 +43,8 @@ export const failureLine = (invocation) =>
 
 const statusOf = (invocation) => STATUSES[stateOf(invocation)] ?? ["quiet", invocation.status];
 export const statusBadge = (invocation) => badge(...statusOf(invocation));
-export const invocationLink = ({ id, target }) => link(toInvocation(id), target);
+export const invocationLink = ({ id, target, job_name: name }) =>
+  link(toInvocation(id), name ? `${target} (${name})` : target);
 
 /** The node's `ExplainInvocationResponse`. Its chain is empty for an unknown invocation. */
 export const readReasons = async (id) => ({

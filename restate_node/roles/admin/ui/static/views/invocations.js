@@ -27,7 +27,7 @@ import { withAdvice } from "./sql.js";
 const PAGE_ROWS = 50;
 const ROWS_MAX = 1000;
 const HELD_MAX = 100;
-const COLUMNS = sql`id, target, status, scope, limit_key, created_at, completed_at,
+const COLUMNS = sql`id, target, job_name, status, scope, limit_key, created_at, completed_at,
   completion_result, left(completion_failure, 300) as completion_failure, stop_reason,
   left(last_failure, 600) as last_failure`;
 
@@ -79,7 +79,7 @@ function selectionOf({ status, service, handler, key, deployment, scope, queue, 
     queue && sql`vqueue_id = ${queue}`,
     scope && sql`scope = ${scope}`,
     text &&
-      sql`strpos(lower(concat_ws(' ', id, target, scope, idempotency_key,
+      sql`strpos(lower(concat_ws(' ', id, target, job_name, scope, idempotency_key,
       last_failure, completion_failure)), lower(${text})) > 0`,
   ].filter(Boolean);
   return { service, handler, key, deployment, status: isOwn ? undefined : status, where };

@@ -1,0 +1,59 @@
+"""Decides what a leader does with a job, beyond what it does with any invocation.
+
+    its task is not registered ─┬─▶ it waits for a release, and uses no attempt
+    a worker has declined it  ──┘
+
+Driven by `roles.worker.invoker.job_gate`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.types.backoff import Backoff
+from restate_node.types.execution.attempts import (
+    ATTEMPT_FAILED,
+    AttemptFailure,
+    ErrorCode,
+    FailureCounts,
+)
+from restate_node.types.execution.invocations import Failure, Outcome, TerminationKind
+from restate_node.types.execution.jobs import ATTEMPT_HEADER, NO_WORKER, TIMED_OUT_HEADER, JobStatus
+from restate_node.types.execution.schema import ResolvedHandler
+from restate_node.types.execution.targets import Target
+
+BACKOFF: Final = Backoff(1.0, 60.0)
+"""A registration ends the pause. But a worker with other code may also join without one."""
+SCOPED_PAUSE_S: Final = 15.0
+"""For a declined job in a scope. Its run ends for the pause, so it cannot count its pauses."""
+NOT_PUBLIC: Final = Failure(400, "the handler of this job was registered as private, or with a key")
+
+
+def is_declined(failure: AttemptFailure) -> bool:
+    """Whether the worker's code does not fit the job, whose function it has not called."""
+    return failure.message.startswith(NO_WORKER) and failure.related_command_name is None
+
+
+def unregistered(target: Target) -> AttemptFailure:
+    """The reason why a job of an unknown task waits."""
+    text = f"{NO_WORKER}none has the task {target.service}/{target.handler}"
+    return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.NO_DEPLOYMENT)
+
+
+def is_callable(handler: ResolvedHandler, target: Target) -> bool:
+    """Whether the ingress would accept a call of this target, now that it knows the handler."""
+    return handler.public and handler.kind is target.kind
+
+
+def retry_headers(counts: FailureCounts, last: AttemptFailure) -> tuple[tuple[str, str], ...]:
+    """The headers of the attempt after a failure. The SDK limits retries by the same count."""
+    number = ATTEMPT_HEADER, str(counts.since_entry + 1)
+    has_timed_out = last.error_code is ErrorCode.ABORTED and last.related_command_name is not None
+    return (number, (TIMED_OUT_HEADER, "1")) if has_timed_out else (number,)
+
+
+def final_status(outcome: Outcome | None, stop: TerminationKind | None) -> JobStatus:
+    """The status of a job that has ended."""
+    if not isinstance(outcome, Failure):
+        return "succeeded"
+    return "failed" if stop is None else "cancelled"

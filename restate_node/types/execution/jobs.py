@@ -1,0 +1,40 @@
+"""What `restate_node.tasks` and a node tell each other about jobs.
+
+A task is a handler with one step, and a job is an invocation of a task. Callers and workers are
+deployed in either order, so a job waits until some worker can run it.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from typing import Final, Literal, TypeAlias
+
+JobStatus: TypeAlias = Literal["waiting", "started", "succeeded", "failed", "cancelled"]
+
+TASK_KEY: Final = "restate-node.task"
+"""The metadata of each handler of a `Tasks` has this key."""
+STATUS_PARAMETER: Final = "job"
+"""With this query parameter, the ingress adds a `JobStatus` of the same name to a status."""
+INPUT_ROUTE: Final = "/internal/invocations/{invocation}/input"
+NO_WORKER: Final = "no worker can run this job yet: "
+"""Begins the reason why a job waits for other code. A worker declines a job with such an error."""
+
+# ---------------------------------------------------------------- headers of a job
+
+EARLY_HEADER: Final = "x-restate-early-send"
+"""Asks the node to accept a send on a link, although its handler is not registered. The value is
+`OUTCOME,JOURNAL`: the declared retentions in milliseconds, each of which may be empty. The input of
+a job that was accepted in this way has this header, too.
+"""
+POSITIONS_HEADER: Final = "job-positions"
+"""The caller has checked the arguments against its own code, and has given so many by position."""
+NAME_HEADER: Final = "job-name"
+"""The name of the job in lists, if its handler runs several functions."""
+EXPIRY_HEADER: Final = "job-expires-at"
+"""Seconds since 1970."""
+
+# ---------------------------------------------------------------- headers of a retry
+
+ATTEMPT_HEADER: Final = "x-restate-job-attempt"
+"""The number of this attempt. The first attempt lacks it."""
+TIMED_OUT_HEADER: Final = "x-restate-job-timed-out"
+"""The timeout of its step has ended the previous attempt."""
