@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections.abc import Callable
 from types import FunctionType, ModuleType
 from typing import Any, Final
+
+from restate_node.types.execution.jobs import TASK_KEY
 
 OBJECTS_MAX: Final = 50_000
 
@@ -32,13 +35,28 @@ def endpoint_of(application: object) -> Any:
 
 def session_paths(application: object) -> frozenset[str]:
     """The paths at which a node invokes the handlers of its sessions."""
-    has_sessions = "restate.sessions" in sys.modules
-    endpoint = endpoint_of(application) if has_sessions else None
+    if "restate.sessions" not in sys.modules:
+        return frozenset()
+    return _paths(application, lambda handler: getattr(handler, "attempt_runner", None))
+
+
+def task_paths(application: object) -> frozenset[str]:
+    """The paths at which a node invokes its tasks."""
+    return _paths(application, is_task)
+
+
+def is_task(handler: object) -> bool:
+    """Whether this handler of the SDK belongs to a `Tasks`."""
+    return TASK_KEY in (getattr(handler, "metadata", None) or ())
+
+
+def _paths(application: object, is_wanted: Callable[[object], object]) -> frozenset[str]:
+    endpoint = endpoint_of(application)
     return frozenset(
         f"/invoke/{name}/{handler_name}"
         for name, service in (endpoint.services.items() if endpoint else ())
         for handler_name, handler in service.handlers.items()
-        if getattr(handler, "attempt_runner", None)
+        if is_wanted(handler)
     )
 
 

@@ -16,6 +16,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, TypeAlias
 
+from restate_node.sdk.endpoint import is_task
 from restate_node.sdk.step_context import STEP, RunningStep, logger, should_stop
 from restate_node.sdk.step_host import StepCall
 from restate_node.types.execution.step_codes import (
@@ -116,6 +117,8 @@ def _serialized(step: RunningStep, result: object, serde: Any) -> bytes:
 def _log_failure(step: RunningStep, error: Exception) -> None:
     """A terminal error is an answer that the handler has chosen, and no bug."""
     is_meant = isinstance(error, _errors().TerminalError) or should_stop()
+    if is_meant and is_task(step.context.handler):
+        return  # A job logs its own end.
     level = logging.INFO if is_meant else logging.ERROR
     invocation = step.context.invocation.invocation_id
     frames = error.__traceback__

@@ -126,9 +126,11 @@ class ClientConfig:
 
         try:
             await link.leave()
+            link.is_block_waiting = True
             while link.in_threads and may_wait():
                 await wait_at_most(END_POLL_S, link.outlast_threads())
         finally:
+            link.is_block_waiting = False
             await (keep_threads(link) if link.in_threads else link.outlast_threads())
 
     @contextmanager

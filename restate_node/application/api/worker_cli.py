@@ -16,6 +16,7 @@ import re
 import signal
 import sys
 import threading
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
@@ -53,6 +54,9 @@ TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
+JOB_TIMEOUT_S: Final = 25.0
+"""With the time to store the last results, it fits into the 30 s that Kubernetes gives."""
+POLL_S: Final = 0.1
 _ARGUMENTS: Final = {
     "token=": TOKEN_VARIABLE,
     "token_file=": "--token-file ",
@@ -70,7 +74,7 @@ def main(arguments: Sequence[str]) -> int:
         block = _block(given)
         if not block.runs_handlers:
             raise ConfigurationError(OUTDATED_WORKER)
-        _configure_log()
+        _configure_log(logs_jobs=not given.no_job_log)
         asyncio.run(_serve(block, given))
     except (AppImportError, EmbeddingError) as error:
         print(f"{PROGRAM}: {visible(_with_flags(str(error)))}", file=sys.stderr)
@@ -87,11 +91,14 @@ class _EscapingFormatter(logging.Formatter):
         return "\n  ".join(map(visible, super().format(record).split("\n")))
 
 
-def _configure_log() -> None:
+def _configure_log(*, logs_jobs: bool) -> None:
     """An application that has set up its logging keeps that. But by default, `dictConfig` disables
     all loggers that exist already.
     """
-    for name in (logger.name, *python_sdk.LOGGERS):
+    jobs = logger.getChild("jobs")
+    if not logs_jobs:
+        jobs.setLevel(logging.WARNING)
+    for name in (logger.name, jobs.name, *python_sdk.LOGGERS):
         logging.getLogger(name).disabled = False
     if not logging.root.handlers:
         writer = LogWriter(sys.stderr, lambda lines, _: logger.error("%d log lines dropped", lines))
@@ -136,23 +143,24 @@ def _block(given: argparse.Namespace) -> Embedding:
 
 
 async def _serve(block: Embedding, given: argparse.Namespace) -> None:
-    _stop_at_signals(given.stop_timeout + STORED_S_MAX)
+    _stop_at_signals(given.stop_timeout, given.job_timeout)
     async with block:
         logger.info("serving %s", given.application)
         await asyncio.Event().wait()
 
 
-def _stop_at_signals(time_s: float) -> None:
+def _stop_at_signals(timeout_s: float, job_timeout_s: float) -> None:
     """Cancel the calling task. A step in a thread cannot be cancelled, so the process ends after
-    that time in any case, and at a second signal.
+    the timeouts in any case, and at a second signal. Ctrl-C gives jobs no longer than other steps.
     """
-    task, deadline = asyncio.current_task(), threading.Timer(time_s, os._exit, [0])
+    task, deadline = asyncio.current_task(), threading.Thread(target=_exit_after, args=[timeout_s])
     assert task is not None
     deadline.daemon = True
 
     def stop(number: int, _: object) -> None:
         if deadline.is_alive():
             os._exit(128 + number)
+        LongSteps.job_timeout_s = job_timeout_s if number == signal.SIGTERM else 0.0
         deadline.start()
         if not task.done():
             task.get_loop().call_soon_threadsafe(task.cancel)
@@ -162,6 +170,16 @@ def _stop_at_signals(time_s: float) -> None:
             signal.signal(number, stop)
     own_pid = os.getpid()
     child_processes.reset_in_forks(lambda: os.getpid() == own_pid)
+
+
+def _exit_after(timeout_s: float) -> NoReturn:
+    jobs_end_s = time.monotonic() + LongSteps.job_timeout_s
+    time.sleep(timeout_s + STORED_S_MAX)
+    if LongSteps.awaits_jobs:
+        while LongSteps.awaits_jobs and time.monotonic() < jobs_end_s:
+            time.sleep(POLL_S)
+        time.sleep(STORED_S_MAX)
+    os._exit(0)
 
 
 def _with_flags(message: str) -> str:
@@ -181,6 +199,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     given = (parser := _parser()).parse_args(arguments)
     if given.data_dir is not None and (given.name or given.token_file or given.ca_file):
         parser.error("--name, --token-file and --ca-file are for --connect, not for --data-dir")
+    given.job_timeout = 0.0
+    if given.stop_timeout is None:
+        given.stop_timeout, given.job_timeout = STOP_TIMEOUT_S, JOB_TIMEOUT_S
     return given
 
 
@@ -218,9 +239,9 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--stop-timeout",
         type=_seconds,
-        default=STOP_TIMEOUT_S,
         metavar="TIME",
-        help="How long running steps may take after SIGTERM. [%(default)gs]",
+        help="How long running steps may take after SIGTERM. "
+        f"[{STOP_TIMEOUT_S:g}s, and {JOB_TIMEOUT_S:g}s for jobs]",
     )
     add(
         "--cancel-timeout",
@@ -228,6 +249,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="TIME",
         help="How long a cancelled handler waits for its running steps. [until they end]",
     )
+    add("--no-job-log", action="store_true", help="Log no line at the end of each job.")
     return parser
 
 

@@ -127,6 +127,8 @@ class ReconnectingClient:
         self._has_failed = handlers is not None and handlers.offer.has_failed
         self.is_interrupted = False
         """Ctrl-C or a cancellation ends its block."""
+        self.is_block_waiting = False
+        """After `leave`, its block stays open for the steps that still run."""
         self.node_pid = 0
 
     async def open(self) -> None:

@@ -17,6 +17,7 @@ class Conflict(StrEnum):
     DELAYS_END = "a step delays the end of this process"
     OUTLASTS = "a step outlasts stop_timeout_s, and runs again if this process ends before it"
     CANCELLED = "a step is cancelled after stop_timeout_s, and will run again"
+    JOB_OUTLASTS = "the stop interrupts a job, which runs again unless it ends before this process"
     DELAYS_RECYCLING = "a step delays the restart of this gunicorn worker"
     RECYCLED = "gunicorn replaces this worker, so its unfinished steps will run again"
 
@@ -25,6 +26,10 @@ class LongSteps:
     """Those of this process."""
 
     remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
+    job_timeout_s: ClassVar[float] = 0.0
+    """The stop timeout of jobs, if that is longer. Only `restate-node worker` sets it."""
+    awaits_jobs: ClassVar[bool] = False
+    """The stop timeout is over, and the process stays for its jobs."""
 
     @classmethod
     def warn(cls, conflict: Conflict, invocation: str = "") -> None:

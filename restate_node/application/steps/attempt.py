@@ -44,6 +44,10 @@ class AttemptOwner(Protocol):
 
     def note_step(self, handler: str, took_s: float) -> None: ...
 
+    def may_have_failed(self, execution: Execution) -> bool:
+        """Whether the stop of the process may have caused the error that its step has now."""
+        ...
+
     def has_time_for(self, handler: str) -> bool:
         """Whether a further step would end before the process does."""
         ...
@@ -143,7 +147,7 @@ class Attempt:
             if step.is_unwanted:
                 raise python_sdk.terminal_error("cancelled", 409)
             if step.error is not None:
-                if not self._owner.is_ending or python_sdk.is_terminal(step.error):
+                if not self._owner.may_have_failed(execution) or python_sdk.is_terminal(step.error):
                     raise step.error
                 execution.forget(step)  # The stop may have caused it, so it uses up no attempt.
                 while not stream.is_over:

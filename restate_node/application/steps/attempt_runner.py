@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from contextvars import Context
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final, Protocol
 
 from restate_node.application.errors import (
@@ -32,7 +33,7 @@ from restate_node.application.steps.late_results import ResultClient
 from restate_node.application.steps.loop_hooks import fail_unless_signalled
 from restate_node.application.steps.runner import StepRunner
 from restate_node.application.steps.stale_attempts import StaleAttemptFilter
-from restate_node.application.steps.threads import CALLS_MAX, Job, StepThreadPool
+from restate_node.application.steps.threads import CALLS_MAX, IS_FROM_THREAD, Job, StepThreadPool
 from restate_node.application.versions.replay_log_filter import quiet_if_check
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.asgi_calls import request_scope
@@ -40,7 +41,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.waiters import Waiters, wait_at_most
-from restate_node.sdk.endpoint import session_paths
+from restate_node.sdk.endpoint import session_paths, task_paths
 from restate_node.sdk.step_host import STEP_HOST
 from restate_node.types.workers.link import (
     BUSY,
@@ -54,6 +55,8 @@ from restate_node.types.workers.link import (
 )
 
 END_POLL_S: Final = 0.05
+SIGNAL_S: Final = 1.0
+"""A subprocess that has got the signal of its whole group has usually ended by then."""
 CANCELLED_S_MAX: Final = 1.0
 """For a cancelled step to end."""
 ENDED_IN_CALL: Final = "the process ends, and the call goes on without this step: call through ctx"
@@ -76,6 +79,8 @@ class HandlerConfig:
 
 class TaskOwner(ResultClient, Protocol):
     """What attempts need of the `ReconnectingClient`."""
+
+    is_block_waiting: bool
 
     def new_context(self) -> Context: ...
 
@@ -116,6 +121,10 @@ class AttemptRunner:
         self._is_draining = False
         self._ending = asyncio.Lock()
         self._end_s = 0.0
+        self._began_s = 0.0
+        self._is_past_timeout = self.is_ending
+        self._without_callee: set[Execution] = set()
+        """The stop has ended a call for which their threads have waited."""
 
     @property
     def limits(self) -> dict[str, int]:
@@ -159,6 +168,9 @@ class AttemptRunner:
 
     def submit(self, execution: Execution, job: Job) -> None:
         """See `AttemptOwner`."""
+        if IS_FROM_THREAD.get():
+            self._threads.submit_for_thread(execution.handler, job)
+            return
         self._threads.submit(execution.handler, job)
         if self._backpressure is not None:
             self._backpressure.note_job(execution, job)
@@ -170,6 +182,16 @@ class AttemptRunner:
     def note_step(self, handler: str, took_s: float) -> None:
         """See `AttemptOwner`."""
         self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
+
+    def may_have_failed(self, execution: Execution) -> bool:
+        """See `AttemptOwner`. A stop can signal a step's subprocess, or end its call. After the
+        timeout, the program may also close what the step uses. Any other error is the step's own.
+        """
+        return self.is_ending and (
+            self._now_s() < self._began_s + SIGNAL_S
+            or execution in self._without_callee
+            or (self._is_past_timeout and not self._tasks.is_block_waiting)
+        )
 
     def has_time_for(self, handler: str) -> bool:
         """See `AttemptOwner`. A step may be longer than any so far, so it gets at least half of the
@@ -237,7 +259,9 @@ class AttemptRunner:
                 await self._end_steps()
 
     def _begin_to_end(self) -> None:
-        self.is_ending = True
+        self.is_ending, self._is_past_timeout = True, False
+        self._began_s = self._now_s()
+        self._without_callee.clear()
         if self._backpressure is not None:
             self._backpressure.hand_back_held()
 
@@ -246,12 +270,45 @@ class AttemptRunner:
         if (left_s := self._end_s - self._now_s()) > END_POLL_S:
             self._warn(Conflict.DELAYS_END)
             await wait_at_most(left_s, self._until_empty())
-        had_threads = self.in_threads
-        self._warn(Conflict.OUTLASTS if had_threads else Conflict.CANCELLED)
+        await self._outlast_jobs()
+        had_threads, jobs = self.in_threads, self._running_jobs()
+        for job in jobs:
+            task = job.handler.removeprefix("/invoke/")
+            LongSteps.warn(Conflict.JOB_OUTLASTS, f"{job.invocation} of {task}")
+        if len(jobs) < len(self.runner.executions):
+            self._warn(Conflict.OUTLASTS if had_threads else Conflict.CANCELLED)
         for execution in self.runner.executions.values():
             execution.cancel_steps()
         await wait_at_most(CANCELLED_S_MAX, self._until_cancelled(had_threads))
         self._give_up(except_for=had_threads)
+        self._is_past_timeout = True
+
+    async def _outlast_jobs(self) -> None:
+        """See `LongSteps.job_timeout_s`."""
+        if (left_s := self._began_s + LongSteps.job_timeout_s - self._now_s()) > 0:
+            LongSteps.awaits_jobs = self._has_busy_job()
+            if LongSteps.awaits_jobs:
+                self._warn(Conflict.DELAYS_END)
+                await wait_at_most(left_s, self._until_no_job_is_busy())
+            LongSteps.awaits_jobs = False
+
+    async def _until_no_job_is_busy(self) -> None:
+        while self._has_busy_job():
+            await asyncio.sleep(END_POLL_S)
+            if not self._has_busy_job():  # The last result leaves, and may wake a parent.
+                await wait_at_most(CANCELLED_S_MAX, self._until_empty())
+
+    def _has_busy_job(self) -> bool:
+        """A parent that waits for its child does not count: that may need the next worker."""
+        return not set(self._calls.values()).issuperset(self._running_jobs())
+
+    def _running_jobs(self) -> list[Execution]:
+        working = (one for one in self.runner.executions.values() if one.is_working)
+        return [one for one in working if one.handler in self._task_paths]
+
+    @cached_property
+    def _task_paths(self) -> frozenset[str]:
+        return task_paths(self._handlers.application)
 
     def _warn(self, conflict: Conflict) -> None:
         working = (one for one in self.runner.executions.values() if one.is_working)
@@ -291,6 +348,7 @@ class AttemptRunner:
         for wait, execution in self._calls.items():
             if execution.has_thread and not wait.expired():
                 wait.reschedule(0)
+                self._without_callee.add(execution)
 
     def _give_up(self, *, except_for: Sequence[Execution]) -> None:
         for execution in list(self.runner.executions.values()):

@@ -15,13 +15,15 @@ import sys
 import traceback
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from contextvars import Context
 from functools import cache, partial
 from typing import Any, Final
 
 from restate_node.application.host.django_connections import check_connections
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt import CURRENT, Attempt
+from restate_node.application.steps.threads import IS_FROM_THREAD
 from restate_node.import_hook import after_import
 from restate_node.sdk.patches import OWN_TASKS
 
@@ -167,12 +169,23 @@ def _is_alive(attempt: Attempt) -> bool:
 
 def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
     check_connections()
+    _mark_context(function)
     try:
         return function(*arguments)
     except SystemExit as error:
         raise HandlerExit(error) from error
     except StopIteration as error:  # No future can have it, so its caller would wait forever.
         raise RuntimeError("a thread has raised StopIteration") from error
+
+
+def _mark_context(function: object) -> None:
+    """A step and `asyncio.to_thread` both run as `Context.run`. Without a context, what the thread
+    hands to the loop belongs to no attempt, and does not use the threads of steps.
+    """
+    context = getattr(getattr(function, "func", function), "__self__", None)
+    if isinstance(context, Context):
+        with suppress(RuntimeError):  # Another thread has entered it.
+            context.run(IS_FROM_THREAD.set, True)
 
 
 def _is_from_signal(error: SystemExit) -> bool:

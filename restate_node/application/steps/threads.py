@@ -5,7 +5,8 @@ If the program has given its loop a default executor, the threads are those of t
 them stays free for the program, unless it is the only one.
 
 Invariant: a step that waits for a call does not count as running. The steps of its callee may be in
-the queue, and would otherwise wait for it forever.
+the queue, and would otherwise wait for it forever. The same holds for a thread that has handed a
+coroutine to the loop, if that coroutine needs a thread, as for the look-up of a name.
 
 Drives `protocol.workers.backpressure`.
 """
@@ -17,10 +18,11 @@ import gc
 import os
 import sys
 import threading
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Generator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import ContextVar
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -31,6 +33,9 @@ THREADS_MIN: Final = min(32, (os.cpu_count() or 1) + 4)
 CALLS_MAX: Final = 256
 """The most calls for which the attempts of a process wait in threads."""
 NAME: Final = "restate_node step"
+
+IS_FROM_THREAD: Final = ContextVar("is from thread", default=False)
+"""True in a thread of this pool, and so in each coroutine that the thread hands to the loop."""
 
 unfinished: Final = set[Future[Any]]()
 """The jobs of this process that have a thread. Python waits for them at its exit."""
@@ -103,6 +108,9 @@ class StepThreadPool:
         self._running: dict[Job, str] = {}
         self._queues: dict[str, OrderedDict[Job, None]] = {}
         """All by handler. No queue is empty."""
+        self._for_threads = deque[tuple[str, Job]]()
+        """They wait only for others of their kind, of which `CALLS_MAX` may run."""
+        self._running_for_threads = 0
         self.on_free: Callable[[], None] = lambda: None
         """Runs when a thread may have become free, or a queue empty."""
 
@@ -117,6 +125,12 @@ class StepThreadPool:
         self._queues.setdefault(handler, OrderedDict())[job] = None
         job.at_end.append(partial(self._withdrawn, handler))
         job.result.add_done_callback(job.withdraw)
+
+    def submit_for_thread(self, handler: str, job: Job) -> None:
+        """Run a job for which a running thread may wait. It never queues behind steps."""
+        job.result.add_done_callback(job.withdraw)
+        self._for_threads.append((handler, job))
+        self._start_for_threads()
 
     def has_queue(self, handler: str) -> bool:
         return handler in self._queues
@@ -157,6 +171,21 @@ class StepThreadPool:
                 self._in_executor.add(job)
                 return
         job.run_in(self._pool)
+
+    def _start_for_threads(self) -> None:
+        while self._for_threads and self._running_for_threads < CALLS_MAX:
+            handler, job = self._for_threads.popleft()
+            if not job.result.cancelled():
+                self._running_for_threads += 1
+                self._start(handler, job)
+                loan = ExitStack()
+                loan.enter_context(self.with_one_more())
+                job.at_end.append(partial(self._ended_for_thread, loan))
+
+    def _ended_for_thread(self, loan: ExitStack, _: Job) -> None:
+        loan.close()
+        self._running_for_threads -= 1
+        self._start_for_threads()
 
     def _ended(self, job: Job) -> None:
         if (handler := self._running.pop(job, None)) is not None:
