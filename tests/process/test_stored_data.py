@@ -21,6 +21,9 @@ crashes, a pinned version, amended streams, and a schedule with a detached run.
 
 `stored/format-7-killed.tar.gz` was written by 7bb5ef8f. It holds values in blob files, overwritten
 and deleted values, the index of objects, and the starts of steps.
+
+`stored/format-8-killed.tar.gz` was written by 227a9e98. It holds jobs in each status, with the
+limits and the schedule of their tasks.
 """
 
 from __future__ import annotations
@@ -234,6 +237,7 @@ def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
             assert any(former.items() <= version.items() for version in versions), former
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
 def test_everything_of_format_7_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.7.0. How: as above."""
@@ -247,3 +251,21 @@ def test_everything_of_format_7_is_there(tmp_path: Path, without: str) -> None:
         }
         for former in expected["journals"]:
             assert former.items() <= entries[former["id"], former["index"]].items()
+
+
+@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+def test_everything_of_format_8_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.8.0. How: as above."""
+    held = "worker.disable-scheduler = true"
+    with started("format-8-killed", tmp_path, held, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = query(node, "SELECT id FROM sys_invocation")
+        assert {row["id"] for row in rows} >= {*expected["invocations"], *expected["children"]}
+        for name, status in expected["statuses"].items():
+            path = f"/restate/invocation/{expected['ids'][name]}/status?job=true"
+            assert json.loads(http(node.ingress + path)[1])["job"] == status, name
+        rules = {row["pattern"]: row for row in query(node, "SELECT * FROM sys_rules")}
+        assert all(rule.items() <= rules[rule["pattern"]].items() for rule in expected["rules"])
+        (schedule,) = expected["schedules"]
+        found = json.loads(http(f"{node.admin}/schedules/{schedule['name']}")[1])
+        assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
