@@ -6,11 +6,13 @@ They may appear before the noun, after it, or after the command; the last one wi
 
 from __future__ import annotations
 
+import os
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 from urllib.parse import quote
 
 import typer
@@ -19,7 +21,7 @@ from restate_node.ctl.client.address import DEFAULT_ADDRESS, Address, parse_addr
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.output.times import TimeFormat
 from restate_node.types.cluster.cluster_secret import ClusterSecret
-from restate_node.types.workers.embedding import FABRIC_SOCKET, START_LOCK
+from restate_node.types.workers.embedding import FABRIC_SOCKET, NODE_NAME, START_LOCK
 
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"
 TLS_CA_VARIABLE = "RESTATECTL_TLS_CA"
@@ -31,6 +33,10 @@ REQUEST_TIMEOUT_MS_DEFAULT = 13_000
 LONG_REQUEST_TIMEOUT_MS_DEFAULT = 600_000
 """For calls that copy much data."""
 TIMEOUT_MS_MAX = 3_600_000
+RESTART_POLL_S: Final = 0.1
+RESTART_POLLS_MAX: Final = 200
+UNLOCKED_POLLS_MAX: Final = 15
+"""By then, a process of the application has begun to start the next node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,11 +182,13 @@ def _addresses(given: RawOptions, environment: Mapping[str, str]) -> tuple[Addre
 
 def _is_own(path: Path) -> bool:
     """False for the symbolic link in a copy of a directory: it leads to the original's node."""
-    if not path.is_symlink():
-        return True
+    return not path.is_symlink() or _is_locked(path.with_name(START_LOCK))
+
+
+def _is_locked(path: Path) -> bool:
     import fcntl  # Windows lacks it, and runs all commands that need no local node.
 
-    with suppress(FileNotFoundError), path.with_name(START_LOCK).open("rb") as lock:
+    with suppress(OSError), path.open("rb") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -188,8 +196,19 @@ def _is_own(path: Path) -> bool:
     return False
 
 
+def _outlast_restart(home: Path) -> None:
+    """Wait for the socket of an embedded node that is starting, or has just stepped down."""
+    for poll in range(RESTART_POLLS_MAX):
+        if os.path.exists(home / FABRIC_SOCKET) or not os.path.exists(home / START_LOCK):
+            return
+        if poll >= UNLOCKED_POLLS_MAX and not _is_locked(home / START_LOCK):
+            return
+        time.sleep(RESTART_POLL_S)
+
+
 def _sockets_in(directory: Path) -> tuple[Address, ...]:
     """Those of the nodes with this base directory. Raises CtlError if there is none."""
+    _outlast_restart(directory / NODE_NAME)
     paths = sorted(path.resolve() for path in directory.glob(f"*/{FABRIC_SOCKET}") if _is_own(path))
     if not paths:
         raise CtlError(

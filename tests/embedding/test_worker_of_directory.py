@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import signal
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -115,6 +116,37 @@ async def test_a_worker_keeps_the_options_of_the_site(directory: Path, home: Pat
     async with worker() as second:
         await read_until(second, b"serving")
         assert await call() == second.pid
+
+
+@pytest.mark.slow
+async def test_a_site_starts_beside_a_stopping_worker(directory: Path, home: Path, worker) -> None:
+    """Goal: it does not wait for the step. How: it has other options, and the step never ends."""
+    async with worker("--stop-timeout=1h") as stopping:
+        await read_until(stopping, b"serving")
+        async with restate_node.embedded(None, directory) as node:
+            await node.request("POST", "/Jobs/video/send")
+        await until((home / "child").exists, END_S_MAX)
+        stopping.terminate()
+        await read_until(stopping, b"delays the end")
+        site = restate_node.embedded(restate.app([]), directory, ingress=free_ports(1)[0])
+        async with site as node, worker() as following:
+            assert await node.request("POST", "/Jobs/pid") == following.pid
+    assert (home / "begun").read_text() == "."
+
+
+@pytest.mark.slow
+async def test_a_node_without_its_installation(directory: Path, home: Path, worker) -> None:
+    """Goal: queries still work. How: delete the path of the interpreter that has started it."""
+    (home / "venv").symlink_to(sys.prefix)
+    async with worker(program=home / "venv/bin/python") as first:
+        await read_until(first, b"serving")
+        async with restate_node.embedded(None, directory) as node:
+            first.terminate()
+            former = node.pid
+            assert await first.wait() == 0
+            (home / "venv").unlink()
+            await until(lambda: node.pid != former, END_S_MAX)
+            assert await node.admin("POST", "/query", {"query": "select * from sys_service"})
 
 
 @pytest.mark.slow

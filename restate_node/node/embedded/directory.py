@@ -61,8 +61,10 @@ async def remove_former_sockets(home: Path) -> None:
                 former.parent.rmdir()
 
 
-async def watch_files(home: Path, lock: int, sockets: Path, stop: Callable[[str], None]) -> None:
-    """End the node when its directory or its socket is removed.
+async def watch_files(
+    home: Path, lock: int, sockets: Path, stop: Callable[[str], None], on_poll: Callable[[], None]
+) -> None:
+    """End the node when its directory or its socket is removed. `on_poll` checks other files.
 
     People remove the directory to start afresh, maybe while this node lingers. A graceful stop
     would then write into the directory of the next node, so the process ends at once. A cleaner of
@@ -73,5 +75,6 @@ async def watch_files(home: Path, lock: int, sockets: Path, stop: Callable[[str]
         while os.path.samestat(held, os.stat(home / START_LOCK)):
             if sockets != home and not (sockets / LINK_SOCKET).exists():
                 stop("its socket was removed")
+            on_poll()
             await asyncio.sleep(POLL_S)
     os._exit(1)

@@ -13,7 +13,6 @@ import asyncio
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
 
 import msgspec
 import structlog
@@ -48,8 +47,6 @@ from restate_node.workers.link_exchange import LinkedProcess
 from restate_node.workers.worker import Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
-
-INSTALLATION_POLL_S: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,17 +142,15 @@ class LinkServer:
         drains = (registrar.worker.drain() for registrar in registrars if registrar.worker)
         await wait_at_most(time_s, asyncio.gather(*drains))
 
-    async def watch_installation(self) -> None:
-        """Step down when this node's installation is deleted, as with the directory of an old
+    def check_installation(self) -> None:
+        """Step down if this node's installation was deleted, as with the directory of an old
         release. The node could no longer import a module, or start a query. But it stays until a
         process has an installation that can start the next node.
         """
-        own = installation_paths()
-        while _exist(own) or not any(  # noqa: ASYNC110
-            user.installation != own and _exist(user.installation) for user in self._users.values()
-        ):
-            await asyncio.sleep(INSTALLATION_POLL_S)
-        self._step_down("its installation was removed")
+        if not _exist(own := installation_paths()):
+            others = {user.installation for user in self._users.values()} - {own}
+            if any(map(_exist, others)):
+                self._step_down("its installation was removed")
 
     async def close(self) -> None:
         """End all links. Their processes repeat open calls at the next node."""

@@ -144,9 +144,10 @@ class _EmbeddedServer:
         node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, hosting))
         node.tasks.spawn(TaskKind.BOOT, "other nodes", _refuse_cluster(node))
         node.tasks.spawn(TaskKind.BOOT, "ending", self._end(node, lingers=not config.addresses))
-        watching = watch_files(home, self._lock, sockets, shutdown.stop)
+        watching = watch_files(
+            home, self._lock, sockets, shutdown.stop, self._links.check_installation
+        )
         node.tasks.spawn(TaskKind.BACKGROUND, "directory", watching)
-        node.tasks.spawn(TaskKind.BACKGROUND, "installation", self._links.watch_installation())
         cause = await host_node(node, hosting)
         if cause.error is not None:
             trace = None if isinstance(cause.error, EXPECTED) else cause.error
