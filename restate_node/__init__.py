@@ -16,15 +16,16 @@ if TYPE_CHECKING:
     from restate_node.application import should_stop as should_stop
     from restate_node.application import stream as stream
     from restate_node.tasks import Tasks as Tasks
+    from restate_node.tasks import current_job as current_job
 
 if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
     def __getattr__(name: str) -> object:
         """Import these at their first use: nodes and commands do not need them."""
-        if name == "Tasks":
-            from restate_node.tasks import Tasks
+        if name in ("Tasks", "current_job"):
+            from restate_node import tasks
 
-            return Tasks
+            return getattr(tasks, name)
         if name not in ("embedded", "connect", "should_stop", "stream"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from restate_node import application

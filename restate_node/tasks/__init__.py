@@ -10,10 +10,12 @@
     older_nodes                   the reader for nodes up to 0.8.0
     service, handler              the SDK's service with its limits and schedules, and each handler
     execution                     calls the function, and derives the keys of a job's children
+    job_log, connections          what follows each attempt: a log line, and Django's clean-up
     job_process                   runs a job in a process that can be ended
     django/                       the backend for `django.tasks`
 
-This package imports only the standard library, the SDK, and the public API of `restate_node`.
+This package imports only the standard library, the SDK, the public API of `restate_node`, and the
+headers that it shares with the node (`types.execution.jobs`).
 """
 
 from restate_node.installation import Extra
@@ -21,9 +23,26 @@ from restate_node.installation import Extra
 if not Extra.SDK.is_installed:
     raise ModuleNotFoundError(Extra.SDK.why_missing("a task"), name="restate")
 
-from restate_node.tasks.errors import JobProcessError
+from restate_node.tasks.errors import (
+    JobCancelledError,
+    JobFailedError,
+    JobNotFoundError,
+    JobProcessError,
+)
+from restate_node.tasks.execution import current_job
 from restate_node.tasks.job import Job
+from restate_node.tasks.records import CurrentJob
 from restate_node.tasks.registry import Tasks
 from restate_node.tasks.task import Task
 
-__all__ = ["Job", "JobProcessError", "Task", "Tasks"]
+__all__ = [
+    "CurrentJob",
+    "Job",
+    "JobCancelledError",
+    "JobFailedError",
+    "JobNotFoundError",
+    "JobProcessError",
+    "Task",
+    "Tasks",
+    "current_job",
+]

@@ -2,6 +2,44 @@
 
 from __future__ import annotations
 
+import json
+from typing import Final
+
+import restate
+
+REASON_CHARACTERS_MAX: Final = 1000
+
+
+class _NoResultError(restate.HttpError):
+    """Its text is the job's failure as lists show it, such as `[500] KeyError('vat')`."""
+
+    def __init__(self, status_code: int, message: str, body: str | None = None) -> None:
+        super().__init__(status_code, message, body)
+        reason = str(json.loads(body)["message"] if body else message)[:REASON_CHARACTERS_MAX]
+        # A job may quote a user's text, which must not act on a terminal.
+        shown = "".join(one if one.isprintable() else ascii(one)[1:-1] for one in reason)
+        self.args = (f"[{status_code}] {shown}",)
+
+
+class JobFailedError(_NoResultError):
+    """The job has ended with an exception, or has expired."""
+
+
+class JobCancelledError(_NoResultError):
+    """The job was cancelled or killed."""
+
+
+class JobNotFoundError(_NoResultError):
+    """The node has no job with this id, as after the job's retention."""
+
 
 class JobProcessError(Exception):
     """A job with a time limit has raised, or its process has died. A note has its traceback."""
+
+
+class RaisedInProcessError(JobProcessError):
+    """Stands for the exception of a job's process, whose `repr` is its text."""
+
+    def __repr__(self) -> str:
+        """The SDK stores this as the job's failure."""
+        return str(self)

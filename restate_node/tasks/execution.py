@@ -18,8 +18,10 @@ from typing import Final, NamedTuple, cast
 
 import restate
 
-from restate_node.tasks.records import JobAttempt, TaskName
+from restate_node.tasks.records import CurrentJob, JobAttempt, TaskName
 from restate_node.tasks.signature import Signature
+
+CHECKED_ON_LOOP_BYTES_MAX: Final = 64 * 1024
 
 
 class _Running(NamedTuple):
@@ -28,12 +30,22 @@ class _Running(NamedTuple):
     """Counts the children of this attempt, by their digests."""
 
 
-RUNNING: Final = ContextVar[_Running | None]("job", default=None)
+_RUNNING: Final = ContextVar[_Running | None]("job", default=None)
+
+
+def current_job() -> CurrentJob | None:
+    """The job that the calling code runs for.
+
+    Returns:
+        Its id and its attempt. None outside of a job, as in a direct call of a task.
+    """
+    running = _RUNNING.get()
+    return None if running is None else running.attempt.job
 
 
 def child_key(task: TaskName, arguments: str) -> str | None:
     """The key for the next job that the running job enqueues. None outside of a job."""
-    if (parent := RUNNING.get()) is None:
+    if (parent := _RUNNING.get()) is None:
         return None
     text = json.dumps([task, json.loads(arguments)], sort_keys=True)
     digest = hashlib.sha256(text.encode()).hexdigest()[:32]
@@ -50,19 +62,40 @@ class TaskFunction:
         self.signature = Signature(function, task.handler)
         self.is_async = inspect.iscoroutinefunction(function)
 
+    async def why_unfit(self, attempt: JobAttempt) -> str | None:
+        """Why the job needs another release of the function. None if this one may try it.
+
+        Arguments that fit the caller's code will fit its workers. Unchecked ones may never fit.
+        """
+        arguments = attempt.arguments
+        if arguments.positions is None:
+            return None
+        try:
+            if len(arguments.text) <= CHECKED_ON_LOOP_BYTES_MAX:
+                self.signature.decode(arguments)
+            else:
+                await asyncio.to_thread(self.signature.decode, arguments)
+        except Exception as error:  # The step meets any other error of a validator again.
+            return str(error) if isinstance(error, TypeError) else None
+        return None
+
     def call(self, attempt: JobAttempt) -> str:
-        """Run the attempt in this thread. Raises what the function raises, and TerminalError for a
-        value that does not fit.
+        """Run the attempt in this thread. Raises what the function raises, and TerminalError if
+        the arguments do not fit.
         """
         with self._running(attempt) as (args, kwargs):
             result = self.function(*args, **kwargs)
             # An async task outside of a worker's loop, or one behind a plain decorator.
-            return self._encoded(asyncio.run(result) if inspect.iscoroutine(result) else result)
+            return self.signature.encode_result(
+                asyncio.run(result) if inspect.iscoroutine(result) else result
+            )
 
     async def acall(self, attempt: JobAttempt) -> str:
         """As `call`, on the running loop. The function MUST be async."""
         with self._running(attempt) as (args, kwargs):
-            return self._encoded(await cast("Awaitable[object]", self.function(*args, **kwargs)))
+            return self.signature.encode_result(
+                await cast("Awaitable[object]", self.function(*args, **kwargs))
+            )
 
     @contextmanager
     def _running(self, attempt: JobAttempt) -> Generator[tuple[list[object], dict[str, object]]]:
@@ -70,16 +103,10 @@ class TaskFunction:
             decoded = self.signature.decode(attempt.arguments)
         except TypeError as error:
             raise restate.TerminalError(str(error), 400) from None
-        token = RUNNING.set(_Running(attempt, {}))
+        token = _RUNNING.set(_Running(attempt, {}))
         try:
             yield decoded
         except SystemExit as error:  # In an async step, it would repeat the job without end.
             raise RuntimeError(f"the job has called sys.exit({error.code!r})") from error
         finally:
-            RUNNING.reset(token)
-
-    def _encoded(self, result: object) -> str:
-        try:
-            return self.signature.encode_result(result)
-        except TypeError as error:
-            raise restate.TerminalError(str(error)) from None
+            _RUNNING.reset(token)

@@ -1,4 +1,4 @@
-"""A program that is the parent of one job, and ends it with all its descendants.
+"""A program that is the parent of a job's process, and ends it with all its descendants.
 
     python guard.py LIFELINE CHANNEL WORKER_PID
 
@@ -32,15 +32,14 @@ def main(lifeline: int, channel: int, worker: int) -> None:
     # systemd signals all processes of a unit, but only the worker decides when its jobs end.
     signal.signal(signal.SIGTERM, _ignore)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    adopt_orphans()
     if (job := os.fork()) == 0:
         os.close(lifeline)
         _let_sigterm_end_forks()
         os.set_inheritable(channel, False)
         stream = socket.socket(fileno=channel).makefile("rwb")
         sys.path[:] = json.loads(stream.readline())["path"]
-        import_module("restate_node.tasks.process_main").serve(stream)
+        import_module("restate_node.tasks.process_main").serve(channel, stream)
     os.close(channel)
     threading.Thread(target=_kill_when_asked, args=(job, lifeline, worker), daemon=True).start()
     while (ended := os.wait())[0] != job:
@@ -53,6 +52,12 @@ def main(lifeline: int, channel: int, worker: int) -> None:
     with suppress(OSError):
         os.write(lifeline, str(os.waitstatus_to_exitcode(ended[1])).encode())
     os.killpg(0, signal.SIGKILL)
+
+
+def adopt_orphans() -> None:
+    """On Linux, become the parent of each descendant whose own parent ends."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def _ignore(_number: int, _frame: object) -> None:

@@ -1,4 +1,8 @@
-"""The handler of a task. Each job is one step: in a thread, on the loop, or in a process."""
+"""The handler of a task. Each job is one step: in a thread, on the loop, or in a process.
+
+Before that step, it declines a job that needs another release. The node then keeps the job, and
+counts no attempt.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +12,28 @@ from http import HTTPStatus
 from typing import Final
 
 import restate
+from restate.context import Request
+from restate.exceptions import RetryableError
 from restate.serde import BytesSerde
 
 from restate_node.tasks import job_process, node_calls
+from restate_node.tasks.connections import closing_connections, closing_shared_connections
 from restate_node.tasks.execution import TaskFunction
-from restate_node.tasks.node_access import NodeCall, aask, ask, is_virtual, now_s, open_node
+from restate_node.tasks.job_log import logging_end, warn_once
+from restate_node.tasks.node_access import NodeCall, aask, ask, is_virtual, now_s, opened_node
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.process_main import FUNCTIONS
-from restate_node.tasks.records import JobAttempt, TaskName
+from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt, TaskName
+from restate_node.types.execution.jobs import (
+    ATTEMPT_HEADER,
+    EXPIRY_HEADER,
+    NAME_HEADER,
+    NO_WORKER,
+    POSITIONS_HEADER,
+    TASK_KEY,
+    TIMED_OUT_HEADER,
+)
+from restate_node.types.workers.link import CHECK_HEADER
 
 FIRST_RETRY: Final = timedelta(seconds=1)
 RETRY_MAX: Final = timedelta(minutes=10)
@@ -49,7 +67,7 @@ class TaskHandler:
         # The version of the code is a digest of the source tree that has this module.
         run.__module__ = record.__module__ = self._function.function.__module__
         run.__doc__ = self._function.function.__doc__
-        define = partial(service.handler, accept="*/*", input_serde=_RAW)
+        define = partial(service.handler, accept="*/*", input_serde=_RAW, metadata={TASK_KEY: "1"})
         if not self._options.rerun_after_crash:
             # The policy covers crashes. An orderly stop uses no attempt, so it needs the record.
             define(self._recorder.handler)(record)
@@ -63,30 +81,48 @@ class TaskHandler:
 
     async def _handle(self, ctx: restate.Context, body: bytes) -> bytes:
         request = ctx.request()
-        expiry = request.headers.get(node_calls.EXPIRY_HEADER)
-        attempt = JobAttempt(
-            request.id,
-            f"{request.id}/{ctx.uuid()}",
-            body.decode(errors="replace"),
-            None if expiry is None else float(expiry),
-        )
+        attempt = self._attempt_of(request, f"{request.id}/{ctx.uuid()}", body)
+        # A replay check would pause a declined job, and an expired one needs no other release.
+        may_wait = CHECK_HEADER not in request.attempt_headers and not _has_expired(attempt)
+        if may_wait and (reason := await self._function.why_unfit(attempt)) is not None:
+            warn_once(f"a job waits for a worker with other code: {reason}")
+            raise RetryableError(NO_WORKER + reason)
         is_async = self._function.is_async and self._time_limit_s is None
         step = self._run_on_loop if is_async else self._run_in_thread
         return await ctx.run_typed(self._task.handler, step, self._step_options, attempt)
 
+    def _attempt_of(self, request: Request, unique_id: str, body: bytes) -> JobAttempt:
+        number = int(request.attempt_headers.get(ATTEMPT_HEADER, 1))
+        positions, expiry = map(request.headers.get, (POSITIONS_HEADER, EXPIRY_HEADER))
+        return JobAttempt(
+            CurrentJob(request.id, number, is_last_attempt=number > self._options.retries),
+            request.headers.get(NAME_HEADER) or str(self._task),
+            unique_id,
+            EncodedArguments(body.decode(errors="replace"), int(positions) if positions else None),
+            float(expiry) if expiry else None,
+            TIMED_OUT_HEADER in request.attempt_headers,
+        )
+
     def _run_in_thread(self, attempt: JobAttempt) -> bytes:
-        _check_expiry(attempt)
-        if record := self._record_of_start(attempt):
-            ask(record)
-        if (limit_s := self._time_limit_s) is None:
-            return self._function.call(attempt).encode()
-        return job_process.run(self._function, attempt, limit_s).encode()
+        with logging_end(attempt), closing_connections():
+            _check_expiry(attempt)
+            if record := self._record_of_start(attempt):
+                ask(record)
+            if (limit_s := self._time_limit_s) is None:
+                return self._function.call(attempt).encode()
+            reuses = self._options.reuse_process
+            return job_process.run(self._function, attempt, limit_s, reuses=reuses).encode()
 
     async def _run_on_loop(self, attempt: JobAttempt) -> bytes:
-        _check_expiry(attempt)
-        if record := self._record_of_start(attempt):
-            await aask(record)
-        return (await self._function.acall(attempt)).encode()
+        with logging_end(attempt):
+            _check_expiry(attempt)
+            # The timeout has cancelled the step, and the SDK applies its limit only to exceptions.
+            if attempt.follows_timeout and attempt.job.attempt > self._options.retries + 1:
+                raise TimeoutError("the job has timed out: pass a longer abort_timeout= to Tasks")
+            if record := self._record_of_start(attempt):
+                await aask(record)
+            async with closing_shared_connections():
+                return (await self._function.acall(attempt)).encode()
 
     @property
     def _time_limit_s(self) -> float | None:
@@ -95,12 +131,16 @@ class TaskHandler:
         return None if limit_s is None or is_virtual() else limit_s
 
     def _record_of_start(self, attempt: JobAttempt) -> NodeCall[None] | None:
-        if self._options.rerun_after_crash or open_node() is None or is_virtual():
+        if self._options.rerun_after_crash or opened_node() is None or is_virtual():
             return None
         return partial(node_calls.record_start, self._recorder, attempt.unique_id)
 
 
+def _has_expired(attempt: JobAttempt) -> bool:
+    return attempt.expires_at_s is not None and now_s() > attempt.expires_at_s
+
+
 def _check_expiry(attempt: JobAttempt) -> None:
-    if attempt.expires_at_s is not None and now_s() > attempt.expires_at_s:
+    if _has_expired(attempt):
         text = "the job has expired before it could start"
         raise restate.TerminalError(text, HTTPStatus.REQUEST_TIMEOUT.value)

@@ -11,8 +11,9 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 from restate_node.tasks import node_calls
-from restate_node.tasks.node_access import NodeAccess, aask, ask
-from restate_node.tasks.records import JobStatus, Json
+from restate_node.tasks.node_access import ACCESS, aask, ask
+from restate_node.tasks.records import Json
+from restate_node.types.execution.jobs import JobStatus
 
 Result = TypeVar("Result", covariant=True)
 
@@ -41,12 +42,15 @@ class Job(Generic[Result]):
             timeout_s: The longest wait. With 0, only an existing result is returned.
 
         Raises:
-            restate.HttpError: The job has failed. With 404, the node does not have it.
+            JobFailedError: The job has failed. This and the next two are a `restate.HttpError`.
+            JobCancelledError: The job was cancelled.
+            JobNotFoundError: The node does not have the job.
+            TypeError: The job has succeeded, but its result does not fit the annotation.
             TimeoutError: The job has not ended in time, and goes on.
         """
         if self.id in self._eager:
             return self._restore(self._eager[self.id])
-        if NodeAccess.relay is not None:
+        if ACCESS.relay is not None:
             return self._restore(self._wait_in_parts(timeout_s))
         return self._restore(self._wait(timeout_s))
 
@@ -71,7 +75,7 @@ class Job(Generic[Result]):
         """See `result`."""
         if self.id in self._eager:
             return self.result()
-        if NodeAccess.relay is not None:
+        if ACCESS.relay is not None:
             return await asyncio.to_thread(self.result, timeout_s)
         return self._restore(await aask(partial(node_calls.result, self.id, timeout_s)))
 

@@ -37,30 +37,49 @@ START_S_MAX: Final = 300
 LAST_MESSAGE_S_MAX: Final = 1.0
 """After the end of a process, for reading what it has written."""
 
+_idle: Final[dict[int, list[_JobProcess]]] = {}
+"""The processes that wait for a further job, by their worker's id: a fork must not use them."""
 
-def run(function: TaskFunction, attempt: JobAttempt, limit_s: float) -> str:
+
+def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: bool) -> str:
     """`function.call` in another process. Only a `def` step may call this. When it returns or
-    raises, no process of the job is left. Raises TimeoutError at the limit, and JobProcessError.
+    raises, the job no longer runs. Raises TimeoutError at the limit, and JobProcessError.
     """
-    process = _JobProcess()
-    try:
-        ended = process.run(_order(function, attempt), limit_s).ended
-    finally:
+    order, idle = _order(function, attempt, reuses), _idle.setdefault(os.getpid(), [])
+    while True:
+        former = _newest(idle) if reuses else None
+        process = former or _JobProcess()
+        try:
+            talk = process.run(order, limit_s)
+        except BaseException:
+            process.end()
+            raise
+        if talk.ended is not None and talk.ended.stays:
+            idle.append(process)
+            return talk.ended.outcome.unwrap()
         how = process.end()
-    if ended is None:
-        raise JobProcessError(f"the process of the job has ended {how}")
-    return ended.outcome.unwrap()
+        if talk.ended is not None:
+            return talk.ended.outcome.unwrap()
+        if former is None or talk.started_s is not None:  # Otherwise it had ended while idle.
+            raise JobProcessError(f"the process of the job has ended {how}")
 
 
-def _order(function: TaskFunction, attempt: JobAttempt) -> Order:
+def _newest(idle: list[_JobProcess]) -> _JobProcess | None:
+    """Take the process that was used last, so that the others reach their idle timeout."""
+    with suppress(IndexError):
+        return idle.pop()
+    return None
+
+
+def _order(function: TaskFunction, attempt: JobAttempt, may_stay: bool) -> Order:
     module = sys.modules[function.function.__module__]
     name, file = getattr(module.__spec__, "name", None), getattr(module, "__file__", None)
     has_django = "django.apps" in sys.modules and sys.modules["django.apps"].apps.ready
-    return Order(function.task, attempt, name, file, sys.argv, has_django)
+    return Order(function.task, attempt, name, file, sys.argv, has_django, may_stay)
 
 
 class _JobProcess:
-    """A guard, and its child that runs the job. The owner MUST call `end`."""
+    """A guard, and its child that runs one job at a time. The owner MUST call `end`."""
 
     def __init__(self) -> None:
         self._lifeline, its_lifeline = socket.socketpair()

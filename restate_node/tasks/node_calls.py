@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import json
+from base64 import b64decode
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -16,32 +18,58 @@ import restate
 
 from restate_node.embedding import EmbeddedNode
 from restate_node.tasks import older_nodes
+from restate_node.tasks.errors import JobCancelledError, JobFailedError, JobNotFoundError
+from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.node_access import now_s
-from restate_node.tasks.records import JobRequest, JobStatus, Json, Limits, TaskName
+from restate_node.tasks.records import JobRequest, Json, Limits, TaskName
+from restate_node.types.execution.jobs import (
+    EARLY_HEADER,
+    EXPIRY_HEADER,
+    INPUT_ROUTE,
+    NAME_HEADER,
+    POSITIONS_HEADER,
+    STATUS_PARAMETER,
+    JobStatus,
+)
 
-EXPIRY_HEADER: Final = "job-expires-at"
-"""Seconds since 1970."""
+_NO_SUCH_JOB: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST)
+"""The second is for a text that is no id, such as that of another queue's job."""
 
 _checked_scopes: Final = set[str]()
 
 
 async def send(job: JobRequest, node: EmbeddedNode) -> str:
-    """Enqueue the job, and return its id."""
+    """Enqueue the job, and return its id. If no worker has its task yet, the job waits for one."""
     headers = {"content-type": "application/json"}
+    if job.name is not None:
+        headers[NAME_HEADER] = job.name
+    if job.arguments.positions is not None:
+        headers[POSITIONS_HEADER] = str(job.arguments.positions)
     delay_s = job.after_s if job.at_s is None else max(0, job.at_s - now_s())
     if job.expires_s is not None:
         headers[EXPIRY_HEADER] = repr(now_s() + delay_s + job.expires_s)
     post = partial(
         node.client.generic_send,
         *job.task,
-        job.arguments.encode(),
+        job.arguments.text.encode(),
         send_delay=timedelta(seconds=delay_s) if delay_s else None,
         idempotency_key=job.key,
     )
     if job.limits is not None:  # Older SDKs have no argument `scope`.
         post = partial(post, scope=job.limits.scope)
         await _create_missing_rule(job.limits, node)
-    return (await post(headers=headers)).invocation_id
+    try:
+        sent = await post(headers=headers)
+    except restate.HttpError as error:
+        if error.status_code != HTTPStatus.NOT_FOUND:
+            raise
+        sent = await post(headers=headers | {EARLY_HEADER: ",".join(map(_ms_text, job.retention))})
+        warn_once(f"no worker has the task {job.task} yet: its jobs wait until one does")
+    return sent.invocation_id
+
+
+def _ms_text(duration: timedelta | None) -> str:
+    return "" if duration is None else str(duration // timedelta(milliseconds=1))
 
 
 async def _create_missing_rule(limits: Limits, node: EmbeddedNode) -> None:
@@ -55,23 +83,48 @@ async def _create_missing_rule(limits: Limits, node: EmbeddedNode) -> None:
 
 async def result(job_id: str, timeout_s: float | None, node: EmbeddedNode) -> Json:
     """See `Job.result`."""
-    return await node.result(job_id, timeout_s)
+    try:
+        return await node.result(job_id, timeout_s)
+    except restate.HttpError as error:
+        if (kind := await _error_class(job_id, error, node)) is None:
+            raise
+        raise kind(error.status_code, error.message, error.body) from None
+
+
+async def _error_class(
+    job_id: str, error: restate.HttpError, node: EmbeddedNode
+) -> type[restate.HttpError] | None:
+    """None if the request has failed, and not the job. A job may fail with any status code."""
+    code, source = error.status_code, None
+    with suppress(ValueError):
+        source = json.loads(error.body or "{}").get("source")
+    if source != "invocation":
+        return JobNotFoundError if source and code in _NO_SUCH_JOB else None
+    is_ambiguous = code in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
+    if not is_ambiguous or await status(job_id, node) == "failed":
+        return JobFailedError
+    return JobCancelledError if code == HTTPStatus.CONFLICT else JobNotFoundError
 
 
 async def status(job_id: str, node: EmbeddedNode) -> JobStatus | None:
     """See `Job.status`."""
+    path = f"/restate/invocation/{quote(job_id, safe='')}/status?{STATUS_PARAMETER}=true"
     try:
-        found = await node.request("GET", f"/restate/invocation/{quote(job_id, safe='')}/status")
+        found = await node.request("GET", path)
     except restate.HttpError as error:
-        if error.status_code == HTTPStatus.NOT_FOUND:
+        if error.status_code in _NO_SUCH_JOB:
             return None
         raise
-    return await older_nodes.status(job_id, found, node)
+    return found.get(STATUS_PARAMETER) or await older_nodes.status(job_id, found, node)
 
 
 async def arguments(service: str, job_id: str, node: EmbeddedNode) -> bytes | None:
     """The input of a job. None if the node has no such job of this service."""
-    return await older_nodes.arguments(service, job_id, node)
+    try:
+        found = await node.admin("GET", INPUT_ROUTE.format(invocation=quote(job_id, safe="")))
+    except restate.HttpError:  # An older node lacks the route. Any other error comes again.
+        return await older_nodes.arguments(service, job_id, node)
+    return b64decode(found["input"]) if found["service"] == service else None
 
 
 async def cancel(job_id: str, node: EmbeddedNode) -> bool:

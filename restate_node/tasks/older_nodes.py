@@ -14,7 +14,8 @@ from urllib.parse import quote
 import restate
 
 from restate_node.embedding import EmbeddedNode
-from restate_node.tasks.records import JobStatus, Json
+from restate_node.tasks.records import Json
+from restate_node.types.execution.jobs import JobStatus
 
 VALUE_FIELD: Final = 14
 CONTENT_FIELD: Final = 1

@@ -29,12 +29,15 @@ class TaskOptions:
     cron: str | None = None
     time_zone: str | tzinfo | None = None
     rerun_after_crash: bool = True
+    reuse_process: bool = False
 
     def __post_init__(self) -> None:
         _check_count("retries", self.retries, least=0)
         _check_count("concurrency", self.concurrency, least=1)
         if self.time_limit_s is not None:
             checked_seconds("time_limit_s", self.time_limit_s)
+        elif self.reuse_process:
+            raise ValueError("reuse_process= is for a task with a process: add time_limit_s=")
         if self.rate is not None and not _RATE.fullmatch(str(self.rate)):
             raise ValueError(f"rate={self.rate!r} is wrong: write 10/second, or minute, hour, day")
         if self.retries and not self.rerun_after_crash:

@@ -1,12 +1,19 @@
-"""The main function of a job's process, which `guard` calls. `job_process` is the worker's side."""
+"""The main function of a job's process, which `guard` calls. `job_process` is the worker's side.
+
+With `reuse_process`, the process takes a further job only if the last one has returned, has left no
+process and no thread but daemons, and has not needed much memory.
+"""
 
 from __future__ import annotations
 
 import os
 import pickle
+import resource
+import select
 import sys
 import threading
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from importlib import import_module
 from io import BufferedIOBase
@@ -17,52 +24,88 @@ from typing import Final, NoReturn
 import restate
 
 from restate_node.embedding import ConfigurationError
+from restate_node.tasks.connections import closing_connections
 from restate_node.tasks.execution import TaskFunction
-from restate_node.tasks.node_access import NodeAccess, NodeCall, Result
-from restate_node.tasks.process_messages import Call, Ended, Order, Started, outcome_of, write
+from restate_node.tasks.guard import adopt_orphans
+from restate_node.tasks.node_access import ACCESS, NodeCall, Result
+from restate_node.tasks.process_messages import (
+    Call,
+    Ended,
+    Order,
+    Returned,
+    Started,
+    outcome_of,
+    write,
+)
 from restate_node.tasks.records import TaskName
 
+IDLE_S_MAX: Final = 60
+GROWTH_MAX: Final = 3
+"""The peak of its memory, relative to that after its imports."""
 FUNCTIONS: Final[dict[TaskName, TaskFunction]] = {}
 """The tasks with a time limit that this process has defined."""
 
 
-def serve(stream: BufferedIOBase) -> NoReturn:
-    """Run the job that the worker orders, and end the process."""
-    runner = _JobRunner(stream)
-    NodeAccess.relay = runner.relay
-    runner.run(pickle.load(stream))
+def serve(channel: int, stream: BufferedIOBase) -> NoReturn:
+    """Run the jobs that the worker orders, and end the process. `stream` wraps `channel`."""
+    runner, orders = _JobRunner(stream), select.poll()
+    ACCESS.relay = runner.relay
+    orders.register(channel, select.POLLIN)
+    with suppress(EOFError, OSError):  # The worker has ended.
+        while runner.run(pickle.load(stream)) and orders.poll(IDLE_S_MAX * 1000):
+            pass
     os._exit(0)
 
 
 class _JobRunner:
-    """Runs a job, and passes the calls of its threads to the worker, one at a time."""
+    """Runs jobs, and passes the calls of their threads to the worker, one at a time."""
 
     def __init__(self, stream: BufferedIOBase) -> None:
         self._stream = stream
         self._turn = threading.Lock()
         self._job_pid: int | None = None
         """None while no job runs."""
+        self._threads: set[threading.Thread] = set()
+        self._memory_max = 0
+        """Both as the last import has left them."""
 
-    def run(self, order: Order) -> None:
+    def run(self, order: Order) -> bool:
+        """Run one job, and report its end. Returns whether the process takes a further job."""
         outcome = outcome_of(partial(self._call, order), is_job=True)
+        stays = order.may_stay and isinstance(outcome, Returned) and self._is_clean()
         for output in (sys.stdout, sys.stderr):
             with suppress(OSError, ValueError):
                 output.flush()
         with self._turn:
-            write(self._stream, Ended(outcome))
+            self._job_pid = None
+            write(self._stream, Ended(outcome, stays))
+        return stays
 
     def relay(self, call: NodeCall[Result]) -> Result:
         """See `Relay`. Raises ConfigurationError unless the job itself calls."""
-        self._check_caller()
+        self._check_caller()  # A fork may have copied the lock while it was held.
         with self._turn:
+            self._check_caller()
             write(self._stream, Call(call))
             return pickle.load(self._stream).unwrap()
 
     def _call(self, order: Order) -> str:
-        function = _imported(order)
-        self._job_pid = os.getpid()
+        if order.task not in FUNCTIONS:
+            _import_task(order)
+            self._threads, self._memory_max = (
+                set(threading.enumerate()),
+                GROWTH_MAX * _peak_memory(),
+            )
+            if order.may_stay:
+                adopt_orphans()
         write(self._stream, Started())
-        return function.call(order.attempt)
+        self._job_pid = os.getpid()
+        with closing_connections():
+            return copy_context().run(FUNCTIONS[order.task].call, order.attempt)
+
+    def _is_clean(self) -> bool:
+        has_threads = any(not (one.daemon or one in self._threads) for one in threading.enumerate())
+        return not (has_threads or _has_children() or _peak_memory() > self._memory_max)
 
     def _check_caller(self) -> None:
         if self._job_pid is None:
@@ -76,7 +119,18 @@ class _JobRunner:
             )
 
 
-def _imported(order: Order) -> TaskFunction:
+def _has_children() -> bool:
+    with suppress(ChildProcessError):
+        os.waitpid(-1, os.WNOHANG)
+        return True
+    return False
+
+
+def _peak_memory() -> int:
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
+def _import_task(order: Order) -> None:
     sys.argv[:] = order.argv
     if order.has_django:
         import_module("django").setup()
@@ -91,4 +145,3 @@ def _imported(order: Order) -> TaskFunction:
             f"a new process cannot find the task {order.task}: with time_limit_s, define a "
             "task at the top level of a module"
         )
-    return FUNCTIONS[order.task]

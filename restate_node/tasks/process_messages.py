@@ -22,7 +22,7 @@ import restate
 from restate.exceptions import RetryableError
 
 from restate_node.embedding import EmbeddingError
-from restate_node.tasks.errors import JobProcessError
+from restate_node.tasks.errors import RaisedInProcessError
 from restate_node.tasks.node_access import NodeCall
 from restate_node.tasks.records import JobAttempt, TaskName
 
@@ -65,6 +65,8 @@ class Order:
     """That of a script, which cannot be imported by a name."""
     argv: list[str]
     has_django: bool
+    may_stay: bool
+    """The process may take a further order after this one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,8 @@ class Call:
 @dataclass(frozen=True, slots=True)
 class Ended:
     outcome: Outcome[str]
+    stays: bool
+    """The process waits for a further order."""
 
 
 def write(
@@ -107,4 +111,4 @@ def outcome_of(work: Callable[[], Value], *, is_job: bool) -> Outcome[Value]:
             case TimeoutError() | EmbeddingError() if not is_job:
                 return Raised(type(error), (str(error),), trace)
             case _:
-                return Raised(JobProcessError, (f"{type(error).__name__}: {error}",), trace)
+                return Raised(RaisedInProcessError, (repr(error),), trace)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Literal, NamedTuple, TypeAlias
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import NamedTuple, TypeAlias
 
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
-JobStatus: TypeAlias = Literal["waiting", "started", "succeeded", "failed", "cancelled"]
 
 
 class TaskName(NamedTuple):
@@ -18,6 +18,22 @@ class TaskName(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.service}/{self.handler}"
+
+
+class EncodedArguments(NamedTuple):
+    """The arguments of a job."""
+
+    text: str = "{}"
+    """A JSON object."""
+    positions: int | None = None
+    """How many the caller has given by position. None if no caller has checked them."""
+
+
+class Retention(NamedTuple):
+    """What a `Tasks` declares. With None, the node's default applies."""
+
+    outcome: timedelta | None = None
+    journal: timedelta | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +58,10 @@ class JobRequest:
 
     task: TaskName
     limits: Limits | None = None
-    arguments: str = "{}"
-    """A JSON object."""
+    retention: Retention = field(default_factory=Retention)
+    arguments: EncodedArguments = field(default_factory=EncodedArguments)
+    name: str | None = None
+    """For lists, if the handler runs several functions."""
     key: str | None = None
     after_s: float = 0
     at_s: float | None = None
@@ -52,11 +70,26 @@ class JobRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class CurrentJob:
+    """What `restate_node.current_job()` returns."""
+
+    id: str
+    attempt: int
+    """It counts from 1. An attempt that a stop of its worker interrupts keeps its number."""
+    is_last_attempt: bool
+    """Whether an exception fails the job. After a crash, that holds for a further attempt, too."""
+
+
+@dataclass(frozen=True, slots=True)
 class JobAttempt:
     """One attempt of a job, as a worker gets it."""
 
-    id: str
+    job: CurrentJob
+    name: str
+    """That of its task, for the log."""
     unique_id: str
-    """The same in all attempts. Unlike `id`, it differs for a later job with the same key."""
-    arguments: str
+    """The same in all attempts. Unlike the job's id, it differs for a later job with its key."""
+    arguments: EncodedArguments
     expires_at_s: float | None = None
+    follows_timeout: bool = False
+    """The timeout of its step has ended the previous attempt."""

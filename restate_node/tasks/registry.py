@@ -14,6 +14,7 @@ from restate_node.tasks.job import Job
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import TaskName
 from restate_node.tasks.service import TaskService
+from restate_node.tasks.signature import untyped_result
 from restate_node.tasks.task import (
     Arguments,
     EagerMode,
@@ -60,8 +61,8 @@ class Tasks:
         await self._application(scope, receive, send)
 
     def job(self, id: str) -> Job[Any]:
-        """The job that has this id. Its result is plain JSON: `Task.job` restores the type."""
-        return Job(id, lambda value: value, self._eager.results)
+        """The job that has this id. Only `Task.job` restores the annotated type of its result."""
+        return Job(id, untyped_result, self._eager.results)
 
     @overload
     def task(  # pyright: ignore[reportOverlappingOverload]
@@ -82,6 +83,7 @@ class Tasks:
         cron: str | None = None,
         time_zone: str | tzinfo | None = None,
         rerun_after_crash: bool = True,
+        reuse_process: bool = False,
     ) -> TaskDecorator: ...
     def task(
         self,
@@ -96,6 +98,7 @@ class Tasks:
         cron: str | None = None,
         time_zone: str | tzinfo | None = None,
         rerun_after_crash: bool = True,
+        reuse_process: bool = False,
     ) -> Task[..., object, object] | TaskDecorator:
         """Make a function a task, as `@jobs.task` or `@jobs.task(…)`.
 
@@ -108,12 +111,20 @@ class Tasks:
             cron: A cron expression. The function is then called without arguments.
             time_zone: That of `cron`. By default UTC.
             rerun_after_crash: If false, a job fails when a crash or a stop interrupts it.
+            reuse_process: With `time_limit_s`, let a process run further jobs after this one.
 
         Raises:
             ValueError: An option is wrong, or the name is taken.
         """
         options = TaskOptions(
-            retries, time_limit_s, concurrency, rate, cron, time_zone, rerun_after_crash
+            retries,
+            time_limit_s,
+            concurrency,
+            rate,
+            cron,
+            time_zone,
+            rerun_after_crash,
+            reuse_process,
         )
         decorator = TaskDecorator(partial(self._add, name, options))
         return decorator if function is None else decorator(function)

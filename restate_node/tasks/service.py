@@ -13,7 +13,7 @@ from restate_node.embedding import ConfigurationError, EmbeddedNode
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.handler import TaskHandler
 from restate_node.tasks.options import TaskOptions
-from restate_node.tasks.records import JobRequest, TaskName
+from restate_node.tasks.records import JobRequest, Retention, TaskName
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
@@ -24,6 +24,9 @@ class TaskService(restate.Service):
     def __init__(self, name: str, **options: Any) -> None:
         super().__init__(name, **options)
         self._tasks: dict[TaskName, TaskOptions] = {}
+        self._retention = Retention(
+            options.get("idempotency_retention"), options.get("journal_retention")
+        )
 
     def add_task(self, function: TaskFunction, options: TaskOptions) -> JobRequest:
         """Define the task's handler, and return what all its jobs share. Raises ValueError."""
@@ -37,7 +40,7 @@ class TaskService(restate.Service):
                 function.signature.encode((), {})
             except TypeError as error:
                 raise ValueError(f"cron= passes no arguments, so give defaults: {error}") from None
-        request = JobRequest(task, options.limits_of(task))
+        request = JobRequest(task, options.limits_of(task), self._retention)
         TaskHandler(function, options).add_to(self)
         self._tasks[task] = options
         return request

@@ -1,4 +1,9 @@
-"""The arguments of a call as one JSON object, by the names of the function's parameters."""
+"""The arguments of a call as one JSON object, by the names of the function's parameters.
+
+A decorator may add arguments, or take some for itself. A call that fits only the decorator has its
+positional arguments in a list instead, as pairs: the parameter whose annotation applies, and the
+value. So `save(7, force=True)` is `{"*": [["row", 7]], "force": true}`.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +17,46 @@ from importlib import import_module
 from types import GenericAlias, SimpleNamespace
 from typing import Final, cast
 
-from restate_node.tasks.records import Json
-from restate_node.tasks.values import ARGUMENTS_BYTES_MAX, Converter, MismatchError, converter
+from restate_node.tasks.job_log import warn_once
+from restate_node.tasks.records import EncodedArguments, Json
+from restate_node.tasks.values import (
+    ARGUMENTS_BYTES_MAX,
+    TAG,
+    Converter,
+    MismatchError,
+    UnsupportedTypeError,
+    converter,
+    decode_untyped,
+)
 
 _REST: Final = inspect.Parameter.VAR_POSITIONAL
 _NAMED_REST: Final = inspect.Parameter.VAR_KEYWORD
 _RESULT: Final = "return"
 """No parameter can have this name."""
+_POSITIONAL: Final = "*"
+_UNTYPED: Final = ""
+_UNFIT: Final = "unfit"
+"""Tags the reason why a result is not stored."""
 
 
-def signature_of(function: Callable[..., object]) -> inspect.Signature:
+class _OtherParametersError(TypeError):
+    """The arguments cannot be meant for these parameters. They may still fit a decorator."""
+
+
+def untyped_result(given: Json) -> object:
+    """As `Signature.decode_result`, for a job whose task the caller does not know."""
+    return decode_untyped(_stored_result(given))
+
+
+def signature_of(
+    function: Callable[..., object], *, follow_wrapped: bool = True
+) -> inspect.Signature:
     """`inspect.signature`. From Python 3.14 on, an annotation may name what is not defined yet."""
     try:
-        return inspect.signature(function)
+        return inspect.signature(function, follow_wrapped=follow_wrapped)
     except NameError:
         as_text = {"annotation_format": import_module("annotationlib").Format.STRING}
-        return inspect.signature(function, **as_text)
+        return inspect.signature(function, follow_wrapped=follow_wrapped, **as_text)
 
 
 class Signature:
@@ -39,56 +68,106 @@ class Signature:
         self._signature = signature_of(function)
         self._parameters = self._signature.parameters
         rests = (one.name for one in self._parameters.values() if one.kind is _NAMED_REST)
-        self._named_rest = next(rests, "")
+        self._named_rest = next(rests, _UNTYPED)
+        self._is_decorated = hasattr(function, "__wrapped__")
 
-    def encode(self, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
+    def encode(self, args: Sequence[object], kwargs: Mapping[str, object]) -> EncodedArguments:
         """Raises TypeError if the arguments do not fit, and ValueError if they are too large."""
-        given = self._bind(args, kwargs).arguments
-        rest: dict[str, object] = given.pop(self._named_rest, {})
-        if twice := rest.keys() & (self._parameters.keys() - {self._named_rest}):
-            raise TypeError(f"{self._name}(): a keyword has the name of {twice.pop()!r}: rename it")
-        named = self._converted(given | rest, self._encoders)
+        try:
+            named = self._by_name(args, kwargs)
+        except _OtherParametersError as error:
+            if not self._fits_decorator(args, kwargs):
+                raise TypeError(*error.args) from None
+            pairs = [self._encoded_position(*one) for one in enumerate(args)]
+            named = {**self._converted(kwargs, self._encoders), _POSITIONAL: pairs}
         if len(text := json.dumps(named)) > ARGUMENTS_BYTES_MAX:
             largest = max(named, key=lambda name: len(json.dumps(named[name])))
             raise ValueError(
                 f"{self._name}(): the argument {largest} is too large, since all may have "
                 f"{ARGUMENTS_BYTES_MAX >> 20} MiB: store it elsewhere, and pass its id"
             )
-        return text
+        return EncodedArguments(text, len(args))
 
-    def decode(self, text: str) -> tuple[list[object], dict[str, object]]:
+    def decode(self, arguments: EncodedArguments) -> tuple[list[object], dict[str, object]]:
         """The positional and the keyword arguments. Raises TypeError if they do not fit."""
         try:
-            given: dict[str, object] = {**json.loads(text or "{}")}
+            given: dict[str, Json] = {**json.loads(arguments.text or "{}")}
         except (TypeError, ValueError):
             raise TypeError(f"{self._name}() takes a JSON object with its arguments") from None
+        if self._is_decorated and isinstance(pairs := given.get(_POSITIONAL), list):
+            del given[_POSITIONAL]
+            return list(map(self._decoded_position, pairs)), self._converted(given, self._decoders)
         kwargs = self._converted(given, self._decoders)
+        args = self._take_positional(kwargs, arguments.positions)
+        # A schedule passes no arguments, also where a decorator adds them.
+        self._bind(args, kwargs, may_lack=self._is_decorated and arguments.positions is None)
+        return args, kwargs
+
+    def encode_result(self, result: object) -> str:
+        """The job's work is done, so a result that does not fit fails only `decode_result`."""
+        try:
+            return json.dumps(self._convert("the result", self._encoders[_RESULT], result))
+        except TypeError as error:
+            warn_once(f"a result is not stored: {error}")
+            return json.dumps({TAG: [_UNFIT, str(error)]})
+
+    def decode_result(self, given: Json) -> object:
+        """Raises TypeError if the result does not fit."""
+        return self._convert("the result", self._decoders[_RESULT], _stored_result(given))
+
+    def _by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
+        given = self._bind(args, kwargs).arguments
+        rest: dict[str, object] = given.pop(self._named_rest, {})
+        if twice := rest.keys() & (self._parameters.keys() - {self._named_rest} | {_POSITIONAL}):
+            raise TypeError(f"{self._name}(): a keyword has the name of {twice.pop()!r}: rename it")
+        return self._converted(given | rest, self._encoders)
+
+    def _take_positional(self, named: dict[str, object], count: int | None) -> list[object]:
+        """A decorator can tell keywords from positions, so the caller's `count` of those holds."""
         args: list[object] = []
         for name, parameter in self._parameters.items():
+            if self._is_decorated and len(args) == count:
+                break
             if parameter.kind is _REST:
-                args += cast("list[object]", kwargs.pop(name, []))
-            elif parameter.kind < _REST and name in kwargs:
-                args.append(kwargs.pop(name))
+                args += cast("list[object]", named.pop(name, []))
+            elif parameter.kind < _REST and name in named:
+                args.append(named.pop(name))
             elif parameter.kind is not parameter.POSITIONAL_ONLY:
                 break
             elif parameter.default is not parameter.empty:
                 args.append(parameter.default)
-        self._bind(args, kwargs)
-        return args, kwargs
+        return args
 
-    def encode_result(self, result: object) -> str:
-        """Raises TypeError if the result does not fit."""
-        return json.dumps(self._convert("the result", self._encoders[_RESULT], result))
+    def _fits_decorator(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
+        with suppress(TypeError, ValueError):
+            signature_of(self._function, follow_wrapped=False).bind(*args, **kwargs)
+            return self._is_decorated
+        return False
 
-    def decode_result(self, given: Json) -> object:
-        """Raises TypeError if the result does not fit."""
-        return self._convert("the result", self._decoders[_RESULT], given)
+    def _encoded_position(self, index: int, value: object) -> tuple[str, object]:
+        """Only the decorator knows the parameter. Any annotation that restores the value serves."""
+        for name in list(self._parameters)[index:]:
+            with suppress(MismatchError):
+                encoded = self._encoders[name](value)
+                if self._decoders[name](encoded) == value:
+                    return name, encoded
+        return _UNTYPED, self._convert(f"the argument {index + 1}", self._encoders[_UNTYPED], value)
 
-    def _bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> inspect.BoundArguments:
+    def _decoded_position(self, pair: Json) -> object:
+        match pair:
+            case [str(name), value] if name in self._decoders:
+                return self._convert(f"the argument {name}", self._decoders[name], value)
+            case _:
+                raise TypeError(f"{self._name}() has no parameter for a positional argument")
+
+    def _bind(
+        self, args: Sequence[object], kwargs: Mapping[str, object], *, may_lack: bool = False
+    ) -> inspect.BoundArguments:
+        bind = self._signature.bind_partial if may_lack else self._signature.bind
         try:
-            return self._signature.bind(*args, **kwargs)
+            return bind(*args, **kwargs)
         except TypeError as error:
-            raise TypeError(f"{self._name}(): {error}") from None
+            raise _OtherParametersError(f"{self._name}(): {error}") from None
 
     def _converted(
         self, arguments: Mapping[str, object], converters: Mapping[str, Converter]
@@ -105,7 +184,8 @@ class Signature:
         try:
             return convert(value)
         except MismatchError as error:
-            raise TypeError(f"{self._name}(): {what}{error}") from None
+            kind = _OtherParametersError if isinstance(error, UnsupportedTypeError) else TypeError
+            raise kind(f"{self._name}(): {what}{error}") from None
 
     @cached_property
     def _encoders(self) -> dict[str, Converter]:
@@ -119,11 +199,19 @@ class Signature:
     def _hints(self) -> dict[str, object]:
         """Resolved at the first use, when the module has defined all its classes."""
         names = getattr(inspect.unwrap(self._function), "__globals__", {})
-        hints = {"": object, _RESULT: _resolved(self._signature.return_annotation, names)}
+        hints = {_UNTYPED: object, _RESULT: _resolved(self._signature.return_annotation, names)}
         for name, parameter in self._parameters.items():
             hint = _resolved(parameter.annotation, names)
             hints[name] = GenericAlias(list, hint) if parameter.kind is _REST else hint
         return hints
+
+
+def _stored_result(given: Json) -> Json:
+    match given.get(TAG) if isinstance(given, dict) else None:
+        case [tag, reason] if tag == _UNFIT:
+            raise TypeError(reason)
+        case _:
+            return given
 
 
 def _resolved(hint: object, names: dict[str, object]) -> object:

@@ -19,7 +19,7 @@ from restate_node.tasks.execution import TaskFunction, child_key
 from restate_node.tasks.job import Job
 from restate_node.tasks.node_access import NodeCall, aask, ask
 from restate_node.tasks.options import checked_seconds
-from restate_node.tasks.records import JobAttempt, JobRequest, Json
+from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt, JobRequest, Json
 
 Arguments = ParamSpec("Arguments")
 Returned = TypeVar("Returned", covariant=True)
@@ -43,7 +43,7 @@ class Task(Generic[Arguments, Returned, Result]):
         TypeError: An argument does not fit the function, or JSON cannot carry it.
         ValueError: The arguments are too large.
         EmbeddingError: The process has opened no node, or cannot reach it.
-        restate.HttpError: With 404, no worker with this task has ever run.
+        restate.HttpError: The node has refused the job.
     """
 
     def __init__(self, function: TaskFunction, request: JobRequest, eager: EagerMode) -> None:
@@ -68,7 +68,7 @@ class Task(Generic[Arguments, Returned, Result]):
             return self.job(await aask(self._send(arguments)))
         if not self._function.is_async:
             return await asyncio.to_thread(self._enqueue, arguments)
-        attempt = _eager_attempt(arguments)
+        attempt = _eager_attempt(self.name, arguments)
         return self._eager_job(attempt, await self._function.acall(attempt))
 
     def delay_on_commit(self, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
@@ -116,20 +116,20 @@ class Task(Generic[Arguments, Returned, Result]):
         restore = cast("Callable[[Json], Result]", self._function.signature.decode_result)
         return Job(id, restore, self._eager.results)
 
-    def _enqueue(self, arguments: str) -> Job[Result]:
+    def _enqueue(self, arguments: EncodedArguments) -> Job[Result]:
         if not self._eager.is_on:
             return self.job(ask(self._send(arguments)))
-        attempt = _eager_attempt(arguments)
+        attempt = _eager_attempt(self.name, arguments)
         return self._eager_job(attempt, self._function.call(attempt))
 
-    def _send(self, arguments: str) -> NodeCall[str]:
+    def _send(self, arguments: EncodedArguments) -> NodeCall[str]:
         request = self._request
-        key = child_key(request.task, arguments) if request.key is None else request.key
+        key = child_key(request.task, arguments.text) if request.key is None else request.key
         return partial(node_calls.send, replace(request, arguments=arguments, key=key))
 
     def _eager_job(self, attempt: JobAttempt, result: str) -> Job[Result]:
-        self._eager.results[attempt.id] = json.loads(result)
-        return self.job(attempt.id)
+        self._eager.results[attempt.job.id] = json.loads(result)
+        return self.job(attempt.job.id)
 
 
 class TaskDecorator:
@@ -150,6 +150,6 @@ class TaskDecorator:
         return self._add(function)
 
 
-def _eager_attempt(arguments: str) -> JobAttempt:
+def _eager_attempt(name: str, arguments: EncodedArguments) -> JobAttempt:
     job_id = f"eager_{uuid4().hex}"
-    return JobAttempt(job_id, job_id, arguments)
+    return JobAttempt(CurrentJob(job_id, 1, is_last_attempt=True), name, job_id, arguments)

@@ -2,8 +2,8 @@
 
     annotation ─ `converter`, once ─▶ a function ─ for each value ─▶ JSON, or the value again
 
-The same rules serve both directions, so a caller refuses each value that a worker would. A value
-without an annotation must be plain JSON: nothing could restore its type.
+The same rules serve both directions, so a caller refuses each value that a worker would. Where no
+annotation names a type, a tag does: `{"$job-type": ["UUID", "0000…"]}`. Plain JSON gets no tag.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
+import sys
 import typing
+from base64 import b64decode, b64encode
 from collections import abc
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -19,6 +21,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cache, partial
+from importlib import import_module
 from itertools import repeat
 from pathlib import Path
 from types import NoneType, UnionType
@@ -41,9 +44,19 @@ _SCALARS: Final[dict[type, tuple[Converter, Converter]]] = {
     timedelta: (timedelta.total_seconds, lambda given: timedelta(seconds=given)),
 }
 """To JSON, and back."""
+TAG: Final = "$job-type"
+_TAGGED: Final[dict[type, tuple[Converter, Converter]]] = {
+    **_SCALARS,
+    bytes: (lambda value: b64encode(value).decode(), b64decode),
+    float: (float.__repr__, float),
+}
+_UNTAGGERS: Final[dict[object, Converter]] = {
+    **{kind.__name__: restore for kind, (_, restore) in _TAGGED.items()},
+    "dict": lambda pairs: {decode_untyped(key): decode_untyped(value) for key, value in pairs},
+}
 _ATOMS: Final = frozenset[type]((str, int, bool, NoneType))
 """JSON has each value of these types."""
-_PREFERRED: Final[Sequence[object]] = (str, int, float)
+_PREFERRED: Final = list[object]((str, int, float))
 _SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
 _LISTS: Final = (list, tuple, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
 _MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
@@ -61,6 +74,10 @@ class MismatchError(TypeError):
         return self
 
 
+class UnsupportedTypeError(MismatchError):
+    """No value of this annotation can travel, as with a session of a database."""
+
+
 def converter(hint: object, *, encodes: bool) -> Converter:
     """The converter for an annotation: to JSON if it `encodes`, and otherwise from JSON."""
     hint = getattr(hint, "__supertype__", None) or hint
@@ -73,45 +90,91 @@ def converter(hint: object, *, encodes: bool) -> Converter:
     if kind is Literal:
         return _literal(hint, encodes)
     if not isinstance(kind, type) or kind in (Any, object) or vars(kind).get("_is_protocol"):
-        return _plain
+        return _untyped(encodes)
     if kind in _LISTS or kind in _SETS:
         return _collection(hint, kind, encodes)
     if kind in _MAPPINGS:
         return _mapping(hint, encodes)
-    if kind in _ATOMS or kind is float:
-        return _atom(kind)
+    if kind in _ATOMS or kind in (float, bytes):
+        return _atom(kind, encodes)
     return _instance(kind, encodes)
 
 
 # ---------------------------------------------------------------- without an annotation
 
 
-def _plain(value: object) -> object:
+def encode_untyped(value: object) -> object:
+    """The JSON of a value without an annotation. Raises MismatchError."""
     if type(value) in _ATOMS:
         return value
     if _is_sequence(value):
-        return _items(value, repeat(_plain))
-    if issubclass(type(value), dict) and _is_mapping(value):
-        return _entries(value, _text_key(_plain), _plain)
-    if isinstance(value, float) and not math.isfinite(value):
-        raise MismatchError(f"is {value}, which JSON lacks")
-    if isinstance(value, str | int | float):
+        return _items(value, repeat(encode_untyped))
+    if isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
         return value
+    if _is_mapping(value):
+        return _encoded_dict(value)
+    if _is_lazy_text(value):
+        return str(value)
+    for kind, (encode, _) in _TAGGED.items():
+        if isinstance(value, kind):
+            return {TAG: [kind.__name__, encode(value)]}
     raise MismatchError(
         f"is a {_type_of(value)}, which JSON lacks: annotate it, or pass its id or text"
     )
 
 
+def decode_untyped(given: object) -> object:
+    """Undo `encode_untyped`. Raises MismatchError."""
+    if type(given) in _ATOMS:
+        return given
+    if _is_sequence(given):
+        return [decode_untyped(item) for item in given]
+    if not _is_mapping(given):
+        return given
+    if (tagged := _tag_of(given)) is None:
+        return {key: decode_untyped(value) for key, value in given.items()}
+    try:
+        name, content = tagged
+        return _UNTAGGERS[name](content)
+    except (LookupError, TypeError, ValueError, ArithmeticError):
+        raise MismatchError(f"has a {TAG} that cannot be read") from None
+
+
+def _untyped(encodes: bool) -> Converter:
+    return encode_untyped if encodes else decode_untyped
+
+
+def _encoded_dict(value: Mapping[object, object]) -> object:
+    """JSON has only text as keys. Any other dictionary, and one that looks tagged, has pairs."""
+    entries = _entries(value, _scalar_key, encode_untyped)
+    if _tag_of(entries) is None and all(isinstance(key, str) for key in entries):
+        return entries
+    return {TAG: ["dict", [[encode_untyped(key), item] for key, item in entries.items()]]}
+
+
+def _scalar_key(key: object) -> object:
+    if _is_sequence(key):
+        raise MismatchError("would arrive as a list: use text")
+    return key
+
+
+def _tag_of(given: object) -> Sequence[object] | None:
+    """The name and the content of a tagged value."""
+    content = given.get(TAG) if _is_mapping(given) and len(given) == 1 else None
+    return content if _is_sequence(content) else None
+
+
 # ---------------------------------------------------------------- classes
 
 
-def _atom(kind: type[object]) -> Converter:
+def _atom(kind: type[object], encodes: bool) -> Converter:
     accepted = (int, float) if kind is float else kind
 
     def convert(value: object) -> object:
-        if not isinstance(value, accepted):
-            raise _contradiction(value, kind)
-        return _plain(value)
+        plain = value if encodes else decode_untyped(value)
+        if not (isinstance(plain, accepted) or (kind is str and _is_lazy_text(plain))):
+            raise _contradiction(plain, kind)
+        return encode_untyped(plain) if encodes else plain
 
     return convert
 
@@ -119,11 +182,15 @@ def _atom(kind: type[object]) -> Converter:
 def _instance(kind: type[object], encodes: bool) -> Converter:
     """Turns the errors of the class's own code into mismatches."""
     convert = _converter_of_class(kind, encodes)
-    checks_class = encodes and not typing.is_typeddict(kind)
+    if convert is None:
+        return partial(_refuse, kind)
+    checks_class = encodes and not (typing.is_typeddict(kind) or _is_pydantic_type(kind))
 
     def checked(value: object) -> object:
         if checks_class and not _is_instance(value, kind):
             raise _contradiction(value, kind)
+        if not encodes and _tag_of(value) and _is_instance(sent := decode_untyped(value), kind):
+            return sent  # The release of its caller had no annotation yet.
         try:
             return convert(value)
         except MismatchError:
@@ -134,24 +201,54 @@ def _instance(kind: type[object], encodes: bool) -> Converter:
     return checked
 
 
-def _converter_of_class(kind: type[object], encodes: bool) -> Converter:
+def _converter_of_class(kind: type[object], encodes: bool) -> Converter | None:
+    if _is_pydantic_type(kind):
+        return _pydantic_type(kind, encodes)
     if kind in _SCALARS:
         return _SCALARS[kind][0 if encodes else 1]
     if typing.is_typeddict(kind):
         return partial(_typed_dict, kind, encodes)
     if issubclass(kind, Enum):
-        return (lambda member: _plain(member.value)) if encodes else kind
+        return partial(_enum_member, kind, encodes)
     if restore := getattr(kind, "model_validate_json", None):
         return _encoded_model if encodes else lambda given: restore(json.dumps(given))
     if (names := _field_names(kind)) is None:
-        return partial(_refuse, kind)
+        return None
     if encodes:
         return lambda value: _fields({name: getattr(value, name) for name in names}, kind, encodes)
     return lambda given: kind(**_fields(given, kind, encodes))
 
 
 def _refuse(kind: type[object], _value: object) -> object:
-    raise MismatchError(f"is a {kind.__name__}, which JSON lacks: pass its id or text")
+    raise UnsupportedTypeError(
+        f"is annotated as a {kind.__name__}, which JSON lacks: pass its id or text"
+    )
+
+
+def _enum_member(kind: type[Enum], encodes: bool, value: object) -> object:
+    return encode_untyped(kind(value).value) if encodes else kind(decode_untyped(value))
+
+
+def _is_pydantic_type(kind: type[object]) -> bool:
+    """Such as `EmailStr`, whose values need not be its instances."""
+    is_pydantic = kind.__module__.startswith(("pydantic.", "pydantic_extra_types."))
+    is_model = hasattr(kind, "model_validate_json")
+    return is_pydantic and hasattr(kind, "__get_pydantic_core_schema__") and not is_model
+
+
+def _pydantic_type(kind: type[object], encodes: bool) -> Converter:
+    adapter = import_module("pydantic").TypeAdapter(kind)
+
+    def decode(given: object) -> object:
+        restored = adapter.validate_json(json.dumps(given))
+        return given if type(restored) is str else restored  # A direct call normalizes no text.
+
+    def encode(value: object) -> object:
+        if decode(given := adapter.dump_python(value, mode="json", warnings=False)) != value:
+            raise ValueError("its JSON does not restore it")
+        return given
+
+    return encode if encodes else decode
 
 
 def _is_instance(value: object, kind: type[object]) -> bool:
@@ -185,7 +282,7 @@ def _fields(values: Mapping[str, object], kind: type[object], encodes: bool) -> 
     converters, fields = _field_converters(kind, encodes), dict[str, object]()
     for name, value in values.items():
         try:
-            fields[name] = converters.get(name, _plain)(value)
+            fields[name] = converters.get(name, _untyped(encodes))(value)
         except MismatchError as error:
             raise error.within(f".{name}") from None
     return fields
@@ -238,21 +335,28 @@ def _items(values: Iterable[object], converters: Iterable[Converter]) -> list[ob
 def _mapping(hint: object, encodes: bool) -> Converter:
     of_keys, of_values = get_args(hint) or (object, object)
     convert_key, convert_value = (converter(one, encodes=encodes) for one in (of_keys, of_values))
+    is_untyped = convert_key is convert_value is _untyped(encodes)
     if isinstance(of_keys, type) and issubclass(of_keys, int):
         convert_key = partial(_number_key, convert_key, encodes)
     elif encodes:
-        convert_key = _text_key(convert_key)
+        convert_key = partial(_text_key, convert_key)
 
     def convert(value: object) -> object:
         if not _is_mapping(value):
             raise _misfit(value, hint)
-        return _entries(value, convert_key, convert_value)
+        if not is_untyped:
+            return _entries(value, convert_key, convert_value)
+        if not _is_mapping(result := convert_value(value)):
+            raise _misfit(result, hint)
+        return result
 
     return convert
 
 
-def _text_key(convert: Converter) -> Converter:
-    return lambda key: name if isinstance(name := convert(key), str) else NotImplemented
+def _text_key(convert: Converter, key: object) -> str:
+    if not isinstance(name := convert(key), str):
+        raise MismatchError("is no text: use text, or dict[int, …]")
+    return name
 
 
 def _number_key(convert: Converter, encodes: bool, key: object) -> object:
@@ -273,8 +377,6 @@ def _entries(
             name = convert_key(key)
         except MismatchError as error:
             raise error.within(f", the key {key!r},") from None
-        if name is NotImplemented:
-            raise MismatchError(f"has the key {key!r}: use text, or dict[int, …]")
         try:
             entries[name] = convert_value(value)
         except MismatchError as error:
@@ -348,6 +450,11 @@ def _is_set(value: object) -> TypeGuard[Collection[object]]:
 
 def _is_mapping(value: object) -> TypeGuard[Mapping[object, object]]:
     return isinstance(value, (dict, Mapping))
+
+
+def _is_lazy_text(value: object) -> bool:
+    """Such as the result of Django's `gettext_lazy`."""
+    return isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ()))
 
 
 def _contradiction(value: object, kind: type[object]) -> MismatchError:

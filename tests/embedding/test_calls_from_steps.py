@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from contextlib import suppress
 from contextvars import Context
@@ -122,3 +123,29 @@ async def test_a_further_thread_is_only_lent() -> None:
     assert await late.result
     pool.close()
     assert await submit(lambda: "after the end").result == "after the end"
+
+
+@pytest.mark.process
+@pytest.mark.medium
+async def test_a_thread_hands_work_to_the_loop(directory: Path) -> None:
+    """Goal: no deadlock. How: all threads wait for a look-up of the loop, which needs a thread."""
+    fetcher, together = restate.Service("Fetcher"), threading.Barrier(THREADS_MIN)
+    loop = asyncio.get_running_loop()
+
+    def fetch() -> bool:
+        together.wait(WAIT_S_MAX)
+        found = asyncio.run_coroutine_threadsafe(loop.getaddrinfo("localhost", 80), loop)
+        return bool(found.result(WAIT_S_MAX))
+
+    async def fetch_in_thread() -> bool:
+        return await asyncio.to_thread(fetch)
+
+    @fetcher.handler()
+    async def get(ctx: restate.Context, is_async: bool) -> bool:
+        step = fetch_in_thread if is_async else fetch
+        return await ctx.run_typed("fetch", step, restate.RunOptions(max_attempts=1))
+
+    async with restate_node.embedded(restate.app([fetcher]), directory) as node:
+        for is_async in (False, True):
+            calls = (node.client.service_call(get, is_async) for _ in range(THREADS_MIN))
+            assert all(await asyncio.gather(*calls))

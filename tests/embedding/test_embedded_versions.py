@@ -28,6 +28,10 @@ from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 @pytest.fixture(autouse=True)
 def embedded_sessions(monkeypatch) -> None:
+    use_embedded_sessions(monkeypatch)
+
+
+def use_embedded_sessions(monkeypatch) -> None:
     """The simulated network has no unix socket, so the workers' port stands in for it."""
     components = {}
 

@@ -20,12 +20,15 @@ SUITES = {
     "fixture": "tests/testing",
     "embedded": "tests/embedding/test_embedded_*.py tests/embedding/test_*_steps.py",
     "workers": "tests/workers/test_real_workers.py tests/workers/test_worker_*.py",
+    "tasks": "tests/tasks",
     "restatectl": "tests/process/test_acting_on_many.py tests/access/test_token_commands.py",
     "manual": " ".join(
         f"tests/promises/test_{page}_page.py"
         for page in ("changing_code", "failures", "flow_control", "recipes", "schedules")
     ),
 }
+SINCE = {"tasks": "0.8.0"}
+CASES = [(one, suite) for one in RELEASES for suite in SUITES if one >= SINCE.get(suite, one)]
 LEFT_OUT = {
     "test_an_installation_needs_no_checkout": "it builds with the release's project file",
     "test_whoever_does_not_use_it_is_left_alone": "it lists internal modules",
@@ -40,14 +43,14 @@ REVERSED = {
     "test_a_call_without_a_step_passes_the_backlog": "no handler runs to find that out",
     "test_calls_end_while_all_threads_are_busy": "a handler's timer does not run in the backlog",
     "(test_hung_threads_take_no_slot and not None)": "`concurrency=` is a hard limit",
+    "(test_a_wrong_value_fails and (None-value or float-nan or bytes--))": "these values travel",
 }
 """Behaviour that harmed other programs. `docs/upgrading.md` lists each change."""
 
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.parametrize("suite", SUITES)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(("release", "suite"), CASES)
 def test_programs_of_the_release_still_work(tmp_path: Path, release: str, suite: str) -> None:
     """Goal: an upgrade breaks no program. How: the release's tree from git, with our package."""
     tree = unpack_release(tmp_path, release, FILES)

@@ -78,3 +78,26 @@ def at_most_once(file: Path) -> None:
 async def at_most_once_async(file: Path, seconds: int) -> None:
     write(file, "ran")
     await asyncio.sleep(seconds)
+
+
+@jobs.task(time_limit_s=300, reuse_process=True)
+def pid_of_process(command: str = "") -> int:
+    subprocess.run(command, shell=True, check=True)
+    return double.delay(os.getpid()).result() // 2
+
+
+@jobs.task(time_limit_s=0.1, reuse_process=True)
+def outlast_limit() -> None:
+    time.sleep(30)
+
+
+@jobs.task
+def newsletter(file: Path, seconds: int) -> None:
+    write(file, "ran")
+    time.sleep(seconds)
+
+
+@jobs.task
+def await_child(file: Path) -> int:
+    write(file, "ran")
+    return double.using(after_s=999).delay(1).result()

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 import restate as sdk
 
-from restate_node import Tasks, testing
+from restate_node import Tasks, current_job, testing
+from restate_node.tasks import CurrentJob, JobCancelledError, JobFailedError, JobNotFoundError
 
 jobs = Tasks("Jobs", metadata={"on-failure": "Jobs/alert"})
 seen: list[Any] = []
@@ -187,3 +188,42 @@ async def test_a_later_parent_with_the_same_key(restate: testing.Cluster) -> Non
         await asyncio.sleep(2 * 86400)
     await asyncio.sleep(2 * 86400)
     assert seen == [7, 7]
+
+
+@jobs.task(retries=2)
+def send_mail() -> None:
+    seen.append(current_job())
+    raise OSError("busy")
+
+
+async def test_a_job_knows_its_attempt(restate: testing.Cluster, caplog) -> None:
+    """Goal: it can act on its last failure, and each end is logged. How: fail three times."""
+    caplog.set_level("INFO", "restate_node.jobs")
+    job = await send_mail.adelay()
+    with pytest.raises(JobFailedError, match=r"^\[500\] OSError\('busy'\)$"):
+        await job.aresult()
+    assert seen[:3] == [CurrentJob(job.id, number, number == 3) for number in (1, 2, 3)]
+    assert current_job() is None
+    assert f"Jobs/send_mail {job.id} will be retried (attempt 2, " in caplog.text
+    assert f"Jobs/send_mail {job.id} failed (attempt 3, " in caplog.text
+
+
+@jobs.task
+def refuse(text: str, code: int) -> None:
+    raise sdk.TerminalError(text, code)
+
+
+async def test_each_end_has_its_error(restate: testing.Cluster) -> None:
+    """Goal: the class tells what has happened. How: also fail with the node's own words."""
+    running = await two_at_a_time_with_a_name_beyond_a_scope.adelay()
+    removed = await note.using(after_s=60).adelay()
+    await asyncio.sleep(1)
+    assert await running.acancel() and await removed.acancel()
+    for job, kind in (
+        (running, JobCancelledError),
+        (removed, JobNotFoundError),
+        (refuse.delay("cancelled", 409), JobFailedError),
+        (refuse.delay("not found", 404), JobFailedError),
+    ):
+        with pytest.raises(kind):
+            await job.aresult()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from uuid import UUID
 
+import httpx
 import psutil
 import pytest
 import restate
@@ -18,7 +20,10 @@ from restate.entry_codec import JournalValueCodec
 
 import restate_node
 from restate_node.embedding import ConfigurationError
-from tests.embedding.embedded_nodes import ROOT, end_node, output_of
+from restate_node.tasks import JobFailedError, JobNotFoundError
+from restate_node.types.execution.jobs import EARLY_HEADER
+from tests.embedding.embedded_nodes import ROOT, end_node, output_of, running
+from tests.ports import HOST, free_ports
 from tests.tasks import sample_jobs as sample
 from tests.waiting import until, whole_lines
 
@@ -56,6 +61,10 @@ async def test_each_form_of_caller(directory: Path) -> None:
         assert sample.jobs.job(job.id).result() == str(UUID(int=2))
         assert await (await sample.quadruple.adelay(2)).aresult() == 8
         assert sample.in_a_process.delay("enqueue").result() == 8
+        of_celery = sample.jobs.job(str(UUID(int=1)))
+        assert of_celery.status() is None
+        with pytest.raises(JobNotFoundError):
+            of_celery.result()
     with pytest.raises(ConfigurationError, match="has not opened a node"):
         sample.double.delay(1)
 
@@ -162,6 +171,58 @@ async def test_a_deploy_repeats_no_job_that_forbids_it(directory: Path, tmp_path
                 with pytest.raises(restate.HttpError, match="interrupted"):
                     job.result(timeout_s=60)
     assert len(whole_lines(file)) == 3
+
+
+@pytest.mark.medium
+async def test_a_process_takes_further_jobs(directory: Path) -> None:
+    """Goal: only a sound one does, and the time limit still ends it. How: compare process ids."""
+
+    def pid(command: str = "") -> int:
+        return sample.pid_of_process.delay(command).result()
+
+    with restate_node.embedded(sample.jobs, directory):
+        assert (first := pid()) == pid() == pid("sleep 999 &")
+        assert not is_alive(first)
+        os.kill(pid(), signal.SIGKILL)
+        last = pid()
+        with pytest.raises(JobFailedError, match=r"time limit of 0\.1 s"):
+            sample.outlast_limit.delay().result()
+        assert not is_alive(last)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("number", "end"), [("SIGTERM", "succeeded"), ("SIGINT", "started")])
+async def test_the_default_stop(directory: Path, tmp_path: Path, number: str, end: str) -> None:
+    """Goal: SIGTERM waits for a job, Ctrl-C does not, and neither fails a waiting parent. How: the
+    job needs longer than other steps get.
+    """
+    (file := tmp_path / "runs").touch()
+    command = "-m", "restate_node", "worker", "tests.tasks.sample_jobs:jobs", "--data-dir"
+    with restate_node.embedded(None, directory):
+        job, parent = sample.newsletter.delay(file, 15), sample.await_child.delay(file)
+        async with running(*command, directory) as worker:
+            await until(lambda: len(whole_lines(file)) == 2)
+            worker.send_signal(signal.Signals[number])
+            log = (await worker.communicate())[0].decode()
+        assert (job.status(), parent.status()) == (end, "started")
+    assert f"({parent.id} of Jobs/await_child): --stop-timeout" in log
+    assert (f"{job.id} succeeded" in log) == (end == "succeeded")
+
+
+@pytest.mark.slow
+async def test_a_job_that_no_worker_has(directory: Path) -> None:
+    """Goal: `doctor` names its task, and plain HTTP cannot send one. How: no worker ever runs."""
+    (port,) = free_ports(1)
+
+    async def is_reported() -> bool:
+        _, printed = await output_of("-m", "restate_node.ctl", "--data-dir", directory, "doctor")
+        return "1 job of Jobs/double waits for other workers" in printed
+
+    with restate_node.embedded(restate.app([]), directory, ingress=port):
+        sample.double.delay(1)
+        async with httpx.AsyncClient(headers={EARLY_HEADER: ","}, trust_env=False) as client:
+            assert (await client.post(f"http://{HOST}:{port}/Jobs/double/send")).status_code == 404
+        await until(is_reported, 90)
 
 
 class Marked(JournalValueCodec):

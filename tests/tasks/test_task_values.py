@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import functools
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -12,10 +13,12 @@ from uuid import UUID
 
 import pydantic
 import pytest
+from django.utils.functional import lazystr
 
 from restate_node import Tasks
 from restate_node.embedding import ConfigurationError
-from restate_node.tasks.values import ARGUMENTS_BYTES_MAX
+from restate_node.tasks.signature import Signature
+from restate_node.tasks.values import ARGUMENTS_BYTES_MAX, TAG
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,6 +70,15 @@ def echo_of(hint: object) -> Any:
     ("hint", "value"),
     [
         (None, {"a": [1, 2.5, None, True, "é\ud800"]}),
+        (None, [ID, NOON, NOON.date(), time(1), {"total": Decimal("1.50")}, b"\xff"]),
+        (None, {1: {ID: float("inf")}}),
+        (None, {TAG: ["UUID", "a user's text"]}),
+        (dict, {TAG: ["unfit", "a user's text"]}),
+        (dict[str, Any], {"at": NOON}),
+        (float, float("nan")),
+        (str | bytes, b"a"),
+        (pydantic.PastDate, NOON.date()),
+        (pydantic.HttpUrl, pydantic.HttpUrl("https://example.com")),
         (UUID, ID),
         (NewType("Key", UUID), ID),
         (Annotated[UUID, "x"], ID),
@@ -110,10 +122,12 @@ def test_a_value_arrives_as_it_was_sent(hint: object, value: object) -> None:
 @pytest.mark.parametrize(
     ("hint", "value", "reason"),
     [
-        (None, ID, "given is a UUID, which JSON lacks"),
-        (None, {"a": [b""]}, r"given\['a'\]\[0\] is a bytes"),
-        (None, {1: 2}, "given has the key 1"),
-        (float, float("nan"), "given is nan"),
+        (None, {"a": [{1}]}, r"given\['a'\]\[0\] is a set, which JSON lacks"),
+        (None, Line(Decimal(1)), "given is a Line, which JSON lacks"),
+        (None, {(1, 2): 3}, r"given, the key \(1, 2\), would arrive as a list"),
+        (str, ID, "given is a UUID, but its annotation is str"),
+        (pydantic.AwareDatetime, datetime(2026, 1, 2), "given is no AwareDatetime"),
+        (pydantic.SecretStr, pydantic.SecretStr("x"), "given is no SecretStr"),
         (int, "7", "given is a str, but its annotation is int"),
         (int | None, "7", "given is a str, but its annotation is int"),
         (UUID, None, "given is a NoneType"),
@@ -130,13 +144,63 @@ def test_a_value_arrives_as_it_was_sent(hint: object, value: object) -> None:
         (Literal["a"], "b", "given is a str that does not fit"),
         (list[str], "ab", "given is a str that does not fit"),
         (tuple[int, int], (1,), "given has 1 items"),
-        (bytes, b"", "given is a bytes, which JSON lacks"),
+        (complex, 1j, "given is annotated as a complex, which JSON lacks"),
     ],
 )
 def test_a_wrong_value_fails_at_the_caller(hint: object, value: object, reason: str) -> None:
     """Goal: no job gets another value than was sent. How: each error names the argument."""
     with pytest.raises(TypeError, match=f"echo\\(\\): the argument {reason}"):
         echo_of(hint).delay(value)
+
+
+@pytest.mark.parametrize("hint", [None, str, str | None])
+def test_lazy_text_arrives_as_text(hint: object) -> None:
+    """Goal: `gettext_lazy` travels, as with Celery. How: with and without an annotation."""
+    assert repr(echo_of(hint).delay(lazystr("Welcome")).result()) == "'Welcome'"
+
+
+def test_an_unfit_result_fails_only_its_reader() -> None:
+    """Goal: work that is done does not count as failed. How: return what JSON lacks."""
+    jobs = Tasks("Jobs", eager=True)
+    job = jobs.task(name="make")(lambda: object()).delay()
+    assert job.status() == "succeeded"
+    for handle in (job, jobs.job(job.id)):
+        with pytest.raises(TypeError, match="the result is a object"):
+            handle.result()
+
+
+def save(row: Line, session: complex, tenant: str = "public") -> str: ...
+def load(session: complex, row: Line | None = None) -> str: ...
+def purge(row: int, tenant: str = "public", *more: int) -> str: ...
+
+
+def spied(function):
+    return functools.wraps(function)(lambda *args, **kwargs: repr((args, kwargs)))
+
+
+@pytest.mark.parametrize(
+    ("function", "args", "kwargs"),
+    [
+        (save, [Line(Decimal(1))], {"tenant": "acme"}),
+        (load, [Line(Decimal(1))], {}),
+        (purge, [7], {"tenant": "acme"}),
+        (purge, [], {"row": 7}),
+        (purge, [7, "acme", 8], {}),
+        (purge, [7], {"of_decorator": ID}),
+    ],
+)
+def test_a_decorator_gets_the_call_that_was_made(function, args, kwargs) -> None:
+    """Goal: a job does what a direct call does. How: decorators add, read and take arguments."""
+    task = Tasks("Jobs", eager=True).task(spied(function))
+    assert task.delay(*args, **kwargs).result() == task(*args, **kwargs)
+
+
+def test_a_decorator_changes_no_accepted_call() -> None:
+    """Goal: children keep their keys, and annotations hold. How: the JSON of release 0.8.0."""
+    signature = Signature(spied(purge), "purge")
+    assert signature.encode([7], {"tenant": "a"}).text == '{"row": 7, "tenant": "a"}'
+    with pytest.raises(TypeError, match="row is a str"):
+        signature.encode(["7"], {})
 
 
 def test_each_kind_of_parameter() -> None:
@@ -190,6 +254,7 @@ async def test_eager_jobs_of_async_code() -> None:
         {"name": "a.b"},
         {"name": "taken"},
         {"cron": "@daily"},
+        {"reuse_process": True},
         {"retries": 1, "rerun_after_crash": False},
     ],
 )

@@ -15,6 +15,8 @@ TASK_EXCEPTIONS = {
     "restate_node/application/api/blocking_node.py": "a call, for which its caller waits",
     "restate_node/tasks/node_access.py": "a call, for which its caller waits",
     "restate_node/tasks/job.py": "a wait for a result, in the process of a job",
+    "restate_node/tasks/execution.py": "a check of arguments, for which the handler waits",
+    "restate_node/tasks/django/queue.py": "an import, for which the handler waits",
     "restate_node/tasks/task.py": "an eager job, for which its caller waits",
     "restate_node/testing/cluster_node.py": "a send, which ends with the cluster",
     "restate_node/dev/process_group.py": "a thread waits for a process, which the block ends",
@@ -53,6 +55,8 @@ AMBIENT = re.compile(
 AMBIENT_EXCEPTIONS = {
     "restate_node/application/api/open_nodes.py": "the clock of a user's program",
     "restate_node/tasks/job.py": "it times a wait, without a loop",
+    "restate_node/tasks/job_log.py": "it times a job, also in a thread",
+    "restate_node/application/api/worker_cli.py": "its last deadline must not need the loop",
     "restate_node/tasks/job_process.py": "it times a process, without a loop",
     "restate_node/tasks/node_access.py": "the clock of a service that has no node",
     "restate_node/dev/directory.py": "a program for people: it draws the name of a cluster",

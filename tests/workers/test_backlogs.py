@@ -61,3 +61,28 @@ async def test_an_ended_attempt_needs_no_garbage_collection(lab):
     await asyncio.gather(*(lab.call(f"key{number}") for number in range(5)))
     await asyncio.sleep(5)
     assert attempts() <= before
+
+
+@in_lab
+async def test_resumed_and_new_calls_take_turns(lab):
+    """Goal: neither kind waits for all of the other. How: six calls wake up behind twenty."""
+    approvals = {}
+
+    async def handler(ctx):
+        if ctx.key().startswith("old"):
+            approvals[ctx.key()], approval = ctx.awakeable()
+            await approval
+        await lab.step(ctx, ctx.key(), 0.1)
+
+    await lab.open(handler, ("node-1",))
+    calls = [lab.call(f"old{number}") for number in range(6)]
+    await asyncio.sleep(1)
+    await lab.workers.popitem()[1].stop()
+    calls += [lab.call(f"new{number}") for number in range(20)]
+    await asyncio.sleep(1)
+    for one in approvals.values():
+        await lab.caller.run(lab.caller.node.request("POST", f"/restate/a/{one}/resolve", True))
+    await asyncio.sleep(1)
+    await lab.add_worker(slots=1)
+    await asyncio.gather(*calls)
+    assert [name[:3] for name in lab.starts][:12] == ["old", "new"] * 6

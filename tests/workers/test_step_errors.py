@@ -1,5 +1,6 @@
 """What is shown of a step that has failed for good. In virtual time."""
 
+import asyncio
 from unittest.mock import patch
 
 import pytest
@@ -68,3 +69,28 @@ async def test_a_handled_error_is_no_failure(lab):
         await call
     (listed,) = await lab.caller.run(lab.caller.node.invocations())
     assert listed.failure == "[500] sold out"
+
+
+@pytest.mark.parametrize(("fails_after_s", "runs"), [(0.5, 2), (4, 1)])
+@in_lab
+async def test_a_failure_during_a_stop(lab, fails_after_s, runs):
+    """Goal: it uses the step's attempt, unless the signal may have caused it. How: a charge with
+    one attempt fails right after its worker's stop has begun, or later.
+    """
+
+    async def charge():
+        lab.starts["charge"] += 1
+        await asyncio.sleep(fails_after_s)
+        raise TimeoutError("the bank has not answered")
+
+    async def handler(ctx):
+        await ctx.run_typed("charge", charge, restate.RunOptions(max_attempts=1))
+
+    await lab.open(handler, ("node-1",))
+    call = lab.call()
+    await lab.begun()
+    await lab.workers.popitem()[1].stop()
+    await lab.add_worker()
+    with pytest.raises(restate.HttpError, match="the bank"):
+        await call
+    assert lab.starts["charge"] == runs

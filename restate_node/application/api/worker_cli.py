@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from restate_node.application.api.entry_points import (
     OUTDATED_WORKER,
@@ -47,6 +47,7 @@ from restate_node.runtime.real.host.applications import (
 )
 from restate_node.runtime.terminal import print_any_text, visible
 from restate_node.sdk import python_sdk
+from restate_node.sdk.endpoint import task_paths
 from restate_node.types.texts.durations import parse_duration_ms
 
 PROGRAM: Final = "restate-node worker"
@@ -120,10 +121,14 @@ def _block(given: argparse.Namespace) -> Embedding:
         raise
     if python_sdk.lacks_services(application):
         raise ConfigurationError(f"{target} has no services: give them to restate.app([…])")
+    given.job_timeout = 0.0
+    if given.stop_timeout is None:
+        given.stop_timeout = STOP_TIMEOUT_S
+        given.job_timeout = JOB_TIMEOUT_S if task_paths(application) else 0.0
     # This program has nothing else to do than to wait for its node.
     ClusterDialer.connect_timeout_s = math.inf
     LongSteps.remedy = "--stop-timeout sets how long a step may go on"
-    arguments = {
+    arguments: dict[str, Any] = {
         "version": given.version,
         "concurrency": given.concurrency,
         "stop_timeout_s": given.stop_timeout,
@@ -173,12 +178,12 @@ def _stop_at_signals(timeout_s: float, job_timeout_s: float) -> None:
 
 
 def _exit_after(timeout_s: float) -> NoReturn:
-    jobs_end_s = time.monotonic() + LongSteps.job_timeout_s
-    time.sleep(timeout_s + STORED_S_MAX)
-    if LongSteps.awaits_jobs:
-        while LongSteps.awaits_jobs and time.monotonic() < jobs_end_s:
-            time.sleep(POLL_S)
-        time.sleep(STORED_S_MAX)
+    """It reads only `LongSteps`, because a step may block the loop."""
+    began_s = time.monotonic()
+    time.sleep(timeout_s)
+    while time.monotonic() < began_s + LongSteps.job_timeout_s:
+        time.sleep(POLL_S)
+    time.sleep(STORED_S_MAX)
     os._exit(0)
 
 
@@ -199,9 +204,6 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     given = (parser := _parser()).parse_args(arguments)
     if given.data_dir is not None and (given.name or given.token_file or given.ca_file):
         parser.error("--name, --token-file and --ca-file are for --connect, not for --data-dir")
-    given.job_timeout = 0.0
-    if given.stop_timeout is None:
-        given.stop_timeout, given.job_timeout = STOP_TIMEOUT_S, JOB_TIMEOUT_S
     return given
 
 

@@ -27,9 +27,9 @@ class LongSteps:
 
     remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
     job_timeout_s: ClassVar[float] = 0.0
-    """The stop timeout of jobs, if that is longer. Only `restate-node worker` sets it."""
-    awaits_jobs: ClassVar[bool] = False
-    """The stop timeout is over, and the process stays for its jobs."""
+    """The stop timeout of jobs, if that is longer. `restate-node worker` sets it at SIGTERM, and it
+    is 0 again once no job needs it.
+    """
 
     @classmethod
     def warn(cls, conflict: Conflict, invocation: str = "") -> None:

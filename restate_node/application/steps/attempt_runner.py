@@ -285,12 +285,11 @@ class AttemptRunner:
 
     async def _outlast_jobs(self) -> None:
         """See `LongSteps.job_timeout_s`."""
-        if (left_s := self._began_s + LongSteps.job_timeout_s - self._now_s()) > 0:
-            LongSteps.awaits_jobs = self._has_busy_job()
-            if LongSteps.awaits_jobs:
-                self._warn(Conflict.DELAYS_END)
-                await wait_at_most(left_s, self._until_no_job_is_busy())
-            LongSteps.awaits_jobs = False
+        left_s = self._began_s + LongSteps.job_timeout_s - self._now_s()
+        if LongSteps.job_timeout_s and self._has_busy_job():
+            self._warn(Conflict.DELAYS_END)
+            await wait_at_most(left_s, self._until_no_job_is_busy())
+        LongSteps.job_timeout_s = 0.0
 
     async def _until_no_job_is_busy(self) -> None:
         while self._has_busy_job():

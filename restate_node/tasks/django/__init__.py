@@ -2,6 +2,7 @@
 
 backend   the entry of `TASKS`
 options   its `OPTIONS`, and the node that they name
+queue     finds out whether a worker has the code for a call
 records   what the node stores of a task
 api       Django's own modules, from either package
 worker    the application that `manage.py restate_worker` runs

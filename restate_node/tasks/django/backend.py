@@ -13,9 +13,11 @@ import json
 import os
 import re
 import socket
+import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from uuid import uuid4
@@ -25,7 +27,15 @@ from django.conf import settings
 from django.db import transaction
 from django.utils import timezone
 
-from restate_node.tasks import Tasks, node_calls
+import restate_node
+from restate_node.tasks import (
+    JobCancelledError,
+    JobFailedError,
+    JobNotFoundError,
+    Tasks,
+    current_job,
+    node_calls,
+)
 from restate_node.tasks.django.api import (
     BaseTaskBackend,
     base,
@@ -35,8 +45,9 @@ from restate_node.tasks.django.api import (
     task_backends,
 )
 from restate_node.tasks.django.options import BackendOptions
+from restate_node.tasks.django.queue import QueueFunction, why_not_bound
 from restate_node.tasks.django.records import TaskCall, TaskRun, task_result
-from restate_node.tasks.execution import RUNNING, TaskFunction, child_key
+from restate_node.tasks.execution import TaskFunction, child_key
 from restate_node.tasks.node_access import ask
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import JobRequest, TaskName
@@ -108,17 +119,19 @@ class Backend(BaseTaskBackend):
             return result("READY" if status == "waiting" else "RUNNING", TaskRun())
         try:
             return result("SUCCESSFUL", TaskRun.of(job.result()))
-        except restate.HttpError as error:
+        except JobNotFoundError:
+            raise exceptions.TaskResultDoesNotExist(result_id) from None
+        except (JobFailedError, JobCancelledError) as error:
             message = json.loads(error.body or "{}").get("message", "")
             return result("FAILED", TaskRun.of_failure(message))
 
     def run(self, call: TaskCall) -> TaskRun:
         """The body of a job. If the task fails, this raises a TerminalError with the run."""
-        task, job = call.imported_task(), RUNNING.get()
+        task, job = call.imported_task(), current_job()
         assert job is not None, "only a job calls this"
-        result = partial(task_result, task, job.attempt.id, call)
+        result = partial(task_result, task, job.id, call)
         worker = f"{socket.gethostname()[:HOST_CHARACTERS_MAX]}:{os.getpid()}"
-        run = TaskRun(started_at=_now(), worker=worker)
+        run = TaskRun(started_at=_now(), worker=worker, attempt=job.attempt)
         running = result("RUNNING", run)
         signals.task_started.send(type(self), task_result=running)
         context = [base.TaskContext(task_result=running)] if task.takes_context else []
@@ -129,6 +142,9 @@ class Backend(BaseTaskBackend):
             text = traceback.format_exc()[-TRACEBACK_CHARACTERS_MAX:]
             run = replace(run, finished_at=_now(), error=kind, traceback=text)
             signals.task_finished.send(type(self), task_result=result("FAILED", run))
+            # Django has logged the traceback. From release 3 on, Sentry ignores the log by default.
+            if (sentry := sys.modules.get("sentry_sdk")) and not restate_node.should_stop():
+                sentry.capture_exception(error)
             headline = f"{call.task}: {repr(error)[:ERROR_CHARACTERS_MAX]}"
             raise restate.TerminalError(run.as_failure(headline)) from error
         run = replace(run, finished_at=_now(), value=value)
@@ -138,9 +154,12 @@ class Backend(BaseTaskBackend):
     def _request(self, task: DjangoTask, call: TaskCall) -> JobRequest:
         """Raises ValueError if the arguments are too large."""
         queue, request = self._served.queues[_handler_of(call.queue if self.queues else "default")]
+        # Django accepts any arguments. Those that do not fit here must fail, and not wait.
+        positions = len(call.args) if why_not_bound(task, call) is None else None
         return replace(
             request,
-            arguments=queue.signature.encode((), vars(call)),
+            name=call.task,
+            arguments=queue.signature.encode((), vars(call))._replace(positions=positions),
             key=child_key(request.task, call.without_times()),
             at_s=task.run_after and task.run_after.timestamp(),
         )
@@ -149,12 +168,19 @@ class Backend(BaseTaskBackend):
     def _served(self) -> _Served:
         suffix = "" if self.alias == "default" else _handler_of(f"_{self.alias}")
         names = frozenset(map(_handler_of, cast("set[str]", self.queues) or ["default"]))
-        return _serve(self.checked_options.service or f"DjangoTasks{suffix}", names)
+        options = self.checked_options
+        return _serve(options.service or f"DjangoTasks{suffix}", names, options.retention_s)
 
 
 def served_backends() -> list[Backend]:
     """The entries of `TASKS` that use a node."""
     return [one for one in cast("list[object]", task_backends.all()) if isinstance(one, Backend)]
+
+
+def served_nodes() -> list[BackendOptions]:
+    """The options of one backend for each node that `TASKS` names."""
+    options = (backend.checked_options for backend in reversed(served_backends()))
+    return list({one.worker_flags(): one for one in options}.values())
 
 
 class _Served(NamedTuple):
@@ -164,16 +190,17 @@ class _Served(NamedTuple):
 
 
 @cache
-def _serve(service: str, handlers: frozenset[str]) -> _Served:
+def _serve(service: str, handlers: frozenset[str], retention_s: float | None) -> _Served:
     def run(**document: object) -> object:
         call = TaskCall.of(document)
         return cast(Backend, task_backends[call.backend]).run(call).as_document()
 
     # The version of the code is a digest of the source tree that has this module.
     run.__module__ = settings.SETTINGS_MODULE or __name__
-    served = _Served(Tasks(service), {})
+    kept = None if retention_s is None else timedelta(seconds=retention_s)
+    served = _Served(Tasks(service, journal_retention=kept, idempotency_retention=kept), {})
     for name in sorted(handlers):
-        queue = TaskFunction(TaskName(service, name), run)
+        queue = QueueFunction(TaskName(service, name), run)
         served.queues[name] = queue, served.jobs.service.add_task(queue, TaskOptions())
     return served
 

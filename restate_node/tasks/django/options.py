@@ -5,18 +5,16 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
-from typing import Any, Final
+from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 import restate_node
-from restate_node.tasks.node_access import NodeAccess, open_node
-
-_opening: Final = threading.Lock()
+from restate_node.tasks.node_access import open_once
+from restate_node.tasks.options import checked_seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +27,8 @@ class BackendOptions:
     ca_file: str | None = None
     service: str | None = None
     include: Sequence[str] = ()
+    request_timeout_s: float | None = None
+    retention_s: float | None = None
 
     @staticmethod
     def of(alias: str, given: Mapping[str, Any]) -> BackendOptions:
@@ -40,6 +40,12 @@ class BackendOptions:
                 f"TASKS[{alias!r}]['OPTIONS'] needs either 'data_dir' or 'connect', and may have "
                 + ", ".join(map(repr, others))
             )
+        try:
+            for name in ("request_timeout_s", "retention_s"):
+                if given.get(name) is not None:
+                    checked_seconds(name, given[name])
+        except ValueError as error:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]['OPTIONS']: {error}") from None
         return BackendOptions(**given)
 
     def worker_flags(self) -> tuple[str, ...]:
@@ -48,7 +54,7 @@ class BackendOptions:
             return (f"--data-dir={self.data_dir}",)
         flags = {
             "connect": self.connect,
-            "name": settings.SETTINGS_MODULE.partition(".")[0],
+            "name": (settings.SETTINGS_MODULE or "").partition(".")[0],
             "token-file": self.token_file,
             "ca-file": self.ca_file,
         }
@@ -56,14 +62,17 @@ class BackendOptions:
 
     def open_node(self) -> None:
         """Open the node, unless this process has one. Raises EmbeddingError."""
-        with _opening:
-            if NodeAccess.relay is None and open_node() is None:
-                self._start()
+        open_once(self._start)
 
     def _start(self) -> None:
         if self.data_dir is not None:
             restate_node.embedded(None, self.data_dir).start()
             return
         restate_node.connect(
-            None, self.connect, token_file=self.token_file, ca_file=self.ca_file
+            None,
+            self.connect,
+            token_file=self.token_file,
+            ca_file=self.ca_file,
+            lazy=self.request_timeout_s is not None,
+            request_timeout_s=self.request_timeout_s,
         ).start()

@@ -67,6 +67,7 @@ class TaskRun:
     started_at: str | None = None
     finished_at: str | None = None
     worker: str | None = None
+    attempt: int = 1
     value: Json = None
     error: str | None = None
     """The dotted path of the exception's class."""
@@ -110,7 +111,8 @@ def task_result(
         kwargs=call.kwargs,
         backend=call.backend,
         errors=[error] if run.error else [],
-        worker_ids=[run.worker] if run.worker else [],
+        # Django counts the attempts by these ids.
+        worker_ids=[*["unknown"] * (run.attempt - 1), run.worker] if run.worker else [],
     )
     object.__setattr__(result, "_return_value", run.value)
     return result

@@ -10,6 +10,10 @@ TASKS = {
     "default": {
         "BACKEND": "restate_node.tasks.django.backend.Backend",
         "QUEUES": ["default", "slow-mail"],
-        "OPTIONS": {"data_dir": f"{HOME}/data", "include": ["tests.tasks.library.tasks.jobs"]},
+        "OPTIONS": {
+            "data_dir": f"{HOME}/data",
+            "include": ["tests.tasks.library.tasks.jobs"],
+            "retention_s": 7 * 86400,
+        },
     }
 }

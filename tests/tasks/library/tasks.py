@@ -18,6 +18,11 @@ def rename(group: int, name: str) -> str:
     return count.enqueue().id
 
 
+@jobs.task
+async def count_async() -> int:
+    return await Group.objects.acount()
+
+
 @task
 def count() -> int:
     return Group.objects.count()

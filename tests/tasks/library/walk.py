@@ -36,6 +36,7 @@ failed = ended(fail.enqueue())
 assert (failed.status, failed.task.queue_name) == ("FAILED", "slow-mail")
 assert failed.errors[0].exception_class is KeyError
 assert failed.errors[0].traceback.endswith("KeyError: 'no'\n")
+assert ended(count.enqueue("no release takes this")).errors[0].exception_class is TypeError
 
 tomorrow = timezone.now() + timedelta(days=1)
 later = count.get_result(count.using(run_after=tomorrow).enqueue().id)

@@ -508,6 +508,8 @@ class Attempt:
 
     async def _refusal(self, head: ResponseHead, exchange: Exchange) -> AttemptFailure:
         """The failure for a response that does not begin a conversation of the service protocol."""
+        if self.worker is not None and self._sender is not None:
+            self._sender.finish()  # The SDK ends its 404 only after the request has ended.
         body = b""
         while len(body) < BODY_SHOWN_MAX and (piece := await exchange.receive()):
             body += piece

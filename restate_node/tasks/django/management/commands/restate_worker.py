@@ -10,11 +10,11 @@ from typing import Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
-from restate_node.tasks.django.backend import served_backends
+from restate_node.tasks.django.backend import served_nodes
 
 PASSED_ON: Final = {
     "concurrency": "The most tasks that run at once.",
-    "stop-timeout": "How long running tasks may take after SIGTERM, such as 30s.",
+    "stop-timeout": "How long running tasks may take after SIGTERM, such as 10m. By default 25s.",
     "code-version": "Names the code, such as a commit.",
 }
 
@@ -25,14 +25,18 @@ class Command(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         for name, text in PASSED_ON.items():
             parser.add_argument(f"--{name}", help=text)
+        parser.add_argument(
+            "--no-job-log", action="store_true", help="Log no line at the end of each task."
+        )
 
     def handle(self, *args: object, **options: object) -> None:
-        nodes = {backend.checked_options.worker_flags() for backend in served_backends()}
+        nodes = served_nodes()
         if len(nodes) != 1:
             raise CommandError("TASKS needs a backend of restate-node, and all must name one node")
         given = {name: options[name.replace("-", "_")] for name in PASSED_ON}
         flags = [f"--{name.removeprefix('code-')}={one}" for name, one in given.items() if one]
-        flags += nodes.pop()
+        flags += nodes[0].worker_flags()
+        flags += ["--no-job-log"] if options["no_job_log"] else []
         program = [sys.executable, "-m", "restate_node", "worker"]
         paths = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
         sys.stdout.flush()

@@ -1,0 +1,61 @@
+"""A process that enqueues before any worker has run, and then becomes the worker."""
+
+import asyncio
+import logging
+import sys
+from contextlib import suppress
+from types import SimpleNamespace
+
+import django
+import pytest
+from django.conf import settings
+from django.db import connection
+from django.db.backends.signals import connection_created
+from django.test.utils import setup_test_environment, teardown_test_environment
+
+import restate_node
+from restate_node.embedding import ConfigurationError
+from restate_node.tasks import JobFailedError
+from tests.waiting import until
+
+django.setup()
+
+from django.contrib.auth.models import Group  # noqa: E402
+
+from restate_node.tasks.django.worker import app  # noqa: E402
+from tests.tasks.library import tasks  # noqa: E402
+
+
+def ended(result):
+    with suppress(JobFailedError):
+        tasks.jobs.job(result.id).result()
+    result.refresh()
+    return result
+
+
+logging.basicConfig(level=logging.INFO)
+with connection.schema_editor() as editor:
+    editor.create_model(Group)
+opened, reported = [], []
+connection_created.connect(lambda connection, **_: opened.append(connection), weak=False)
+sys.modules["sentry_sdk"] = SimpleNamespace(capture_exception=reported.append)
+
+setup_test_environment()
+with pytest.raises(ConfigurationError, match="has not opened a node"):
+    tasks.count_async.delay()
+teardown_test_environment()
+ours, failing, early = tasks.count_async.delay(), tasks.fail.enqueue(), tasks.count.enqueue()
+later_release = vars(tasks).pop("count")
+
+node = restate_node.embedded(app, f"{settings.HOME}/data").start()
+assert ours.result() == 0
+assert ended(failing).errors[0].exception_class is KeyError
+assert list(map(type, reported)) == [KeyError]
+asyncio.run(until(lambda: "count cannot be imported" in str(node.invocations())))
+tasks.count = later_release
+assert (ended(early).return_value, early.attempts) == (0, 1)
+assert [one.connection for one in opened] == [None, None]
+
+query = f"select job_name, journal_retention as kept from sys_invocation where id = '{failing.id}'"
+rows = node.admin("POST", "/query", {"query": query})["rows"]
+assert rows == [{"job_name": "tests.tasks.library.tasks.fail", "kept": "PT604800S"}], rows

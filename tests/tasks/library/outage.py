@@ -1,0 +1,28 @@
+"""Threads of a site open a node at the address in the argument, where none listens."""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import django
+from django.conf import settings
+
+from restate_node.application.connection.cluster_dialer import ClusterDialer
+from restate_node.embedding import NotSentError
+from restate_node.tasks.django.options import BackendOptions
+
+settings.TASKS["default"]["OPTIONS"] = {"connect": sys.argv[1], "request_timeout_s": 0.1}
+django.setup()
+
+from tests.tasks.library.tasks import count  # noqa: E402
+
+
+def errors_of(work):
+    with ThreadPoolExecutor(8) as threads:
+        errors = [one.exception() for one in [threads.submit(work) for _ in range(8)]]
+    assert all(isinstance(error, NotSentError) for error in errors), errors
+    return errors
+
+
+ClusterDialer.connect_timeout_s = 0.3
+assert len(set(errors_of(BackendOptions(connect=sys.argv[1]).open_node))) < 8
+assert all("request_timeout_s=0.1" in str(error) for error in errors_of(count.enqueue))

@@ -1,0 +1,243 @@
+"""Callers and workers are deployed in either order. Whole nodes, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from datetime import timedelta
+from functools import wraps
+
+import pytest
+import restate
+
+from restate_node import Tasks, current_job
+from restate_node.application.api.open_nodes import offered
+from restate_node.application.host.long_steps import LongSteps
+from restate_node.roles.admin.replay.invocation_reader import InvocationReader
+from restate_node.roles.http_ingress.submission import InvocationClient
+from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
+from tests.embedding.test_embedded_versions import use_embedded_sessions
+from tests.waiting import until
+from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
+
+pytestmark = pytest.mark.medium
+TWO_ATTEMPTS = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
+
+
+@pytest.fixture(params=["cluster", "directory"])
+def both_forms(request, monkeypatch) -> None:
+    if request.param == "directory":
+        use_embedded_sessions(monkeypatch)
+
+
+def with_caller(test):
+    """Run a test in a process that only calls. Its first arguments are the world and that node."""
+
+    @wraps(test)
+    def run_test(**arguments) -> None:
+        async def story(world: WorkerWorld) -> None:
+            await world.cluster()
+            caller = await world.connect(None)
+            with offered(caller.link, caller.node, "world"):
+                await asyncio.wait_for(caller.run(test(world, caller.node, **arguments)), 900)
+
+        job_log.warn_once.cache_clear()
+        node_calls._checked_scopes.clear()
+        run(story)
+
+    del run_test.__wrapped__
+    run_test.__signature__ = inspect.Signature([*inspect.signature(test).parameters.values()][2:])
+    return run_test
+
+
+def release(*functions, service="Jobs", limits=None, **options):
+    """The application, and its tasks. A name ends before its underscore."""
+    jobs = Tasks(service, **options)
+    names = [one.__name__.partition("_")[0] for one in functions]
+    return jobs, *(
+        jobs.task(name=n, **limits or {})(f) for n, f in zip(names, functions, strict=True)
+    )
+
+
+async def deploy(
+    world: WorkerWorld, old: WorkerProcess, jobs: Tasks, version: str
+) -> WorkerProcess:
+    await old.stop()
+    return await world.connect(jobs, version=version)
+
+
+async def mail(seconds: float = 0) -> int:
+    await asyncio.sleep(seconds)
+    return current_job().attempt
+
+
+async def mail_with_copy(seconds: float = 0, copy: str = "") -> int:
+    return await mail(seconds)
+
+
+async def invoice() -> int:
+    return await mail()
+
+
+@pytest.mark.usefixtures("both_forms")
+@with_caller
+async def test_the_caller_comes_first(world, node, caplog):
+    """Goal: jobs wait without using an attempt, can be cancelled, and start with their worker.
+    How: a new task and a new parameter, through a deploy that has neither.
+    """
+    old, _ = release(mail, invocation_retry_policy=TWO_ATTEMPTS)
+    new, changed, added = release(mail_with_copy, invoice)
+    worker = await world.connect(old)
+    jobs, unwanted = [[await changed.adelay(copy="a"), await added.adelay()] for _ in range(2)]
+    await asyncio.sleep(10)
+    worker = await deploy(world, worker, old, "v2")
+    await asyncio.sleep(30)
+    assert [await job.astatus() for job in jobs] == ["waiting"] * 2
+    assert caplog.text.count("no worker has the task Jobs/invoice") == 1
+    reasons = {one.handler: one.failure for one in await node.invocations()}
+    assert "Jobs/invoice" in reasons["invoice"] and "'copy'" in reasons["mail"]
+    for job in unwanted:
+        assert await job.acancel()
+        with pytest.raises(JobCancelledError):
+            await job.aresult(1)
+    await deploy(world, worker, new, "v3")
+    assert [await job.aresult(3) for job in jobs] == [1, 1]
+
+
+@pytest.mark.usefixtures("both_forms")
+@with_caller
+async def test_a_rollback_keeps_the_backlog(world, node):
+    """Goal: no job fails or is paused. How: remove a task under its jobs, and bring it back."""
+    (old, _), (new, _, added) = release(mail), release(mail, invoice)
+    await (await world.connect(new)).stop()
+    jobs = [await added.using(after_s=delay_s).adelay() for delay_s in (0, 0, 10)]
+    worker = await world.connect(old, version="v2")
+    await asyncio.sleep(20)
+    unwanted = jobs.pop(0)
+    assert await unwanted.acancel()
+    with pytest.raises(JobCancelledError):
+        await unwanted.aresult(1)
+    assert not await node.invocations(status="paused")
+    await deploy(world, worker, new, "v3")
+    assert [await job.aresult(5) for job in jobs] == [1, 1]
+
+
+@with_caller
+async def test_old_workers_beside_a_new_one(world, node):
+    """Goal: a job that overflows to old code comes back. How: the new worker has one slot."""
+    (old, _), (new, changed) = release(mail), release(mail_with_copy)
+    for _ in range(2):
+        await world.connect(old)
+    await world.connect(new, version="v2", slots=1)
+    jobs = [await changed.adelay(2, copy="a") for _ in range(6)]
+    assert [await job.aresult(20) for job in jobs] == [1] * 6
+
+
+@with_caller
+async def test_a_declined_job_frees_its_place(world, node):
+    """Goal: it does not block a task with `concurrency=1`. How: a job that fits follows it."""
+    limits = {"concurrency": 1}
+    (old, _), (new, changed) = release(mail, limits=limits), release(mail_with_copy, limits=limits)
+    worker = await world.connect(old)
+    declined = await changed.adelay(copy="a")
+    assert await (await changed.adelay()).aresult(3) == 1
+    await deploy(world, worker, new, "v2")
+    assert await declined.aresult(30) == 1
+
+
+@with_caller
+async def test_a_job_before_any_worker(world, node, monkeypatch):
+    """Goal: it has its declared retention, and reaches no handler that the ingress would refuse.
+    How: its service turns out to be public, private, or an object.
+    """
+    public, kept = release(invoice, idempotency_retention=timedelta(seconds=10))
+    private, hidden = release(invoice, service="Private", ingress_private=True)
+    keyed, (_, keyless) = restate.VirtualObject("Keyed"), release(invoice, service="Keyed")
+
+    @keyed.handler("invoice")
+    async def of_key(ctx) -> None: ...
+
+    job, *refused = [await task.adelay() for task in (kept, hidden, keyless)]
+    with pytest.raises(restate.HttpError, match="404"):
+        await node.request("POST", "/Jobs/invoice/send")
+    monkeypatch.setattr(InvocationClient, "has_early_sends", False)
+    with pytest.raises(restate.HttpError, match="404"):
+        await kept.adelay()
+    await world.connect(restate.app([public.service, private.service, keyed]))
+    assert await job.aresult(3) == 1
+    for one in refused:
+        with pytest.raises(JobFailedError, match="private, or with a key"):
+            await one.aresult(3)
+    await asyncio.sleep(20)
+    assert await job.astatus() is None
+
+
+@pytest.mark.parametrize("both_forms", ["directory"], indirect=True)
+@with_caller
+async def test_a_deploy_reads_no_waiting_job(world, node, both_forms, monkeypatch):
+    """Goal: its time does not grow with the backlog. How: count the rows that leaders list."""
+    jobs, task = release(mail)
+    await (await world.connect(jobs)).stop()
+    due, _ = [await task.using(after_s=delay_s).adelay() for delay_s in (0, 86400)]
+    pages, read = [], InvocationReader._rows
+
+    async def noting(reader, request):
+        pages.append(await read(reader, request))
+        return pages[-1]
+
+    monkeypatch.setattr(InvocationReader, "_rows", noting)
+    await world.connect(jobs, version="v2")
+    assert await due.aresult(1) == 1
+    assert pages and not any(page.rows for page in pages)
+
+
+@pytest.mark.parametrize("both_forms", ["directory"], indirect=True)
+@with_caller
+async def test_two_pools_through_a_rolling_deploy(world, node, both_forms):
+    """Goal: both get jobs. How: they share a module, and the one without changes restarts first."""
+    (light, quick), (heavy, slow) = release(mail), release(invoice, service="Video")
+
+    def start(jobs, version, **sources):
+        return world.connect(jobs, version=version, program="w", sources={"common": "1"} | sources)
+
+    old = [await start(light, "v1"), *[await start(heavy, "v1", video="1") for _ in range(2)]]
+    for worker, jobs in zip(old, (light, heavy, heavy), strict=True):
+        await worker.stop()
+        await start(jobs, "v2", **({"video": "2"} if jobs is heavy else {}))
+    assert [await (await task.adelay()).aresult(3) for task in (quick, slow)] == [1, 1]
+
+
+@pytest.mark.parametrize("retries", [0, 2])
+@with_caller
+async def test_a_timeout_uses_a_retry(world, node, retries):
+    """Goal: an async job does not start over without end. How: it outlasts each timeout."""
+    seen, second = [], timedelta(seconds=1)
+
+    async def export() -> None:
+        seen.append((current_job().attempt, current_job().is_last_attempt))
+        await asyncio.sleep(600)
+
+    timeouts = {"abort_timeout": second, "inactivity_timeout": second}
+    jobs, task = release(export, limits={"retries": retries}, **timeouts)
+    await world.connect(jobs)
+    with pytest.raises(JobFailedError, match="TimeoutError"):
+        await (await task.adelay()).aresult(60)
+    assert seen == [(number + 1, number == retries) for number in range(retries + 1)]
+
+
+@with_caller
+async def test_a_stop_waits_longer_for_jobs(world, node, monkeypatch, caplog):
+    """Goal: a job of 20 s ends, and a longer one is logged and keeps its attempt. How: stop."""
+    jobs, task = release(mail)
+    worker = await world.connect(jobs)
+    short, long = await task.adelay(20), await task.adelay(30)
+
+    async def have_started() -> bool:
+        return await long.astatus() == await short.astatus() == "started"
+
+    await until(have_started, 0.5)
+    monkeypatch.setattr(LongSteps, "job_timeout_s", 25.0)
+    await deploy(world, worker, jobs, "v1")
+    assert (await short.aresult(0), await long.aresult()) == (1, 1)
+    (line,) = [one for one in caplog.messages if "interrupts a job" in one]
+    assert f"{long.id} of Jobs/mail" in line
