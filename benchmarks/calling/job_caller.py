@@ -1,7 +1,4 @@
-"""Enqueues the jobs of `jobs`, and prints their figures: `job_caller MODULE COUNT`.
-
-Each job appends a byte to a file, so counting the finished jobs costs neither set-up a request.
-"""
+"""Enqueues the jobs of `jobs`, and prints their figures: `job_caller MODULE TASK COUNT`."""
 
 from __future__ import annotations
 
@@ -22,15 +19,17 @@ THREADS: Final = 8
 LATENCIES_MAX: Final = 200
 POLL_S: Final = 0.01
 WITHIN_S: Final = 600.0
+ROWS: Final = [{"id": at, "name": f"row {at}", "price": at / 4, "paid": True} for at in range(100)]
 
 
-def main(queue: Any, count: int) -> None:
+def main(queue: Any, name: str, count: int) -> None:
     done, end_s = Path(os.environ["JOBS_HOME"], "done"), perf_counter() + WITHIN_S
     servers: list[int] = queue.open_queue()
+    task, second = getattr(queue, name), ROWS if name == "rows" else len(ROWS)
 
     def latency_ms() -> float:
         began_s = perf_counter()
-        assert queue.result_of(queue.add.delay(1, 2)) == 3
+        assert queue.result_of(task.delay(1, second)) == 1 + len(ROWS)
         return (perf_counter() - began_s) * 1000
 
     def jobs_per_s(threads: int) -> float:
@@ -38,7 +37,7 @@ def main(queue: Any, count: int) -> None:
 
         def enqueue(first: int) -> None:
             for number in range(first, count, threads):
-                queue.add.delay(number, 1)
+                task.delay(number, second)
 
         with ThreadPoolExecutor(threads) as pool:
             list(pool.map(enqueue, range(threads)))
@@ -67,11 +66,11 @@ def _usage(servers: list[int]) -> tuple[float, float]:
     seconds = size_bytes = 0.0
     for process in started:
         with suppress(psutil.Error):
-            seconds += sum(process.cpu_times()[:2])
+            seconds += sum(process.cpu_times()[:4])
             memory = process.memory_full_info()
             size_bytes += getattr(memory, "pss", memory.uss)
     return seconds, size_bytes / 1e6
 
 
 if __name__ == "__main__":
-    main(import_module(sys.argv[1]), int(sys.argv[2]))
+    main(import_module(sys.argv[1]), sys.argv[2], int(sys.argv[3]))

@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections import defaultdict
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -25,7 +26,8 @@ from benchmarks.common import processes
 from benchmarks.common.markdown import figure, markdown_table, ratios
 from benchmarks.common.workplace import workplace
 
-JOBS: Final = 10_000
+JOBS: Final = 5000
+TASKS: Final = {"plain": "two numbers", "rows": "100 rows", "limited": "time limit"}
 OURS: Final = "Tasks on an embedded node"
 CELERY: Final = "Celery on Redis"
 COLUMNS: Final = {
@@ -46,16 +48,16 @@ def measure(jobs: int, rounds: int, *, keep: bool) -> Rounds:
     if shutil.which("redis-server") is None:
         raise WorldFailed("redis-server is not on the PATH: install Redis")
     found: Rounds = defaultdict(lambda: defaultdict(list))
-    for number in range(rounds):
+    for number, task in product(range(rounds), TASKS):
         for name in (OURS, CELERY)[:: -1 if number % 2 else 1]:
             with workplace("jobs", None, keep=keep) as home:
-                for column, value in _round(name, home, jobs).items():
-                    found[name][column].append(value)
-                    print(f"{name}: {COLUMNS[column]}: {figure(value)}", file=sys.stderr)
+                for column, value in _round(name, task, home, jobs).items():
+                    found[f"{name}: {task}"][column].append(value)
+                    print(f"{name}: {task}: {COLUMNS[column]}: {figure(value)}", file=sys.stderr)
     return found
 
 
-def _round(name: str, home: Path, jobs: int) -> dict[str, float]:
+def _round(name: str, task: str, home: Path, jobs: int) -> dict[str, float]:
     module, log = MODULES[name], home / "log"
     os.environ["JOBS_HOME"] = str(home)
     if name == OURS:
@@ -76,7 +78,7 @@ def _round(name: str, home: Path, jobs: int) -> dict[str, float]:
     with ExitStack() as stack:
         for command in commands:
             stack.callback(processes.stop, [processes.start_program(command, log)])
-        caller = [sys.executable, "-m", "benchmarks.calling.job_caller", module, str(jobs)]
+        caller = [sys.executable, "-m", "benchmarks.calling.job_caller", module, task, str(jobs)]
         done = subprocess.run(caller, capture_output=True, text=True)
         if done.returncode:
             raise WorldFailed(f"{name}: {done.stderr.strip().rpartition(chr(10))[2]}")
@@ -88,9 +90,12 @@ def _round(name: str, home: Path, jobs: int) -> dict[str, float]:
 
 def as_markdown(found: Rounds) -> str:
     """Medians, and then the ratios of each round."""
-    rows = [
-        {"set-up": name} | {title: figure(median(values[key])) for key, title in COLUMNS.items()}
-        for name, values in found.items()
-    ]
-    cells = {title: ratios(found[OURS][key], found[CELERY][key]) for key, title in COLUMNS.items()}
-    return markdown_table([*rows, {"set-up": "Tasks / Celery"} | cells])
+    rows: list[dict[str, str]] = []
+    for task, job in TASKS.items():
+        ours, theirs = found[f"{OURS}: {task}"], found[f"{CELERY}: {task}"]
+        for name, values in ((OURS, ours), (CELERY, theirs)):
+            cells = {title: figure(median(values[key])) for key, title in COLUMNS.items()}
+            rows.append({"job": job, "set-up": name} | cells)
+        cells = {title: ratios(ours[key], theirs[key]) for key, title in COLUMNS.items()}
+        rows.append({"job": job, "set-up": "Tasks / Celery"} | cells)
+    return markdown_table(rows)

@@ -1,22 +1,20 @@
-"""The job of `jobs`, on Celery."""
+"""The jobs of `jobs`, on Celery."""
 
 import os
 from importlib import import_module
 from time import sleep
 from typing import Any
 
-HOME = os.environ["JOBS_HOME"]
+from benchmarks.calling import job_bodies
+
+HOME = job_bodies.HOME
 START_POLLS_MAX = 1200
 celery = import_module("celery")  # comes with the extra, which type checks do not have
 app = celery.Celery(broker=f"redis+socket://{HOME}/redis", backend=f"redis+socket://{HOME}/redis")
 app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
-
-
-@app.task
-def add(first: int, second: int) -> int:
-    with open(f"{HOME}/done", "ab") as done:
-        done.write(b".")
-    return first + second
+plain = app.task(name="plain")(job_bodies.add)
+rows = app.task(name="rows")(job_bodies.count_rows)
+limited = app.task(name="limited", time_limit=60)(job_bodies.add)
 
 
 def open_queue() -> list[int]:

@@ -1,21 +1,21 @@
-"""The job of `jobs`, on `Tasks`."""
+"""The jobs of `jobs`, on `Tasks`."""
 
-import os
 from time import sleep
 
 import restate_node
+from benchmarks.calling import job_bodies
 from restate_node.tasks import Job
 
-HOME = os.environ["JOBS_HOME"]
+HOME = job_bodies.HOME
 START_POLLS_MAX = 1200
 jobs = restate_node.Tasks("Jobs")
+plain = jobs.task(job_bodies.add)
+rows = jobs.task(job_bodies.count_rows)
 
 
-@jobs.task
-def add(first: int, second: int) -> int:
-    with open(f"{HOME}/done", "ab") as done:
-        done.write(b".")
-    return first + second
+@jobs.task(time_limit_s=60, reuse_process=True)
+def limited(first: int, second: int) -> int:
+    return job_bodies.add(first, second)
 
 
 def open_queue() -> list[int]:

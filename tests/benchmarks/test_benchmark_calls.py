@@ -119,7 +119,15 @@ def test_jobs() -> None:
     command += ["--rounds", "1", "--jobs", "20"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    assert "| Tasks / Celery |" in done.stdout
+    assert done.stdout.count("| Tasks / Celery |") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_job_backlog() -> None:
+    """Goal: the job of each deploy runs. How: one round, behind twenty jobs."""
+    command = [sys.executable, "-m", "benchmarks.job_backlog", "--rounds", "1", "--jobs", "20"]
+    assert "| 20 |" in subprocess.check_output(command, text=True, timeout=600)
 
 
 @pytest.mark.slow
