@@ -19,18 +19,18 @@ from typing import Final, NamedTuple, cast
 import restate
 
 from restate_node.tasks.records import CurrentJob, JobAttempt, TaskName
-from restate_node.tasks.signature import Signature
+from restate_node.tasks.values import Signature
 
 CHECKED_ON_LOOP_BYTES_MAX: Final = 64 * 1024
 
 
-class _Running(NamedTuple):
+class RunningJob(NamedTuple):
     attempt: JobAttempt
     sends: dict[str, Iterator[int]]
     """Counts the children of this attempt, by their digests."""
 
 
-_RUNNING: Final = ContextVar[_Running | None]("job", default=None)
+_RUNNING: Final = ContextVar[RunningJob | None]("job", default=None)
 
 
 def current_job() -> CurrentJob | None:
@@ -103,7 +103,7 @@ class TaskFunction:
             decoded = self.signature.decode(attempt.arguments)
         except TypeError as error:
             raise restate.TerminalError(str(error), 400) from None
-        token = _RUNNING.set(_Running(attempt, {}))
+        token = _RUNNING.set(RunningJob(attempt, {}))
         try:
             yield decoded
         except SystemExit as error:  # In an async step, it would repeat the job without end.

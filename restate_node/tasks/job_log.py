@@ -37,8 +37,15 @@ def logging_end(attempt: JobAttempt) -> Generator[None]:
         if restate_node.should_stop():
             verb, reason = "was cancelled", ""
         job, took_s = attempt.job, time.monotonic() - began_s
-        line = "%s %s %s (attempt %d, %.3f s)%s"
-        logger.info(line, attempt.name, job.id, verb, job.attempt, took_s, reason)
+        logger.info(
+            "%s %s %s (attempt %d, %.3f s)%s",
+            attempt.name,
+            job.id,
+            verb,
+            job.attempt,
+            took_s,
+            reason,
+        )
 
 
 @lru_cache(WARNINGS_REMEMBERED_MAX)

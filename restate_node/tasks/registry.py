@@ -14,7 +14,6 @@ from restate_node.tasks.job import Job
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import TaskName
 from restate_node.tasks.service import TaskService
-from restate_node.tasks.signature import untyped_result
 from restate_node.tasks.task import (
     Arguments,
     EagerMode,
@@ -22,6 +21,7 @@ from restate_node.tasks.task import (
     Task,
     TaskDecorator,
 )
+from restate_node.tasks.values import untyped_result
 
 
 class Tasks:

@@ -17,8 +17,8 @@ from django.utils.functional import lazystr
 
 from restate_node import Tasks
 from restate_node.embedding import ConfigurationError
-from restate_node.tasks.signature import Signature
-from restate_node.tasks.values import ARGUMENTS_BYTES_MAX, TAG
+from restate_node.tasks.converters import TAG
+from restate_node.tasks.values import ARGUMENTS_BYTES_MAX, Signature
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

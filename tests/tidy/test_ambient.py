@@ -55,6 +55,7 @@ AMBIENT = re.compile(
 AMBIENT_EXCEPTIONS = {
     "restate_node/application/api/open_nodes.py": "the clock of a user's program",
     "restate_node/tasks/job.py": "it times a wait, without a loop",
+    "restate_node/ctl/settings.py": "it waits for a socket, before the loop runs",
     "restate_node/tasks/job_log.py": "it times a job, also in a thread",
     "restate_node/application/api/worker_cli.py": "its last deadline must not need the loop",
     "restate_node/tasks/job_process.py": "it times a process, without a loop",
@@ -83,7 +84,7 @@ AMBIENT_EXCEPTIONS = {
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
-    "restate_node/tasks/django/options.py": "any thread of a site may open the node",
+    "restate_node/tasks/node_access.py": "any thread of a site may open the node",
     "restate_node/tasks/guard.py": "a program of its own, which must notice its parent's end",
     "restate_node/tasks/process_main.py": "the threads of a job share one socket",
     "restate_node/tasks/job_process.py": "it starts the process of a job",

@@ -20,7 +20,7 @@ NEEDED = [
     Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"] + EXTRAS["clouds"]
 ]
 LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
-OF_THE_USER = {"pytest", "django"}
+OF_THE_USER = {"pytest", "django", "django_tasks"}
 """Only pytest and Django load their plugins."""
 
 

@@ -121,17 +121,15 @@ def _block(given: argparse.Namespace) -> Embedding:
         raise
     if python_sdk.lacks_services(application):
         raise ConfigurationError(f"{target} has no services: give them to restate.app([…])")
-    given.job_timeout = 0.0
-    if given.stop_timeout is None:
-        given.stop_timeout = STOP_TIMEOUT_S
-        given.job_timeout = JOB_TIMEOUT_S if task_paths(application) else 0.0
+    if given.stop_timeout is None and task_paths(application):
+        LongSteps.job_timeout_s = JOB_TIMEOUT_S
     # This program has nothing else to do than to wait for its node.
     ClusterDialer.connect_timeout_s = math.inf
     LongSteps.remedy = "--stop-timeout sets how long a step may go on"
     arguments: dict[str, Any] = {
         "version": given.version,
         "concurrency": given.concurrency,
-        "stop_timeout_s": given.stop_timeout,
+        "stop_timeout_s": _stop_timeout_s(given),
         "cancel_timeout_s": given.cancel_timeout,
     }
     if given.data_dir is not None:
@@ -147,14 +145,18 @@ def _block(given: argparse.Namespace) -> Embedding:
     )
 
 
+def _stop_timeout_s(given: argparse.Namespace) -> float:
+    return STOP_TIMEOUT_S if given.stop_timeout is None else given.stop_timeout
+
+
 async def _serve(block: Embedding, given: argparse.Namespace) -> None:
-    _stop_at_signals(given.stop_timeout, given.job_timeout)
+    _stop_at_signals(_stop_timeout_s(given))
     async with block:
         logger.info("serving %s", given.application)
         await asyncio.Event().wait()
 
 
-def _stop_at_signals(timeout_s: float, job_timeout_s: float) -> None:
+def _stop_at_signals(timeout_s: float) -> None:
     """Cancel the calling task. A step in a thread cannot be cancelled, so the process ends after
     the timeouts in any case, and at a second signal. Ctrl-C gives jobs no longer than other steps.
     """
@@ -165,7 +167,8 @@ def _stop_at_signals(timeout_s: float, job_timeout_s: float) -> None:
     def stop(number: int, _: object) -> None:
         if deadline.is_alive():
             os._exit(128 + number)
-        LongSteps.job_timeout_s = job_timeout_s if number == signal.SIGTERM else 0.0
+        if number == signal.SIGINT:
+            LongSteps.job_timeout_s = 0.0
         deadline.start()
         if not task.done():
             task.get_loop().call_soon_threadsafe(task.cancel)

@@ -27,8 +27,8 @@ class LongSteps:
 
     remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
     job_timeout_s: ClassVar[float] = 0.0
-    """The stop timeout of jobs, if that is longer. `restate-node worker` sets it at SIGTERM, and it
-    is 0 again once no job needs it.
+    """The stop timeout of jobs, if that is longer. Only `restate-node worker` sets it. During the
+    stop, it returns to 0 once no job needs it.
     """
 
     @classmethod

@@ -2,11 +2,13 @@
 
 # pyright: reportMissingTypeStubs=false
 
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 
 __all__ = ["BaseTaskBackend", "base", "exceptions", "normalize_json", "signals", "task_backends"]
 
@@ -15,8 +17,9 @@ if TYPE_CHECKING:
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.utils import normalize_json
 else:
-    # With Django 6, an application may still use the earlier package.
-    _uses_package = "django_tasks" in settings.INSTALLED_APPS or not find_spec("django.tasks")
+    _uses_package = not find_spec("django.tasks")
+    with suppress(ImproperlyConfigured):  # With Django 6, a site may still use the earlier package.
+        _uses_package |= "django_tasks" in settings.INSTALLED_APPS
     _name = "django_tasks" if _uses_package else "django.tasks"
     task_backends = import_module(_name).task_backends
     base = import_module(f"{_name}.base")

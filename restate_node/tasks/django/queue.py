@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from restate_node.tasks.django.records import TaskCall
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.records import JobAttempt
-from restate_node.tasks.signature import signature_of
+from restate_node.tasks.values import signature_of
 
 if TYPE_CHECKING:
     from restate_node.tasks.django.records import DjangoTask

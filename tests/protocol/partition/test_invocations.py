@@ -63,14 +63,17 @@ def operate(
 # ---------------------------------------------------------------- begin and end
 
 
+def run_of(book: Ledger, call, run: int) -> RunInvocation:
+    target = book.record(call).target
+    return RunInvocation(call, run, target.service, target.handler)
+
+
 def test_a_call_runs_and_ends() -> None:
     """Goal: the simplest invocation ends. How: submit, report Output and End in one record."""
     book = Ledger()
     call = book.call(sdk.service(), b"hello")
     assert book.of(InvocationAccepted) == [InvocationAccepted(call, 1, True, None)]
-    assert book.of(RunInvocation) == [
-        RunInvocation(call, 1, book.record(call).target.service, book.record(call).target.handler)
-    ]
+    assert book.of(RunInvocation) == [run_of(book, call, 1)]
     assert list(running(book.rows)) == [call]
 
     book.finish(call, b"hi")
@@ -141,9 +144,7 @@ def test_scheduled_calls_begin_when_their_timer_fires() -> None:
     book.now_ms += 500
     assert book.fire_due() == 1
     book.write(7, wal.FireTimer(timer.key))
-    assert book.of(RunInvocation) == [
-        RunInvocation(call, 1, book.record(call).target.service, book.record(call).target.handler)
-    ]
+    assert book.of(RunInvocation) == [run_of(book, call, 1)]
 
 
 # ---------------------------------------------------------------- objects
@@ -234,9 +235,7 @@ def test_suspending_for_what_is_there_already_goes_on() -> None:
     book.fire_due()
     book.report(call, end=Suspended(AwaitPoint((1,))))
     assert book.stage(call) is Stage.INVOKED
-    assert book.of(RunInvocation)[-1] == RunInvocation(
-        call, 2, book.record(call).target.service, book.record(call).target.handler
-    )
+    assert book.of(RunInvocation)[-1] == run_of(book, call, 2)
 
 
 def test_other_news_does_not_wake() -> None:
@@ -408,12 +407,7 @@ def test_cancel_lets_a_paused_one_run(is_command: bool) -> None:
     else:
         book.write(7, wal.Notify(call, journal_codec.signal(CANCEL, None)))
     assert book.stage(call) is Stage.INVOKED
-    assert book.of(RunInvocation)[-1] == RunInvocation(
-        call,
-        book.record(call).run,
-        book.record(call).target.service,
-        book.record(call).target.handler,
-    )
+    assert book.of(RunInvocation)[-1] == run_of(book, call, book.record(call).run)
     assert book.kinds(call)[-1] is MessageType.SIGNAL_NOTIFICATION
 
 

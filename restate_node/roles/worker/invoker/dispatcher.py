@@ -93,7 +93,7 @@ class Dispatcher:
             holder=holder,
             is_suspect=suspicion > 0,
             has_waited=has_waited,
-            is_resumed=record.commands > 1,
+            is_resumed=record.entries > 1,
             is_cancelled=not needs_thread and self._leases.is_cancelled(self._invocation),
         )
         return destination

@@ -136,7 +136,7 @@ class InvocationRun:
     """Whether its last trouble was an interruption, such as the loss of a relay."""
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
-    _release_waits = 0
+    _job_waits = 0
     waits_for_release = False
     """It is a job that no worker can run yet."""
     is_inherited = False
@@ -214,8 +214,7 @@ class InvocationRun:
         except StaleRunError:
             return
         finally:
-            has_failed = self.retry_count or self._release_waits
-            if has_failed and type(self.machine.end) is not BackingOff:
+            if (self.retry_count or self._job_waits) and type(self.machine.end) is not BackingOff:
                 self._context.services.failing.forget(self.invocation)
 
     # ------------------------------------------------------------ what the log says
@@ -357,7 +356,7 @@ class InvocationRun:
             if is_single and self._has_lost_step(leases, record.target.service):
                 return unseen_crash(self._suspicion)
             destination = chosen
-        dispatch = leases.resumed_dispatch if record.commands > 1 else leases.dispatch
+        dispatch = leases.resumed_dispatch if record.entries > 1 else leases.dispatch
         result = await self._drive(record, destination, dispatch)
         if not isinstance(result, ServiceError):
             return result
@@ -451,7 +450,7 @@ class InvocationRun:
         """See `Run`."""
         services = self._context.services
         redirect = None
-        may_overflow = destination.may_overflow and not (self._suspicion or self._release_waits)
+        may_overflow = destination.may_overflow and not (self._suspicion or self._job_waits)
         if may_overflow and self.attempt and self._target:
             redirect = partial(self.attempt.redirect, self._target, head)
         if self._dispatcher is not None:
@@ -525,11 +524,11 @@ class InvocationRun:
     async def _wait_for_release(self, failure: AttemptFailure) -> bool:
         """False unless this is a job that needs other code. Such a failure is not counted."""
         context, record = self._context, self._journal.read_record()
-        wait = job_gate.release_wait(self.invocation, record, failure, self._release_waits, context)
+        wait = job_gate.release_wait(self.invocation, record, failure, self._job_waits, context)
         if isinstance(wait, Failure):
             self._note((), Failed(wait))
         elif wait is not None:
-            self._release_waits += 1
+            self._job_waits += 1
             self._show_failing(record.target, wait.reason, wait.pause_ms)
             self.machine.failed(wait.reason)
             self.waits_for_release = True

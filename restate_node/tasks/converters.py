@@ -1,0 +1,466 @@
+"""Converts values to and from JSON. The annotations restore the types that JSON lacks.
+
+    annotation ─ `converter`, once ─▶ a function ─ for each value ─▶ JSON, or the value again
+
+The same rules serve both directions, so a caller refuses each value that a worker would. Where no
+annotation names a type, a tag does: `{"$job-type": ["UUID", "0000…"]}`. Plain JSON gets no tag.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+import sys
+import typing
+from base64 import b64decode, b64encode
+from collections import abc
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cache, partial
+from importlib import import_module
+from itertools import repeat
+from pathlib import Path
+from types import NoneType, UnionType
+from typing import Any, Final, Literal, TypeAlias, TypeGuard, Union, get_args, get_origin
+from uuid import UUID
+
+Converter: TypeAlias = Callable[[Any], object]
+"""Converts the values of one annotation, in one direction. Raises MismatchError."""
+
+_SCALARS: Final[dict[type, tuple[Converter, Converter]]] = {
+    UUID: (str, UUID),
+    Decimal: (str, lambda given: Decimal(str(given))),
+    Path: (str, Path),
+    datetime: (datetime.isoformat, datetime.fromisoformat),
+    date: (date.isoformat, date.fromisoformat),
+    time: (time.isoformat, time.fromisoformat),
+    timedelta: (timedelta.total_seconds, lambda given: timedelta(seconds=given)),
+}
+"""To JSON, and back."""
+TAG: Final = "$job-type"
+_TAGGED: Final[dict[type, tuple[Converter, Converter]]] = {
+    **_SCALARS,
+    bytes: (lambda value: b64encode(value).decode(), b64decode),
+    float: (float.__repr__, float),
+}
+_UNTAGGERS: Final[dict[object, Converter]] = {
+    **{kind.__name__: restore for kind, (_, restore) in _TAGGED.items()},
+    "dict": lambda pairs: {decode_untyped(key): decode_untyped(value) for key, value in pairs},
+}
+_ATOMS: Final = frozenset[type]((str, int, bool, NoneType))
+"""JSON has each value of these types."""
+_PREFERRED: Final = list[object]((str, int, float))
+_SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
+_LISTS: Final = (list, tuple, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
+_MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
+
+
+class MismatchError(TypeError):
+    """A value does not fit its annotation. The text continues the name of that value."""
+
+    def __init__(self, predicate: str) -> None:
+        super().__init__(f" {predicate}")
+
+    def within(self, place: str) -> MismatchError:
+        """This error, for the container that has the value at a place such as `[3]`."""
+        self.args = (f"{place}{self}",)
+        return self
+
+
+class UnsupportedTypeError(MismatchError):
+    """No value of this annotation can travel, as with a session of a database."""
+
+
+def converter(hint: object, *, encodes: bool) -> Converter:
+    """The converter for an annotation: to JSON if it `encodes`, and otherwise from JSON."""
+    hint = getattr(hint, "__supertype__", None) or hint
+    if hasattr(hint, "__value__"):  # An alias may refer to itself, so it is resolved when needed.
+        resolved = cache(partial(converter, getattr(hint, "__value__", None), encodes=encodes))
+        return lambda value: resolved()(value)
+    kind: object = get_origin(hint) or hint
+    if kind is Union or kind is UnionType:
+        return _union(get_args(hint), encodes)
+    if kind is Literal:
+        return _literal(hint, encodes)
+    if not isinstance(kind, type) or kind in (Any, object) or vars(kind).get("_is_protocol"):
+        return _untyped(encodes)
+    if kind in _LISTS or kind in _SETS:
+        return _collection(hint, kind, encodes)
+    if kind in _MAPPINGS:
+        return _mapping(hint, encodes)
+    if kind in _ATOMS or kind in (float, bytes):
+        return _atom(kind, encodes)
+    return _instance(kind, encodes)
+
+
+# ---------------------------------------------------------------- without an annotation
+
+
+def encode_untyped(value: object) -> object:
+    """The JSON of a value without an annotation. Raises MismatchError."""
+    if type(value) in _ATOMS:
+        return value
+    if _is_sequence(value):
+        return _items(value, repeat(encode_untyped))
+    if isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
+        return value
+    if _is_mapping(value):
+        return _encoded_dict(value)
+    if _is_lazy_text(value):
+        return str(value)
+    for kind, (encode, _) in _TAGGED.items():
+        if isinstance(value, kind):
+            return {TAG: [kind.__name__, encode(value)]}
+    raise MismatchError(
+        f"is a {_type_of(value)}, which JSON lacks: annotate it, or pass its id or text"
+    )
+
+
+def decode_untyped(given: object) -> object:
+    """Undo `encode_untyped`. Raises MismatchError."""
+    if type(given) in _ATOMS:
+        return given
+    if _is_sequence(given):
+        return [decode_untyped(item) for item in given]
+    if not _is_mapping(given):
+        return given
+    if (tagged := _tag_of(given)) is None:
+        return {key: decode_untyped(value) for key, value in given.items()}
+    try:
+        name, content = tagged
+        return _UNTAGGERS[name](content)
+    except (LookupError, TypeError, ValueError, ArithmeticError):
+        raise MismatchError(f"has a {TAG} that cannot be read") from None
+
+
+def _untyped(encodes: bool) -> Converter:
+    return encode_untyped if encodes else decode_untyped
+
+
+def _encoded_dict(value: Mapping[object, object]) -> object:
+    """JSON has only text as keys. Any other dictionary, and one that looks tagged, has pairs."""
+    entries = _entries(value, _scalar_key, encode_untyped)
+    if _tag_of(entries) is None and all(isinstance(key, str) for key in entries):
+        return entries
+    return {TAG: ["dict", [[encode_untyped(key), item] for key, item in entries.items()]]}
+
+
+def _scalar_key(key: object) -> object:
+    if _is_sequence(key):
+        raise MismatchError("would arrive as a list: use text")
+    return key
+
+
+def _tag_of(given: object) -> Sequence[object] | None:
+    """The name and the content of a tagged value."""
+    content = given.get(TAG) if _is_mapping(given) and len(given) == 1 else None
+    return content if _is_sequence(content) else None
+
+
+# ---------------------------------------------------------------- classes
+
+
+def _atom(kind: type[object], encodes: bool) -> Converter:
+    accepted = (int, float) if kind is float else kind
+
+    def convert(value: object) -> object:
+        plain = value if encodes else decode_untyped(value)
+        if not (isinstance(plain, accepted) or (kind is str and _is_lazy_text(plain))):
+            raise _contradiction(plain, kind)
+        return encode_untyped(plain) if encodes else plain
+
+    return convert
+
+
+def _instance(kind: type[object], encodes: bool) -> Converter:
+    """Turns the errors of the class's own code into mismatches."""
+    convert = _converter_of_class(kind, encodes)
+    if convert is None:
+        return partial(_refuse, kind)
+    checks_class = encodes and not (typing.is_typeddict(kind) or _is_pydantic_type(kind))
+
+    def checked(value: object) -> object:
+        if checks_class and not _is_instance(value, kind):
+            raise _contradiction(value, kind)
+        if not encodes and _tag_of(value) and _is_instance(sent := decode_untyped(value), kind):
+            return sent  # The release of its caller had no annotation yet.
+        try:
+            return convert(value)
+        except MismatchError:
+            raise
+        except (TypeError, ValueError, ArithmeticError, AttributeError) as error:
+            raise MismatchError(f"is no {kind.__name__}: {error}") from None
+
+    return checked
+
+
+def _converter_of_class(kind: type[object], encodes: bool) -> Converter | None:
+    if _is_pydantic_type(kind):
+        return _pydantic_type(kind, encodes)
+    if kind in _SCALARS:
+        return _SCALARS[kind][0 if encodes else 1]
+    if typing.is_typeddict(kind):
+        return partial(_typed_dict, kind, encodes)
+    if issubclass(kind, Enum):
+        return partial(_enum_member, kind, encodes)
+    if restore := getattr(kind, "model_validate_json", None):
+        return _encoded_model if encodes else lambda given: restore(json.dumps(given))
+    if (names := _field_names(kind)) is None:
+        return None
+    if encodes:
+        return lambda value: _fields({name: getattr(value, name) for name in names}, kind, encodes)
+    return lambda given: kind(**_fields(given, kind, encodes))
+
+
+def _refuse(kind: type[object], _value: object) -> object:
+    raise UnsupportedTypeError(
+        f"is annotated as a {kind.__name__}, which JSON lacks: pass its id or text"
+    )
+
+
+def _enum_member(kind: type[Enum], encodes: bool, value: object) -> object:
+    return encode_untyped(kind(value).value) if encodes else kind(decode_untyped(value))
+
+
+def _is_pydantic_type(kind: type[object]) -> bool:
+    """Such as `EmailStr`, whose values need not be its instances."""
+    is_pydantic = kind.__module__.startswith(("pydantic.", "pydantic_extra_types."))
+    is_model = hasattr(kind, "model_validate_json")
+    return is_pydantic and hasattr(kind, "__get_pydantic_core_schema__") and not is_model
+
+
+def _pydantic_type(kind: type[object], encodes: bool) -> Converter:
+    adapter = import_module("pydantic").TypeAdapter(kind)
+
+    def decode(given: object) -> object:
+        restored = adapter.validate_json(json.dumps(given))
+        return given if type(restored) is str else restored  # A direct call normalizes no text.
+
+    def encode(value: object) -> object:
+        if decode(given := adapter.dump_python(value, mode="json", warnings=False)) != value:
+            raise ValueError("its JSON does not restore it")
+        return given
+
+    return encode if encodes else decode
+
+
+def _is_instance(value: object, kind: type[object]) -> bool:
+    """A subclass would arrive without its further fields, and a datetime without its time."""
+    is_exact = kind is date or kind not in _SCALARS
+    return type(value) is kind if is_exact else isinstance(value, kind)
+
+
+def _encoded_model(model: Any) -> object:
+    text = model.model_dump_json(by_alias=True, round_trip=True)
+    if model.model_validate_json(text) != model:
+        raise ValueError("its JSON does not restore it, as with a SecretStr")
+    return json.loads(text)
+
+
+def _typed_dict(kind: type[object], encodes: bool, value: Mapping[str, object]) -> object:
+    if missing := vars(kind)["__required_keys__"] - value.keys():
+        raise ValueError(f"it lacks {min(missing)!r}")
+    return _fields(value, kind, encodes)
+
+
+def _field_names(kind: type[object]) -> Sequence[str] | None:
+    """The arguments that build a dataclass or a named tuple. None for any other class."""
+    names = getattr(kind, "_fields", None)
+    if dataclasses.is_dataclass(kind):
+        names = [field.name for field in dataclasses.fields(kind) if field.init]
+    return names
+
+
+def _fields(values: Mapping[str, object], kind: type[object], encodes: bool) -> dict[str, object]:
+    converters, fields = _field_converters(kind, encodes), dict[str, object]()
+    for name, value in values.items():
+        try:
+            fields[name] = converters.get(name, _untyped(encodes))(value)
+        except MismatchError as error:
+            raise error.within(f".{name}") from None
+    return fields
+
+
+@cache
+def _field_converters(kind: type[object], encodes: bool) -> dict[str, Converter]:
+    """Built for the first value of a record, because its fields may refer to its own class."""
+    try:
+        hints = typing.get_type_hints(kind)
+    except NameError:
+        return {}
+    return {name: converter(hint, encodes=encodes) for name, hint in hints.items()}
+
+
+# ---------------------------------------------------------------- containers
+
+
+def _collection(hint: object, kind: type, encodes: bool) -> Converter:
+    inner = get_args(hint)
+    converters = [converter(one, encodes=encodes) for one in inner or (object,)]
+    has_fixed_length = kind is tuple and bool(inner) and inner[-1] is not ...
+    builders: dict[object, Converter] = {tuple: tuple[object, ...], frozenset: frozenset[object]}
+    build = builders.get(kind, set[object] if kind in _SETS else list[object])
+
+    def convert(value: object) -> object:
+        if not (_is_sequence(value) or _is_set(value)):
+            raise _misfit(value, hint)
+        if has_fixed_length and len(value) != len(inner):
+            raise MismatchError(f"has {len(value)} items, and not {len(inner)}")
+        items = _items(value, converters if has_fixed_length else repeat(converters[0]))
+        if not encodes:
+            return build(items)
+        # The order of a set differs between processes, but a child's key must not.
+        return sorted(items, key=json.dumps) if _is_set(value) else items
+
+    return convert
+
+
+def _items(values: Iterable[object], converters: Iterable[Converter]) -> list[object]:
+    items: list[object] = []
+    try:
+        for value, convert in zip(values, converters, strict=False):
+            items.append(convert(value))
+    except MismatchError as error:
+        raise error.within(f"[{len(items)}]") from None
+    return items
+
+
+def _mapping(hint: object, encodes: bool) -> Converter:
+    of_keys, of_values = get_args(hint) or (object, object)
+    convert_key, convert_value = (converter(one, encodes=encodes) for one in (of_keys, of_values))
+    is_untyped = convert_key is convert_value is _untyped(encodes)
+    if isinstance(of_keys, type) and issubclass(of_keys, int):
+        convert_key = partial(_number_key, convert_key, encodes)
+    elif encodes:
+        convert_key = partial(_text_key, convert_key)
+
+    def convert(value: object) -> object:
+        if not _is_mapping(value):
+            raise _misfit(value, hint)
+        if not is_untyped:
+            return _entries(value, convert_key, convert_value)
+        if not _is_mapping(result := convert_value(value)):
+            raise _misfit(result, hint)
+        return result
+
+    return convert
+
+
+def _text_key(convert: Converter, key: object) -> str:
+    if not isinstance(name := convert(key), str):
+        raise MismatchError("is no text: use text, or dict[int, …]")
+    return name
+
+
+def _number_key(convert: Converter, encodes: bool, key: object) -> object:
+    """The keys of JSON are text."""
+    if encodes:
+        return json.dumps(convert(key))
+    with suppress(ValueError):
+        key = json.loads(str(key))
+    return convert(key)
+
+
+def _entries(
+    values: Mapping[object, object], convert_key: Converter, convert_value: Converter
+) -> dict[object, object]:
+    entries: dict[object, object] = {}
+    for key, value in values.items():
+        try:
+            name = convert_key(key)
+        except MismatchError as error:
+            raise error.within(f", the key {key!r},") from None
+        try:
+            entries[name] = convert_value(value)
+        except MismatchError as error:
+            raise error.within(f"[{key!r}]") from None
+    return entries
+
+
+# ---------------------------------------------------------------- alternatives
+
+
+def _union(hints: Sequence[object], encodes: bool) -> Converter:
+    """Uses the first alternative that fits. Text and numbers stay so, if that is an alternative."""
+    ordered = sorted(hints, key=lambda hint: hint not in _PREFERRED)
+    converters = [converter(hint, encodes=encodes) for hint in ordered]
+    decode = _union(hints, encodes=False) if encodes else None
+
+    def convert(value: object) -> object:
+        errors: list[MismatchError] = []
+        for alternative in converters:
+            try:
+                result = alternative(value)
+            except MismatchError as error:
+                errors.append(error)
+                continue
+            if decode is not None and not isinstance(value, str | int | float | None):
+                _check_arrival(value, decode(result))
+            return result
+        raise next((one for one in errors if "NoneType" not in str(one)), errors[0])
+
+    return convert
+
+
+def _check_arrival(sent: object, arrived: object) -> None:
+    """Raise MismatchError if the JSON of a union's value fits an earlier alternative, too."""
+    kind = type(arrived)
+    if _is_mapping(arrived) and _is_mapping(sent):
+        pairs = zip(sent.values(), arrived.values(), strict=False)
+    elif kind in (list, tuple) and _is_sequence(arrived) and _is_sequence(sent):
+        pairs = zip(sent, arrived, strict=False)
+    elif isinstance(arrived, str) or isinstance(sent, arrived.__class__):
+        return
+    else:
+        raise MismatchError(f"would arrive as a {_type_of(arrived)}: annotate one type")
+    for one, other in pairs:
+        _check_arrival(one, other)
+
+
+def _literal(hint: object, encodes: bool) -> Converter:
+    allowed: tuple[object, ...] = get_args(hint)
+    convert_any = _union([type(one) for one in allowed], encodes)
+
+    def convert(value: object) -> object:
+        result = convert_any(value)
+        if (value if encodes else result) not in allowed:
+            raise _misfit(value, hint)
+        return result
+
+    return convert
+
+
+# ---------------------------------------------------------------- kinds of values
+
+
+def _is_sequence(value: object) -> TypeGuard[Sequence[object]]:
+    return isinstance(value, (list, tuple))
+
+
+def _is_set(value: object) -> TypeGuard[Collection[object]]:
+    return isinstance(value, (set, frozenset))
+
+
+def _is_mapping(value: object) -> TypeGuard[Mapping[object, object]]:
+    return isinstance(value, (dict, Mapping))
+
+
+def _is_lazy_text(value: object) -> bool:
+    """Such as the result of Django's `gettext_lazy`."""
+    return isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ()))
+
+
+def _contradiction(value: object, kind: type[object]) -> MismatchError:
+    return MismatchError(f"is a {_type_of(value)}, but its annotation is {kind.__name__}")
+
+
+def _misfit(value: object, hint: object) -> MismatchError:
+    return MismatchError(f"is a {_type_of(value)} that does not fit {hint}")
+
+
+def _type_of(value: object) -> str:
+    return value.__class__.__name__
