@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from itertools import count
 
 import pytest
 import restate
@@ -33,13 +34,13 @@ def embedded_sessions(monkeypatch) -> None:
 
 def use_embedded_sessions(monkeypatch) -> None:
     """The simulated network has no unix socket, so the workers' port stands in for it."""
-    components = {}
+    components, pids = {}, count()
 
     def session(link, apis, _, tasks, *__):
         if apis.node not in components:
             apis.node.workers.schemes += (APPLICATION_URI,)
             components[apis.node] = NodeComponents(apis, VersionManager(apis.node), bool)
-        registrar = _LocalRegistrar(components[apis.node], LocalJoinRequest(""))
+        registrar = _LocalRegistrar(components[apis.node], LocalJoinRequest("", pid=next(pids)))
         return LinkSession(link, apis, registrar, tasks)
 
     monkeypatch.setattr("restate_node.node.worker_gateway.link_handler.LinkSession", session)

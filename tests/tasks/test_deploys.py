@@ -13,6 +13,7 @@ import restate
 from restate_node import Tasks, current_job
 from restate_node.application.api.open_nodes import offered
 from restate_node.application.host.long_steps import LongSteps
+from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
@@ -194,17 +195,23 @@ async def test_a_deploy_reads_no_waiting_job(world, node, both_forms, monkeypatc
 @pytest.mark.parametrize("both_forms", ["directory"], indirect=True)
 @with_caller
 async def test_two_pools_through_a_rolling_deploy(world, node, both_forms):
-    """Goal: both get jobs. How: they share a module, and the one without changes restarts first."""
+    """Goal: both get jobs, and a stranger stays out. How: the pools share a module, and the one
+    without changes restarts first.
+    """
     (light, quick), (heavy, slow) = release(mail), release(invoice, service="Video")
 
     def start(jobs, version, **sources):
-        return world.connect(jobs, version=version, program="w", sources={"common": "1"} | sources)
+        return world.connect(
+            jobs, version=version, digest=version, program="w", sources={"common": "1"} | sources
+        )
 
     old = [await start(light, "v1"), *[await start(heavy, "v1", video="1") for _ in range(2)]]
     for worker, jobs in zip(old, (light, heavy, heavy), strict=True):
         await worker.stop()
         await start(jobs, "v2", **({"video": "2"} if jobs is heavy else {}))
     assert [await (await task.adelay()).aresult(3) for task in (quick, slow)] == [1, 1]
+    with pytest.raises(ConfigurationError, match="another application"):
+        await start(release(mail, service="Foreign")[0], "other")
 
 
 @pytest.mark.parametrize("retries", [0, 2])

@@ -79,15 +79,17 @@ def read_code_file(content: bytes) -> _CodeFile:
 
 @dataclass(slots=True)
 class _Process:
-    """One that can run handlers. See `ServeRequest` for `program`, `sources` and `since`."""
+    """One that runs handlers. See `ServeRequest` for `program`, `sources`, `since` and `digest`."""
 
     version: str
     program: str
     sources: dict[str, str]
     since: int
     found: Deployment
-    tree: str | None
-    """The version that it has offered. It may have joined another one: see `_identify`."""
+    digest: str
+    host_and_pid: str
+    own_version: str
+    """The version of its source tree. It may have joined another one: see `_identify`."""
     refusal: str | None = None
     """Why its code cannot be registered."""
 
@@ -119,20 +121,29 @@ class VersionManager:
         """Let a process run handlers, if it has the code for that. Raises AdmissionError."""
         found = await discover_worker(connection, APPLICATION_URI)
         served = {name for worker in self._processes for name in worker.services}
-        if served and self._is_other_application(offer, found, served):
+        if served and self._is_other_application(offer, origin, found, served):
             raise AdmissionError(
                 REFUSED,
                 f"another application ({', '.join(sorted(served))}) uses "
                 f"{self._node.options.base_dir}: give each application its own directory",
             )
-        version = self._identify(offer, found)
+        own_version, version = self._identify(offer, found)
         epoch = self._stored.history.epoch
         since = epoch if offer.since is None else min(offer.since, epoch)
         worker = Worker(connection, APPLICATION_URI, frozenset(found.services), offer.slots, origin)
-        process = _Process(version, offer.program, offer.sources, since, found, offer.version)
+        process = _Process(
+            version,
+            offer.program,
+            offer.sources,
+            since,
+            found,
+            offer.digest,
+            origin.name,
+            own_version,
+        )
         for other in self._processes.values():
             # A pool without changes has joined the running version, which this release retires.
-            if other.tree == version:
+            if other.own_version == version:
                 other.version = version
         self._processes[worker] = process
         is_starting = offer.since is None
@@ -162,17 +173,20 @@ class VersionManager:
         self._node.workers.local.remove(worker)
 
     def _is_other_application(
-        self, offer: ServeRequest, found: Deployment, served: set[str]
+        self, offer: ServeRequest, origin: WorkerInfo, found: Deployment, served: set[str]
     ) -> bool:
-        """The pools of one application have one source tree. During a deploy they have two, but
-        then their services are registered already.
+        """The pools of one application are processes with one source tree. During a deploy they
+        have two, but then their services are registered already.
         """
         known = deployment_at(self._registry.schema, APPLICATION_URI)
         is_new = served.union(known.services if known else ()).isdisjoint(found.services)
-        return is_new and all(one.tree != offer.version for one in self._processes.values())
+        others = (one for one in self._processes.values() if one.host_and_pid != origin.name)
+        return is_new and not (offer.digest and any(one.digest == offer.digest for one in others))
 
-    def _identify(self, offer: ServeRequest, found: Deployment) -> str:
-        """Changed handlers or options under a known name make a version of their own. A process
+    def _identify(self, offer: ServeRequest, found: Deployment) -> tuple[str, str]:
+        """The version of the process's source tree, and the version that the process joins.
+
+        Changed handlers or options under a known name make a version of their own. A process
         with the code that runs now joins its version, whatever else has changed in the source tree.
         It stays there when it reconnects, unless another process has released that tree.
         """
@@ -187,13 +201,14 @@ class VersionManager:
             base = offer.assigned
         names = (f"{base}#{at}" if at > 1 else base for at in count(1))
         known = stored.manifests
-        version = next(one for one in names if agree(digests, known.get(one, {})))
+        own = version = next(one for one in names if agree(digests, known.get(one, {})))
         stored.history = stored.history.seen(version, EMBEDDED, is_old=offer.is_outdated)
         stored.manifests = {name: known.get(name, {}) for name in stored.history.order}
         if self._runs_already(offer.sources) and agree(digests, stored.manifests[current]):
             version = current
         stored.manifests[version] |= digests
-        return version
+        # After a reconnection, `base` may be the version that the process had joined.
+        return (own if own.startswith(f"{offer.version}") else f"{offer.version}"), version
 
     def _runs_already(self, sources: dict[str, str]) -> bool:
         first = next(iter(self._usable(self._stored.history.current).values()), None)

@@ -136,6 +136,7 @@ async def visit_replays(tour: Tour, restate: Cluster, uri: str) -> None:
     sent = await restate.send("Greeter/greet", "Ada", idempotency_key="kept")
     await sent.attach()
     await tour(f"GET /invocations/{sent.id}/journal")
+    await tour(f"GET /internal/invocations/{sent.id}/input")
     await tour("POST /deployments/check", {"uri": uri})
     await tour(f"POST /deployments/{old['id']}/pause-misfits")
     await tour(f"POST /deployments/{old['id']}/move", {}, fails=True)

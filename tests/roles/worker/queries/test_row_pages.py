@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -13,11 +14,13 @@ from restate_node.protocol.partition.rows.journal_table import write_entry
 from restate_node.protocol.partition.rows.tables import StateOwner, write_state
 from restate_node.roles.worker.queries.introspection import EXAMINED_MAX, FIRST_SCAN_ROWS, read_rows
 from restate_node.roles.worker.queries.invocation_rows import PartitionView
+from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import Caller, Failure, Origin, Retention, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.progress import PinnedDeployment
+from restate_node.types.execution.schema import Schema
 from restate_node.types.execution.targets import Target, TargetKind
-from restate_node.types.ids import PartitionId
+from restate_node.types.ids import PartitionId, Version
 from restate_node.types.introspection import PARTITION_TABLES
 from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
@@ -36,8 +39,9 @@ class Idle:
 
 
 def view(tables: Tables) -> PartitionView:
+    services = SimpleNamespace(schema=Watch(Schema(Version(0))), defaults=Watch(None))
     return PartitionView(
-        cast("Any", tables), cast("Any", None), cast("Any", Idle()), cast("Any", None)
+        cast("Any", tables), cast("Any", None), cast("Any", Idle()), cast("Any", services)
     )
 
 
