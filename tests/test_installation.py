@@ -67,7 +67,7 @@ def test_an_entry_point_names_its_extra(extra: Extra, program: str) -> None:
     assert ("Traceback" in done.stderr) == ("Tasks" in program)
 
 
-@pytest.mark.parametrize("package", ["embedding", "testing"])
+@pytest.mark.parametrize("package", ["embedding", "tasks", "testing"])
 def test_errors_have_their_public_module(package: str) -> None:
     """Goal: a traceback shows the name to import, and pickle finds it. How: each exported error."""
     module = import_module(f"restate_node.{package}")

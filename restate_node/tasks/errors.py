@@ -43,3 +43,7 @@ class RaisedInProcessError(JobProcessError):
     def __repr__(self) -> str:
         """The SDK stores this as the job's failure."""
         return str(self)
+
+
+for _error in (JobFailedError, JobCancelledError, JobNotFoundError, JobProcessError):
+    _error.__module__ = "restate_node.tasks"  # Tracebacks show the module that programs import.
