@@ -2,23 +2,34 @@
 
 from __future__ import annotations
 
+_PUBLIC = "restate_node.embedding"
+"""Tracebacks show the module from which programs import an error."""
+
 
 class EmbeddingError(Exception):
     """The base of the errors of `embedded` and `connect`. Its message says what to change."""
+
+    __module__ = _PUBLIC
 
 
 class ConfigurationError(EmbeddingError):
     """An argument, a credential or the setup is wrong. Nothing was sent, and a retry fails, too."""
 
+    __module__ = _PUBLIC
+
 
 class NotSentError(EmbeddingError):
     """Nothing was sent, as when no node can be reached. It is safe to retry."""
+
+    __module__ = _PUBLIC
 
 
 class OutcomeUnknownError(EmbeddingError):
     """The request was sent, but not answered. If the cluster has stored it, it still runs. Retry
     only with the same idempotency key or workflow key.
     """
+
+    __module__ = _PUBLIC
 
 
 class TransientConnectError(Exception):
@@ -35,6 +46,4 @@ class StreamError(Exception):
     step lets it pass, the step is retried, and readers lose the text of this attempt.
     """
 
-
-for _error in (EmbeddingError, *EmbeddingError.__subclasses__(), StreamError):
-    _error.__module__ = "restate_node.embedding"  # Tracebacks show the module that programs import.
+    __module__ = _PUBLIC
