@@ -311,7 +311,7 @@ class WorkerPool:
                 has_moved = latest != _latest(before, service) and (latest and latest[0]) != uri
                 if needs_slot and (has_moved or uri not in uris):
                     self._rerouted |= queue.waiting_since()
-                    queue.fail_all(FailureCause.LEFT, "new calls go to another deployment")
+                    queue.reroute("new calls go to another deployment")
             self._overflow()
             before = now
 

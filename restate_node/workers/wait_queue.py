@@ -12,12 +12,12 @@ Drives `protocol.workers.load_balancing`.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from restate_node.protocol.workers.load_balancing import next_source
 from restate_node.protocol.workers.rollout import OVERFLOW_S
@@ -30,6 +30,8 @@ from restate_node.runtime.services import (
 from restate_node.workers.claims import ClaimState, SlotClaim, SlotProvider, SlotRequest
 from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.worker import SlottedExchange
+
+REROUTES_PER_TURN_MAX: Final = 64
 
 Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None]
 """Changes a request into one for the version at this address, if that is still registered."""
@@ -189,6 +191,21 @@ class WaitQueue:
         while (first := self._pop_waiter()) is not None:
             first[0].set_exception(ServiceUnreachable(first[1].address, cause, detail))
         self._claim_enough()
+
+    def reroute(self, detail: str) -> None:
+        """Let the present requests choose their deployment again, in their order. A backlog takes
+        many turns of the loop: all at once, it would block the node for seconds.
+        """
+        self._reroute_some(deque([*self._returned, *self._waiters]), detail)
+
+    def _reroute_some(self, left: deque[asyncio.Future[SlottedExchange]], detail: str) -> None:
+        for _ in range(min(len(left), REROUTES_PER_TURN_MAX)):
+            if not (opened := left.popleft()).done():
+                address = self._waiters[opened].address
+                opened.set_exception(ServiceUnreachable(address, FailureCause.LEFT, detail))
+                self._forget(opened)
+        if left:
+            self._loop.call_soon(self._reroute_some, left, detail)
 
     def _claim_enough(self) -> None:
         while self._waiters and (source := next_source(self._sources.values(), len(self._waiters))):

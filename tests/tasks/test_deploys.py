@@ -17,6 +17,7 @@ from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
+from restate_node.workers import wait_queue
 from tests.embedding.test_embedded_versions import use_embedded_sessions
 from tests.waiting import until
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
@@ -132,6 +133,17 @@ async def test_old_workers_beside_a_new_one(world, node):
     await world.connect(new, version="v2", slots=1)
     jobs = [await changed.adelay(2, copy="a") for _ in range(6)]
     assert [await job.aresult(20) for job in jobs] == [1] * 6
+
+
+@with_caller
+async def test_a_backlog_moves_in_portions(world, node, monkeypatch):
+    """Goal: all its jobs reach the new version. How: it is larger than one portion."""
+    monkeypatch.setattr(wait_queue, "REROUTES_PER_TURN_MAX", 2)
+    jobs, task = release(mail)
+    await (await world.connect(jobs)).stop()
+    backlog = [await task.adelay() for _ in range(7)]
+    await world.connect(jobs, version="v2")
+    assert [await job.aresult(1) for job in backlog] == [1] * 7
 
 
 @with_caller

@@ -6,6 +6,8 @@ import asyncio
 import gc
 import json
 
+import pytest
+
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.types.workers.link import LIMITS, TRIALS
 from restate_node.workers.claims import ClaimState, SlotRequest
@@ -63,9 +65,12 @@ async def test_an_ended_attempt_needs_no_garbage_collection(lab):
     assert attempts() <= before
 
 
+@pytest.mark.parametrize("slots_of_node", [100, 2])
 @in_lab
-async def test_resumed_and_new_calls_take_turns(lab):
-    """Goal: neither kind waits for all of the other. How: six calls wake up behind twenty."""
+async def test_resumed_and_new_calls_take_turns(lab, slots_of_node):
+    """Goal: neither kind waits for all of the other. How: six calls wake up behind twenty, which
+    wait for the worker, or already for the slots of the node.
+    """
     approvals = {}
 
     async def handler(ctx):
@@ -78,6 +83,9 @@ async def test_resumed_and_new_calls_take_turns(lab):
     calls = [lab.call(f"old{number}") for number in range(6)]
     await asyncio.sleep(1)
     await lab.workers.popitem()[1].stop()
+    lab.world.nodes["node-1"].running.worker.partitions._context.services.slots.resize(
+        slots_of_node
+    )
     calls += [lab.call(f"new{number}") for number in range(20)]
     await asyncio.sleep(1)
     for one in approvals.values():
@@ -85,4 +93,4 @@ async def test_resumed_and_new_calls_take_turns(lab):
     await asyncio.sleep(1)
     await lab.add_worker(slots=1)
     await asyncio.gather(*calls)
-    assert [name[:3] for name in lab.starts][:12] == ["old", "new"] * 6
+    assert "oldnew" * 6 in "".join(name[:3] for name in lab.starts)

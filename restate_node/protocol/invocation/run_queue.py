@@ -26,6 +26,14 @@ HandlerName: TypeAlias = tuple[str, str]
 """Service and handler."""
 
 
+def resumed_line(name: HandlerName) -> HandlerName:
+    """The line for those runs of a handler whose invocations have begun earlier. Lines take turns,
+    so such a run does not wait behind the handler's whole backlog.
+    """
+    service, handler = name
+    return service, f"{handler}/resumed"
+
+
 class QueuedRun(msgspec.Struct, frozen=True, gc=False):
     """Which run of an invocation waits, and since when."""
 

@@ -20,7 +20,12 @@ from functools import partial
 from typing import Final
 
 from restate_node.protocol.invocation.fair_share import SlotOwner
-from restate_node.protocol.invocation.run_queue import HandlerName, QueuedRun, RunQueue
+from restate_node.protocol.invocation.run_queue import (
+    HandlerName,
+    QueuedRun,
+    RunQueue,
+    resumed_line,
+)
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation
 from restate_node.protocol.partition.rows.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
@@ -209,7 +214,13 @@ class Invoker:
         holder = self._slots.holder(*handler)
         if self._slots.is_free_for(holder):
             self._start(invocation, number, holder, is_inherited)
-        elif (record := read_invocation(self._context.store, invocation)) is not None:
+            return
+        if (record := read_invocation(self._context.store, invocation)) is None:
+            return
+        handler = resumed_line(handler) if record.entries > 1 else handler
+        if self._slots.is_free_for(holder := self._slots.holder(*handler)):
+            self._start(invocation, number, holder, is_inherited)
+        else:
             self._queue.add(
                 handler, invocation, QueuedRun(number, record.modified_at_ms, is_inherited)
             )
