@@ -26,7 +26,7 @@ from benchmarks.common import processes
 from benchmarks.common.markdown import figure, markdown_table, ratios
 from benchmarks.common.workplace import workplace
 
-JOBS: Final = 5000
+JOBS: Final = 2000
 TASKS: Final = {"plain": "two numbers", "rows": "100 rows", "limited": "time limit"}
 OURS: Final = "Tasks on an embedded node"
 CELERY: Final = "Celery on Redis"

@@ -3,21 +3,69 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
+from collections import deque
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 import restate
 
-import restate_node
+from restate_node import should_stop
+from restate_node.tasks.node_access import is_virtual
 from restate_node.tasks.records import JobAttempt
 
 logger = logging.getLogger("restate_node.jobs")
 
 REASON_CHARACTERS_MAX: Final = 300
 WARNINGS_REMEMBERED_MAX: Final = 1024
+BURST_GAP_S: Final = 0.01
+BATCH_S: Final = 0.1
+
+
+class _Line(NamedTuple):
+    name: str
+    job_id: str
+    verb: str
+    attempt: int
+    took_s: float
+    reason: str
+
+
+class _Lines:
+    """Logs a line at once, but those of a burst in batches. One by one, each would wake the thread
+    that writes the log, which costs short jobs a tenth of their rate. Any thread may add lines.
+    """
+
+    def __init__(self) -> None:
+        self._waiting = deque[_Line]()
+        self._last_s = 0.0
+        self._has_timer = False
+
+    def add(self, line: _Line, now_s: float) -> None:
+        self._waiting.append(line)
+        is_burst, self._last_s = now_s - self._last_s < BURST_GAP_S, now_s
+        if is_burst and self._has_timer:
+            return
+        if is_burst and not is_virtual():
+            with suppress(RuntimeError):  # The interpreter is ending, and starts no thread.
+                self._has_timer = True
+                timer = threading.Timer(BATCH_S, self._flush)
+                timer.daemon = False  # The exit waits for the last lines.
+                timer.start()
+                return
+        self._flush()
+
+    def _flush(self) -> None:
+        self._has_timer = False
+        with suppress(IndexError):
+            while True:
+                logger.info("%s %s %s (attempt %d, %.3f s)%s", *self._waiting.popleft())
+
+
+_lines: Final = _Lines()
 
 
 @contextmanager
@@ -34,18 +82,13 @@ def logging_end(attempt: JobAttempt) -> Generator[None]:
         reason = ": " + text[:REASON_CHARACTERS_MAX].partition("\n")[0]
         raise
     finally:
-        if restate_node.should_stop():
-            verb, reason = "was cancelled", ""
-        job, took_s = attempt.job, time.monotonic() - began_s
-        logger.info(
-            "%s %s %s (attempt %d, %.3f s)%s",
-            attempt.name,
-            job.id,
-            verb,
-            job.attempt,
-            took_s,
-            reason,
-        )
+        if logger.isEnabledFor(logging.INFO):
+            if should_stop():
+                verb, reason = "was cancelled", ""
+            job, now_s = attempt.job, time.monotonic()
+            _lines.add(
+                _Line(attempt.name, job.id, verb, job.attempt, now_s - began_s, reason), now_s
+            )
 
 
 @lru_cache(WARNINGS_REMEMBERED_MAX)

@@ -12,7 +12,7 @@ import json
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from importlib import import_module
 from types import GenericAlias, SimpleNamespace
 from typing import Final, cast
@@ -31,6 +31,7 @@ from restate_node.tasks.records import EncodedArguments, Json
 ARGUMENTS_BYTES_MAX: Final = 16 * 1024 * 1024
 """For all arguments of a job. It is half of what a node accepts by default."""
 
+SHAPES_REMEMBERED_MAX: Final = 16
 _REST: Final = inspect.Parameter.VAR_POSITIONAL
 _NAMED_REST: Final = inspect.Parameter.VAR_KEYWORD
 _RESULT: Final = "return"
@@ -72,6 +73,7 @@ class Signature:
         rests = (one.name for one in self._parameters.values() if one.kind is _NAMED_REST)
         self._named_rest = next(rests, _UNTYPED)
         self._is_decorated = hasattr(function, "__wrapped__")
+        self._check_shape = lru_cache(SHAPES_REMEMBERED_MAX)(self._bind_shape)
 
     def encode(self, args: Sequence[object], kwargs: Mapping[str, object]) -> EncodedArguments:
         """Raises TypeError if the arguments do not fit, and ValueError if they are too large."""
@@ -102,7 +104,8 @@ class Signature:
         kwargs = self._converted(given, self._decoders)
         args = self._take_positional(kwargs, arguments.positions)
         # A schedule passes no arguments, also where a decorator adds them.
-        self._bind(args, kwargs, may_lack=self._is_decorated and arguments.positions is None)
+        may_lack = self._is_decorated and arguments.positions is None
+        self._check_shape(len(args), tuple(kwargs), may_lack)
         return args, kwargs
 
     def encode_result(self, result: object) -> str:
@@ -161,6 +164,10 @@ class Signature:
                 return self._convert(f"the argument {name}", self._decoders[name], value)
             case _:
                 raise TypeError(f"{self._name}() has no parameter for a positional argument")
+
+    def _bind_shape(self, positions: int, keywords: tuple[str, ...], may_lack: bool) -> None:
+        """Whether a call binds does not depend on its values, so most jobs need no new check."""
+        self._bind(range(positions), dict.fromkeys(keywords), may_lack=may_lack)
 
     def _bind(
         self, args: Sequence[object], kwargs: Mapping[str, object], *, may_lack: bool = False

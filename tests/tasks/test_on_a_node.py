@@ -21,6 +21,8 @@ from restate.entry_codec import JournalValueCodec
 import restate_node
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks import JobFailedError, JobNotFoundError
+from restate_node.tasks.job_log import logging_end
+from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt
 from restate_node.types.execution.jobs import EARLY_HEADER
 from tests.embedding.embedded_nodes import ROOT, end_node, output_of, running
 from tests.ports import HOST, free_ports
@@ -223,6 +225,17 @@ async def test_a_job_that_no_worker_has(directory: Path) -> None:
         async with httpx.AsyncClient(headers={EARLY_HEADER: ","}, trust_env=False) as client:
             assert (await client.post(f"http://{HOST}:{port}/Jobs/double/send")).status_code == 404
         await until(is_reported, 90)
+
+
+async def test_a_burst_loses_no_log_line(caplog) -> None:
+    """Goal: batches have each line. How: many attempts end without a pause."""
+    caplog.set_level("INFO", "restate_node.jobs")
+    ids = list(map(str, range(50)))
+    for id in ids:
+        with logging_end(JobAttempt(CurrentJob(id, 1, True), "Jobs/mail", id, EncodedArguments())):
+            pass
+    await until(lambda: len(caplog.messages) == len(ids))
+    assert sorted(line.split()[1] for line in caplog.messages) == sorted(ids)
 
 
 class Marked(JournalValueCodec):

@@ -85,6 +85,7 @@ AMBIENT_EXCEPTIONS = {
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/tasks/node_access.py": "any thread of a site may open the node",
+    "restate_node/tasks/job_log.py": "jobs end in any thread, and a timer logs their batch",
     "restate_node/tasks/guard.py": "a program of its own, which must notice its parent's end",
     "restate_node/tasks/process_main.py": "the threads of a job share one socket",
     "restate_node/tasks/job_process.py": "it starts the process of a job",
