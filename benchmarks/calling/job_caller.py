@@ -17,6 +17,7 @@ import psutil
 
 THREADS: Final = 8
 LATENCIES_MAX: Final = 200
+WARM_UP_JOBS: Final = 200
 POLL_S: Final = 0.01
 WITHIN_S: Final = 600.0
 ROWS: Final = [{"id": at, "name": f"row {at}", "price": at / 4, "paid": True} for at in range(100)]
@@ -32,7 +33,7 @@ def main(queue: Any, name: str, count: int) -> None:
         assert queue.result_of(task.delay(1, second)) == 1 + len(ROWS)
         return (perf_counter() - began_s) * 1000
 
-    def jobs_per_s(threads: int) -> float:
+    def jobs_per_s(threads: int, count: int = count) -> float:
         wanted, began_s = done.stat().st_size + count, perf_counter()
 
         def enqueue(first: int) -> None:
@@ -48,6 +49,7 @@ def main(queue: Any, name: str, count: int) -> None:
         return count / (perf_counter() - began_s)
 
     latency_ms()
+    jobs_per_s(THREADS, min(count, WARM_UP_JOBS))  # Both workers then have all their processes.
     figures = {"p50_ms": median(latency_ms() for _ in range(min(count, LATENCIES_MAX)))}
     used_s, _ = _usage(servers)
     figures["jobs_per_s"] = jobs_per_s(1)
