@@ -158,8 +158,9 @@ class WaitQueue:
         if head.dispatch is not None and head.dispatch.has_waited:
             self._returned[opened] = None
             self._returned.move_to_end(opened, last=False)
-        elif head.dispatch is not None and head.dispatch.is_resumed:
+        if head.dispatch is not None and head.dispatch.is_resumed:
             self._resumed[opened] = None
+            self._resumed.move_to_end(opened, last=not head.dispatch.has_waited)
         self._claim_enough()
         if redirect is not None and not opened.done():
             self._unshared[opened] = self._waiters[opened]
@@ -257,14 +258,11 @@ class WaitQueue:
 
     def _pop_waiter(self) -> tuple[asyncio.Future[SlottedExchange], _Waiter] | None:
         while self._waiters:
-            if self._returned:
-                self._waiters.move_to_end(self._returned.popitem(last=False)[0], last=False)
-            elif self._resumed:
-                self._is_turn_of_resumed = not self._is_turn_of_resumed
-                if self._is_turn_of_resumed:
-                    self._waiters.move_to_end(next(iter(self._resumed)), last=False)
-            opened, waiter = self._waiters.popitem(last=False)
+            self._is_turn_of_resumed = bool(self._resumed) and not self._is_turn_of_resumed
+            line = self._resumed if self._is_turn_of_resumed else self._returned or self._waiters
+            waiter = self._waiters.pop(opened := next(iter(line)))
             self._resumed.pop(opened, None)
+            self._returned.pop(opened, None)
             if not opened.done():
                 return opened, waiter
         return None

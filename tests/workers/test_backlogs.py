@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+from collections import Counter
 
 import pytest
 
 from restate_node.roles.worker.invoker.attempt import Attempt
+from restate_node.runtime.services import DispatchInfo, RequestHead
 from restate_node.types.workers.link import LIMITS, TRIALS
 from restate_node.workers.claims import ClaimState, SlotRequest
+from restate_node.workers.wait_queue import WaitQueue
 from tests.workers.step_lab import ONCE, in_lab
 
 PATH = "/invoke/Job/run"
@@ -94,3 +97,18 @@ async def test_resumed_and_new_calls_take_turns(lab, slots_of_node):
     await lab.add_worker(slots=1)
     await asyncio.gather(*calls)
     assert "oldnew" * 6 in "".join(name[:3] for name in lab.starts)
+
+
+async def test_a_resumed_call_passes_those_that_were_handed_back():
+    """Goal: it does not wait for a whole burst, which a worker returns. How: the queue's order."""
+    queue = WaitQueue(SlotRequest("connect://shop/v1", "Job", True, PATH), None, Counter())
+    kinds = [{"has_waited": True}] * 3 + [{"is_resumed": True}] * 2
+    heads = [RequestHead("POST", PATH, (), "", DispatchInfo(0, 1, **kind)) for kind in kinds]
+    waiting = asyncio.gather(*(queue.open(None, head) for head in heads))
+    await asyncio.sleep(0)
+    order = []
+    for opened, waiter in iter(queue._pop_waiter, None):
+        order.append(waiter.head.dispatch.is_resumed)
+        opened.set_result(None)
+    await waiting
+    assert order == [True, False, True, False, False]
