@@ -99,7 +99,7 @@ def test_gaps_and_unreadable_records_stop_nothing(ctl: Ctl) -> None:
     """Goal: each LSN is accounted for. How: a gap, damage, a newer format, and too large a one."""
     answers = (
         log_read_service.stretch_of(TrimGap(Lsn(1), Lsn(60)), last=1000),
-        stretch(61, b"\x01\xc1" + SECRET, b"\x09new", patch()),
+        stretch(61, b"\x01\xc1" + SECRET, b"\x63new", patch()),
         LogStretch(first_lsn=64, last_lsn=64, omitted_bytes=2**27),
         LogStretch(first_lsn=65, last_lsn=66, body=pack([patch()]).body + b"\xff"),
     )
@@ -112,7 +112,7 @@ def test_gaps_and_unreadable_records_stop_nothing(ctl: Ctl) -> None:
     expected = (
         "1 to 60 were trimmed",
         "damaged",
-        "format 9",
+        "format 99",
         "<11 B>",
         "128.0 MiB",
         "Box",

@@ -305,7 +305,7 @@ async def test_what_a_restore_refuses(case: Case) -> None:
     head, full = case.keys("/increments/")[0], case.keys("/full/")[0]
     for key, change, reason in (
         (head, lambda data: data[:-9], "is damaged"),
-        (full, lambda data: data.replace(b'"format":3', b'"format":9', 1), "has format 9"),
+        (full, lambda data: data.replace(b'"format":3', b'"format":99', 1), "has format 99"),
         (case.keys("-schema-")[-1], lambda data: data[1:], "bytes"),
     ):
         objects[key] = change(content := objects[key])

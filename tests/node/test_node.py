@@ -178,12 +178,12 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
         await world.ready("node-1")
         world.kill("node-1")
         rows = world.volume("node-1").stores[LOG_STORE].families[METADATA]
-        rows.put(b"storage-marker", encode_marker(StorageMarker(PlainNodeId(1), "", format=9)))
+        rows.put(b"storage-marker", encode_marker(StorageMarker(PlainNodeId(1), "", format=99)))
         world.start("node-1")
         await until(lambda: "node-1" in world.causes)
         error = world.causes["node-1"].error
         assert isinstance(error, UnsupportedFormat)
-        assert str(error).startswith("the log store of this node has format 9, written by a newer")
+        assert str(error).startswith("the log store of this node has format 99, written by a newer")
         member = world.nodes["node-1"].cache.nodes.value.node(PlainNodeId(1))
         assert member is not None and member.storage_state is StorageState.READ_WRITE
 

@@ -155,6 +155,6 @@ def test_an_object_of_a_newer_release_names_it() -> None:
     member["roles"] = ["a-later-role"]
     with pytest.raises(CodecError, match="a-later-role"):
         decode_nodes_configuration(encode_shape(value))
-    member["binary_version"] = "9.1.0+format.9"
-    with pytest.raises(CodecError, match=r"has format 9, written by restate-node 9\.1\.0"):
+    member["binary_version"] = "9.1.0+format.99"
+    with pytest.raises(CodecError, match=r"has format 99, written by restate-node 9\.1\.0"):
         decode_nodes_configuration(encode_shape(value))

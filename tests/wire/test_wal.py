@@ -78,8 +78,8 @@ def test_round_trip(dedup: Dedup | None, command: Command) -> None:
     [
         (b"", "empty"),
         (b"\x00rest", "damaged"),
-        (b"\x09rest", "format 9"),
-        (b"\x09rest", "newer release"),
+        (b"\x63rest", "format 99"),
+        (b"\x63rest", "newer release"),
         (b"\x01" + LONGER, "more than is known"),
         (b"\x01" + LONGER, "newer release"),
         (b"\x01" + msgspec.msgpack.encode([None, 1, ["fly", 2]]), "'fly' is not known"),

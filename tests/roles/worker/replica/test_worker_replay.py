@@ -147,12 +147,12 @@ def test_a_record_of_a_newer_format_stops_the_node() -> None:
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
-        world.log.append(pack([*(record("k", n) for n in range(3)), b"\x09newer"]))
+        world.log.append(pack([*(record("k", n) for n in range(3)), b"\x63newer"]))
         await world.order(None)
         cause = await one.tasks.shutdown_requested()
         assert isinstance(cause.error, UnsupportedFormat)
         assert str(cause.error).startswith(
-            "partition 0, LSN 4: the record has format 9, written by"
+            "partition 0, LSN 4: the record has format 99, written by"
         )
 
     run(main, options=WorkerOptions(command_batch_records_max=1))
@@ -173,14 +173,14 @@ def test_a_store_of_a_newer_format_stops_the_node() -> None:
         store = next(iter(one.manager.stores().values()))
         assert store.format == Format.SECOND
         transaction = store.begin()
-        transaction.put([tables.write_format(P0, 9), tables.write_applied(P0, Lsn(3))])
+        transaction.put([tables.write_format(P0, 99), tables.write_applied(P0, Lsn(3))])
         store.commit(transaction)
         await store.flush()
         one.kill()
         await one.boot()
         await world.order(None)
         cause = await one.tasks.shutdown_requested()
-        assert str(cause.error).startswith("the database of partition 0 has format 9, written by")
+        assert str(cause.error).startswith("the database of partition 0 has format 99, written by")
 
     run(main)
 

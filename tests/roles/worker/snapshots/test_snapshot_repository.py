@@ -243,9 +243,11 @@ def test_a_snapshot_of_a_newer_format_is_left_alone() -> None:
     async def scenario() -> None:
         nodes = Nodes()
         await publish(nodes.node(retained=2), 7)
-        latest = await publish(nodes.node(retained=2), 9, written=9)
+        latest = await publish(nodes.node(retained=2), 9, written=99)
         target = Files()
-        with pytest.raises(UnsupportedFormat, match="partition 0 has format 9, written by a newer"):
+        with pytest.raises(
+            UnsupportedFormat, match="partition 0 has format 99, written by a newer"
+        ):
             await nodes.node(2).download(P0, target)
         assert target.contents == {}
         [newest, _] = await nodes.node(2).list_snapshots(P0)
