@@ -25,6 +25,7 @@ from typing import TypeAlias
 
 from restate_node.runtime.ports import FrameLimits, FrameReceiver, Swimlane
 from restate_node.runtime.simulated.hosts import Incarnation
+from restate_node.runtime.simulated.links import FirewallRule
 from restate_node.runtime.simulated.network_context import NetworkContext
 from restate_node.runtime.waiters import Waiters
 
@@ -85,6 +86,7 @@ class SimConnection:
         self.state = SideState.OPEN
         self.receiver: FrameReceiver | None = None
         self.twin: SimConnection = self
+        self.client_and_server = me.host, peer.host
         self.pipe = Pipe(self)
         self._peer = peer.address
         self._unsent_bytes = 0
@@ -233,6 +235,7 @@ class Pipe:
         self._segments: deque[Segment] = deque()
         self._free_at = 0.0
         self._arrival_last = 0.0
+        self._filtered_since: float | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -268,11 +271,33 @@ class Pipe:
             self._segments.clear()
         elif context.links.is_cut(source.me.host, target.me.host, source.lane):
             context.at(context.now() + context.retransmit_seconds(), self._arrive)
+        elif self._is_filtered(self._segments[0]):
+            self._repeat_or_give_up()
         elif not target.me.incarnation.alive:
             self._segments.popleft()
             self._arrived_at_the_dead()
         else:
+            self._filtered_since = None
             self._take(self._segments.popleft(), target)
+
+    def _is_filtered(self, segment: Segment) -> bool:
+        """Whether a firewall or a wrong MTU stops the segment."""
+        source, links = self._source, self._source.context.links
+        if links.firewall.get(source.client_and_server) in (FirewallRule.DROP, FirewallRule.REJECT):
+            return True
+        link = links.link(source.me.host, source.twin.me.host)
+        return isinstance(segment, DataSegment) and segment.size > link.packet_bytes_max
+
+    def _repeat_or_give_up(self) -> None:
+        source, context = self._source, self._source.context
+        if self._filtered_since is None:
+            self._filtered_since = context.now()
+        is_rejected = context.links.firewall.get(source.client_and_server) is FirewallRule.REJECT
+        if is_rejected or context.now() - self._filtered_since > context.options.keepalive_seconds:
+            source.lose("sent data was not acknowledged")
+            source.twin.lose("connection reset by peer")
+        else:
+            context.later(context.retransmit_seconds(), self._arrive)
 
     def _take(self, segment: Segment, target: SimConnection) -> None:
         if target.state is SideState.OPEN:

@@ -10,7 +10,9 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from enum import Enum
 from itertools import permutations, product
+from math import inf
 
 from restate_node.runtime.ports import Swimlane
 
@@ -28,6 +30,8 @@ class LinkOptions:
     """Per segment. TCP repairs a loss, so it costs time and never a frame."""
     reset_probability: float = 0.0
     """Per segment: the connection breaks, and what is in flight may be lost."""
+    packet_bytes_max: float = inf
+    """A wrong MTU: a larger segment never arrives, and blocks those behind it."""
 
     def __post_init__(self) -> None:
         assert 0 <= self.delay_seconds_min <= self.delay_seconds_max
@@ -62,6 +66,17 @@ class NetworkOptions:
     """`drained` waits until the backlog is not above this."""
 
 
+class FirewallRule(Enum):
+    """What happens to the connections that one host opens to another. Those that the other host
+    opens work in both directions.
+    """
+
+    DROP = "drop"
+    REJECT = "reject"
+    DROP_NEW = "drop new"
+    """Established connections stay."""
+
+
 Path = tuple[str, str, Swimlane | None]
 
 
@@ -73,6 +88,7 @@ class LinkTable:
         self._special: dict[tuple[str, str], LinkOptions] = {}
         self._cuts: dict[Path, int] = {}
         self._cut_count = 0
+        self.firewall: dict[tuple[str, str], FirewallRule] = {}
 
     def link(self, source: str, target: str) -> LinkOptions:
         return self._special.get((source, target), self.default)
@@ -93,8 +109,9 @@ class LinkTable:
         self._cuts.pop((source, target, lane), None)
 
     def heal(self) -> None:
-        """Undo all cuts and all special qualities."""
+        """Undo all cuts, firewall rules and special qualities."""
         self._cuts.clear()
+        self.firewall.clear()
         self._special.clear()
 
     def is_cut(self, source: str, target: str, lane: Swimlane) -> bool:

@@ -11,6 +11,8 @@ It carries the same frames as a real network, over connections with the guarante
                        sender that retries, duplication happen *across* connections, not within
     partition          both ways, one way, one swimlane; connects hang, connections break by
                        keep-alive
+    firewall           blocks the connections that one host opens, and not those of its peer
+    wrong MTU          small segments pass; a large one blocks its connection until that times out
     half-open          power loss sends no FIN: sends vanish until a keep-alive timer, or until
                        the restarted host answers with a reset
     refused, silent    process down on a living machine: refused at once; machine down: a timeout
@@ -47,7 +49,7 @@ from restate_node.runtime.simulated.connection import (
     SimMachine,
 )
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
-from restate_node.runtime.simulated.links import LinkOptions, NetworkOptions, Path
+from restate_node.runtime.simulated.links import FirewallRule, LinkOptions, NetworkOptions, Path
 from restate_node.runtime.simulated.network_context import NetworkContext
 from restate_node.runtime.simulated.trace import Tracer
 
@@ -138,13 +140,18 @@ class SimNetwork:
             self.links.uncut(target, source, lane)
         self.context.trace(f"uncut {source} {'<->' if both_ways else '->'} {target} {lane!r}")
 
+    def block(self, client: str, server: str, rule: FirewallRule) -> None:
+        """Block the connections that `client` opens to `server`, until `heal`."""
+        self.links.firewall[client, server] = rule
+        self.context.trace(f"firewall {client} -> {server}: {rule.value}")
+
     def partition(self, groups: Sequence[Sequence[str]]) -> None:
         """Hosts of different groups do not reach each other; earlier cuts stay."""
         self.links.partition(groups)
         self._cuts_changed(f"partition {[list(group) for group in groups]}")
 
     def heal(self) -> None:
-        """Undo all cuts and all special link qualities."""
+        """Undo all cuts, firewall rules and special link qualities."""
         self.links.heal()
         self.context.trace("heal")
 
@@ -195,6 +202,8 @@ class SimNetwork:
         if listener is None or not listener.me.machine.powered:
             return ConnectResult.SILENCE
         target = listener.me.host
+        if (rule := self.links.firewall.get((source, target))) is not None:
+            return ConnectResult.REFUSED if rule is FirewallRule.REJECT else ConnectResult.SILENCE
         if self.links.is_cut(source, target, lane) or self.links.is_cut(target, source, lane):
             return ConnectResult.SILENCE
         return ConnectResult.LISTENING if listener.listening else ConnectResult.REFUSED
@@ -209,6 +218,7 @@ class SimNetwork:
         near = SimConnection(self.context, client, listener.me, lane)
         far = SimConnection(self.context, listener.me, client, lane)
         near.twin, far.twin = far, near
+        near.client_and_server = far.client_and_server = client.host, listener.me.host
         self._connections = [*self._used_connections(), near]
         self.context.trace(f"open {near!r}")
         self.context.soon(lambda: listener.accepted(far), listener.me.incarnation)

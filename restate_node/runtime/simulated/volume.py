@@ -37,7 +37,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from restate_node.runtime.ports import DiskSpace, StoreBusy, StoreError, StoreFull, StoreOptions
@@ -199,9 +199,12 @@ class SimVolume:
         self.trace(f"has lost {path}")
 
     def copy(self) -> VolumeSnapshot:
-        """All that is on the disk. Only while no process uses it."""
-        assert self.owner is None, "the disk is in use"
-        return VolumeSnapshot(deepcopy(self.stores), dict(self.files))
+        """All that is on the disk. Open stores are copied as a crash would leave them."""
+        stores = {path: deepcopy(replace(one, owner=None)) for path, one in self.stores.items()}
+        for path, image in stores.items():
+            if self.stores[path].owner is not None:
+                self.released(path, image)
+        return VolumeSnapshot(stores, dict(self.files))
 
     def restore(self, copy: VolumeSnapshot, path: str | None = None) -> None:
         """Replace one directory, or all, by that of a copy. Only while no process uses the disk."""
