@@ -1,4 +1,4 @@
-"""Tells the health page of the ingress whether this node is cut off from its cluster.
+"""Tells the health page of the ingress whether this node is cut off from its cluster, or demoted.
 `protocol.gossip.isolation` decides.
 
 A peer is *missing* from when it is out of reach until it counts as alive again. So a node that
@@ -32,9 +32,11 @@ class IsolationMonitor:
 
     def cut_off(self) -> str | None:
         """Why clients should use another node. None if this one has contact."""
-        if not self._is_cut_off:
-            return None
-        return f"this node cannot reach {self._names()}: ask another node"
+        if self._is_cut_off:
+            return f"this node cannot reach {self._names()}: ask another node"
+        if self._membership.is_demoted:
+            return "broken links separate this node from the majority: ask another node"
+        return None
 
     async def run(self) -> None:
         """Run until cancelled."""

@@ -39,6 +39,7 @@ from restate_node.protocol.gossip.effects import (
     LeadersChanged,
     LinksChanged,
     Probe,
+    ProbeLarge,
     RequestGossip,
     SendGossip,
     StatesChanged,
@@ -102,7 +103,6 @@ class Membership:
         self._disk_is_full = disk_is_full
         self._needs_trim = needs_trim
         self._cluster_format = cluster_format
-        self._broken_links: tuple[BrokenLink, ...] = ()
         self._detector = FailureDetector(me, clock.unix_ms(), options, rng, now)
         self._announcement: asyncio.TimerHandle | None = None
         self._clocks = ClockSkews(options)
@@ -116,6 +116,10 @@ class Membership:
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
         self.out_of_reach: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
         """The nodes that this node can call neither directly nor through a third node."""
+        self.links: Watch[tuple[BrokenLink, ...]] = Watch(())
+        """The value of `broken_links`."""
+        self.demoted: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
+        """The living nodes that have given up their work because of their broken links."""
         self.disks = Watch(NodesByDiskHealth())
 
     def start(self, tasks: TaskCenter) -> None:
@@ -151,6 +155,10 @@ class Membership:
         """
         self._enter(LifecyclePhase.FAILING_OVER)
 
+    def set_demoted(self, is_demoted: bool) -> None:
+        """Announce that broken links separate this node from the majority, or no longer do."""
+        self._act(self._detector.set_demoted(is_demoted))
+
     def announce_leadership(self, partition: PartitionId, epoch: LeaderEpoch) -> None:
         """Announce that this node leads the partition in this epoch. All nodes learn it within
         milliseconds.
@@ -168,6 +176,11 @@ class Membership:
         self._detector.disk = report
 
     # ------------------------------------------------------------ what roles ask
+
+    @property
+    def is_demoted(self) -> bool:
+        """Whether this node is among the `demoted` ones."""
+        return self._me.id in self.demoted.value
 
     def state_of(self, node: PlainNodeId) -> NodeLiveness:
         """The state of a node. Unknown nodes count as dead."""
@@ -193,11 +206,11 @@ class Membership:
 
     def broken_links(self) -> tuple[BrokenLink, ...]:
         """The broken links between living nodes, those of other nodes included."""
-        return self._broken_links
+        return self.links.value
 
     def reached_by(self) -> set[PlainNodeId]:
         """The peers that have sent gossip on connections of their own, and need no detour."""
-        return self._callers - {to.source for to in self._broken_links if to.target == self._me.id}
+        return self._callers - {to.source for to in self.links.value if to.target == self._me.id}
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
         """How many milliseconds the clocks of living nodes are ahead of most others."""
@@ -238,12 +251,20 @@ class Membership:
         self._detector.own_disk(self._disk_is_full(), self._clock.monotonic())
         self._detector.needs_trim = self._needs_trim()
         self._act(self._detector.tick(*self._now(), self._is_connected))
-        has_detours = self._cluster_format.has(Feature.DETOURS)
-        answered = self._fabric.take_answered() if has_detours else self.states.value
-        self._act(self._detector.judge_links(answered, self._clock.monotonic()))
+        self._judge_links()
         reports = self._detector.disk_reports()
         failing = frozenset(node for node, report in reports.items() if report.is_failing)
         self.disks.set(NodesByDiskHealth(frozenset(reports) - failing, failing))
+
+    def _judge_links(self) -> None:
+        """While some release does not know a kind of probe, all nodes count as answering it."""
+        has, now, everyone = self._cluster_format.has, self._clock.monotonic(), self.states.value
+        answered = self._fabric.take_answered() if has(Feature.DETOURS) else everyone
+        self._act(self._detector.judge_links(answered, now))
+        if has(Feature.LARGE_PROBES):
+            self._act(self._detector.judge_large_probes(self._fabric.take_answered_large(), now))
+        else:
+            self._detector.judge_large_probes(everyone, now)
 
     def _is_connected(self, node: PlainNodeId) -> bool:
         return self._fabric.is_connected(node, Swimlane.GOSSIP)
@@ -300,19 +321,22 @@ class Membership:
             match effect:
                 case SendGossip(peers, gossip):
                     for peer in peers:
-                        self._fabric.notify(peer, gossip)
+                        self._tell(peer, gossip)
                 case RequestGossip(peers, gossip):
                     for peer in peers:
-                        request = GossipRequest(gossip)
-                        self._fabric.submit(peer, request, self._on_answer, timeout_s=ASK_TIMEOUT_S)
+                        self._ask(peer, gossip)
                 case Probe(peers):
                     for peer in peers:
                         self._fabric.probe(peer)
+                case ProbeLarge(peers):
+                    for peer in peers:
+                        self._fabric.probe_large(peer)
                 case LinksChanged(broken, out_of_reach):
                     self._follow_links(broken)
                     self.out_of_reach.set(out_of_reach)
-                case StatesChanged(states, alive):
-                    self._log_changes(states)
+                case StatesChanged(states, alive, demoted):
+                    self._log_changes(states, demoted)
+                    self.demoted.set(demoted)
                     self.states.set(states)
                     self.alive.set(alive)
                 case LeadersChanged(leaders):
@@ -320,17 +344,34 @@ class Membership:
                 case _:
                     assert_never(effect)
 
+    def _tell(self, peer: PlainNodeId, gossip: Gossip) -> None:
+        """Send gossip. A peer that may be unable to connect to this node is asked for its own: this
+        node needs it to learn whether it must demote itself.
+        """
+        cannot_call = BrokenLink(peer, self._me.id, None) in self.links.value
+        is_mute = cannot_call or self.state_of(peer) is NodeLiveness.DEAD
+        if is_mute and self._cluster_format.has(Feature.DEMOTIONS):
+            self._ask(peer, gossip)
+        else:
+            self._fabric.notify(peer, gossip)
+
+    def _ask(self, peer: PlainNodeId, gossip: Gossip) -> None:
+        self._fabric.submit(peer, GossipRequest(gossip), self._on_answer, timeout_s=ASK_TIMEOUT_S)
+
     def _on_answer(self, answer: msgspec.Struct | RpcFailure) -> None:
         if isinstance(answer, Gossip):
             self._receive(answer)
 
     def _follow_links(self, broken: tuple[BrokenLink, ...]) -> None:
         me = self._me.id
-        before, self._broken_links = self._broken_links, broken
+        before = self.links.value
+        self.links.set(broken)
         own = [link for link in broken if link.source == me]
         self._fabric.reroute({to.target: to.through for to in own if to.through is not None})
-        for link in broken:
-            if me in (link.source, link.target) and link not in before:
+        for link in (link for link in broken if link not in before):
+            if link.through == me:  # A relay needs new connections, which a firewall may block.
+                self._fabric.probe_new_connection(link.target)
+            elif me in (link.source, link.target):
                 through = "none" if link.through is None else plain_text(link.through)
                 logger.warning("link between nodes is broken", link=_text(link), detour=through)
         still_broken = set(map(_text, broken))
@@ -339,7 +380,11 @@ class Membership:
             if me in (link.source, link.target) and are_up and _text(link) not in still_broken:
                 logger.info("link between nodes works again", link=_text(link))
 
-    def _log_changes(self, states: Mapping[PlainNodeId, NodeLiveness]) -> None:
+    def _log_changes(
+        self, states: Mapping[PlainNodeId, NodeLiveness], demoted: frozenset[PlainNodeId]
+    ) -> None:
+        for node in sorted(demoted - self.demoted.value):
+            logger.warning("node is demoted because of broken links", node=plain_text(node))
         before = self.states.value
         for node, state in states.items():
             was = before.get(node)

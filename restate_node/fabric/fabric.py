@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Set
 from functools import partial
+from hashlib import shake_128
 from typing import Final, TypeVar
 
 import msgspec
@@ -30,11 +31,13 @@ from restate_node.runtime.ports import FrameConnection, FrameReceiver, Route, Tr
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.messages.fabric import Ping, Pong, RpcCode, RpcFailure, Swimlane
+from restate_node.types.messages.fabric import LargePing, Ping, Pong, RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
 
 CALL_TIMEOUT_S: Final = 5.0
 PROBE_TIMEOUT_S: Final = 1.0
+LARGE_PING: Final = LargePing(shake_128().digest(10_000))
+"""Larger than a jumbo frame of 9,216 bytes, also after a VPN has tried to compress it."""
 HANDSHAKES_MAX: Final = 128
 """Connections whose first frame has not arrived. With one more, the oldest of them is closed."""
 
@@ -69,6 +72,7 @@ class Fabric:
         self.detours: Mapping[PlainNodeId, PlainNodeId] = {}
         """The third node for each peer whose link is broken. `reroute` sets it."""
         self.router.on(Ping, lambda _peer, _ping, reply: reply(Pong()))
+        self.router.on(LargePing, lambda _peer, ping, reply: reply(ping))
         transport.accept(self._accept)
 
     async def call(
@@ -143,6 +147,18 @@ class Fabric:
         """The nodes that have answered on their direct links since the last call."""
         return self._pool.take_answered()
 
+    def probe_large(self, node: PlainNodeId) -> None:
+        """Send full-sized packets both ways on the direct link. See `take_answered_large`."""
+        self.submit(node, LARGE_PING, lambda _: None)
+
+    def take_answered_large(self) -> Container[PlainNodeId]:
+        """The nodes that have answered a large probe since the last call, however late."""
+        return self._pool.take_answered_large()
+
+    def probe_new_connection(self, node: PlainNodeId) -> None:
+        """Let the next large probe test whether a new connection to the node works."""
+        self._pool.close_large_probes(node)
+
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
         """Call these nodes through their third nodes from now on, and all others directly."""
         self.detours = detours
@@ -159,6 +175,12 @@ class Fabric:
     def hang_up(self, node: PlainNodeId, reason: str) -> None:
         """Close the connections to a node."""
         self._pool.drop(node, reason)
+
+    def fail_fast(self, nodes: Set[PlainNodeId]) -> None:
+        """Let calls to these nodes fail at once from now on, and call all others again. Gossip and
+        probes still pass.
+        """
+        self._pool.fail_fast(nodes)
 
     def readdress(self, node: PlainNodeId) -> None:
         """Call it when the directory has another address for that node."""

@@ -104,7 +104,7 @@ class OutgoingConnection:
         self._deadline_timer = DeadlineTimer(self._expire)
         self._closed_because: str | None = None
         self._successor: FrameReceiver | None = None
-        self._has_answered = True  # The handshake is the first answer.
+        self._has_answered = False
         self._counted_from_id = 0
         self.peer: Peer | None = None
         self.is_open = False
@@ -121,6 +121,8 @@ class OutgoingConnection:
                 self._connection.send(encode_handshake(self._proofs.first()))
                 self.peer = await self._welcomed
                 self.is_open = self._closed_because is None
+                # The handshake is the first answer, but it proves nothing about large packets.
+                self._has_answered = lane is not Swimlane.LARGE_PROBE
         except Unreachable as error:
             kind = NodeDown if isinstance(error, ConnectionRefused) else RpcFailure
             raise kind(RpcCode.UNREACHABLE, f"{address}: {error}") from None

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -41,6 +41,8 @@ from restate_node.wire import rpc_catalog
 WAITING_CALLS_MAX: Final = 4096
 BACKOFF: Final = Backoff(first_s=0.02, longest_s=1.0)
 REROUTED: Final = "the route has changed"
+_DIRECT_LANES: Final = (Swimlane.PROBE, Swimlane.LARGE_PROBE)
+_DETECTOR_LANES: Final = (Swimlane.GOSSIP, *_DIRECT_LANES)
 
 Destination = PlainNodeId | str
 """A node by id, or any node by address."""
@@ -95,6 +97,7 @@ class LanePool:
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
         self._detours: Mapping[PlainNodeId, PlainNodeId] = {}
+        self._unusable: Set[Destination] = frozenset()
         self.seeks_detours = False
         """Whether a link that cannot connect tries a connected peer as its third node."""
 
@@ -146,8 +149,25 @@ class LanePool:
             for (destination, lane), link in self._links.items()
             if link.connection is not None
             and link.through is None
+            and lane is not Swimlane.LARGE_PROBE
             and link.connection.take_answered(counts_late=lane is Swimlane.PROBE)
         }
+
+    def take_answered_large(self) -> set[Destination]:
+        """The destinations that have answered a large probe since the last call."""
+        return {
+            destination
+            for (destination, lane), link in self._links.items()
+            if lane is Swimlane.LARGE_PROBE
+            and link.connection is not None
+            and link.connection.take_answered(counts_late=True)
+        }
+
+    def close_large_probes(self, destination: Destination) -> None:
+        """Close the connection of the large probes, so that the next probe needs a new one."""
+        link = self._links.get((destination, Swimlane.LARGE_PROBE))
+        if link is not None and link.connection is not None:
+            link.connection.close("new connections are being tested")
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
         """Reach these peers through their third nodes, and all others directly. Calls that wait
@@ -156,6 +176,13 @@ class LanePool:
         self._detours, self.seeks_detours = detours, False
         for (destination, lane), link in list(self._links.items()):
             if link.through != self._third_node(destination, lane):
+                self._renew(destination, lane)
+
+    def fail_fast(self, peers: Set[PlainNodeId]) -> None:
+        """Keep no connections to these peers, except those of the failure detector."""
+        changed, self._unusable = self._unusable ^ peers, peers
+        for destination, lane in list(self._links):
+            if destination in changed and lane not in _DETECTOR_LANES:
                 self._renew(destination, lane)
 
     def readdress(self, node: PlainNodeId) -> None:
@@ -202,7 +229,7 @@ class LanePool:
         link.connecting.add_done_callback(partial(self._connected, link))
 
     def _third_node(self, destination: Destination, lane: Swimlane) -> PlainNodeId | None:
-        if lane is Swimlane.PROBE or isinstance(destination, str):
+        if lane in _DIRECT_LANES or isinstance(destination, str):
             return None
         return self._detours.get(destination)
 
@@ -247,11 +274,15 @@ class LanePool:
         self, destination: Destination, lane: Swimlane, link: _PooledLane
     ) -> OutgoingConnection | RpcFailure:
         """Return a failure instead of raising it. Cancellation closes the connection."""
+        if destination in self._unusable and lane not in _DETECTOR_LANES:
+            return RpcFailure(RpcCode.UNREACHABLE, f"the link to {_text(destination)} is broken")
         try:
             return await self._open(destination, lane, link.through)
         except RpcFailure as failure:
+            # A stateful firewall blocks new connections, while probes pass on an established one.
+            self.close_large_probes(destination if link.through is None else link.through)
             seeks = self.seeks_detours and failure.code is RpcCode.UNREACHABLE
-            if seeks and lane is not Swimlane.PROBE and (peers := self._connected_peers()):
+            if seeks and lane not in _DIRECT_LANES and (peers := self._connected_peers()):
                 link.through = self._rng.choice(peers)
                 with suppress(RpcFailure):  # The direct link's failure says more.
                     return await self._open(destination, lane, link.through)

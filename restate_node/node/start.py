@@ -22,10 +22,11 @@ from restate_node.bifrost.failover import Failover, alive_in
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.bifrost.rereplicator import Rereplicator
+from restate_node.cluster.demotion_monitor import follow_links
 from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
-from restate_node.node import disk_failover, start_roles
+from restate_node.node import demotion, disk_failover, start_roles
 from restate_node.node.base_node import BaseNode
 from restate_node.node.boot import BootContext, complete, default_configuration, enter_cluster
 from restate_node.node.clone_check import refuse_clone
@@ -62,6 +63,7 @@ async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
     calls.start(node.tasks)
     isolation = IsolationMonitor(node.cache, membership)
     node.tasks.spawn(TaskKind.MEMBERSHIP, "contact", isolation.run())
+    node.tasks.spawn(TaskKind.MEMBERSHIP, "demotion", follow_links(me.id, node.cache, membership))
     opened = await start_roles.open_log_server(node, has_moved=joined.has_moved)
     await membership.compare_clocks()
     log = _start_log(node, membership)
@@ -77,6 +79,9 @@ async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
         admin=start_roles.start_admin(node, me, membership, log),
     )
     _watch_disk(node, me, running)
+    node.tasks.spawn(
+        TaskKind.WORKER, "step down", demotion.step_down(running, node.metadata_server)
+    )
     server, workers = opened and opened.server, node.workers.local
     own = LocalRowReader(
         me,

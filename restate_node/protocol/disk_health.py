@@ -5,14 +5,9 @@ gossip, and each node judges only its own disk. So all nodes know the same verdi
 while its delay is long, and several times that of most disks on other hosts. So if all disks are
 slow, none lags: a move would gain nothing.
 
-              lags for `FAILING_AFTER_S` without a break
-    sound ───────────────────────────────────────────────▶ failing
-          ◀───────────────────────────────────────────────
-              has not lagged during its probation
-
-One fast write ends a lag. So a compaction, which delays some writes, moves no leader. The probation
-doubles with each relapse, so that a disk that comes and goes does not move leaders each time. It is
-skipped while the cluster is short of sound disks.
+A disk that lags for `FAILING_AFTER_S` without a break is *failing*. One fast write ends a lag. So a
+compaction, which delays some writes, moves no leader. A failing disk returns after a probation
+(`protocol.flap_damping`), which is skipped while the cluster is short of sound disks.
 
 Invariant: a disk without living peers is never failing.
 
@@ -25,9 +20,9 @@ Driven by `node.disk_monitor` and `node.disk_failover`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from math import inf
 from typing import Final
 
+from restate_node.protocol.flap_damping import FlapDamper
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import ReplicatedSegment, Segment
@@ -40,10 +35,6 @@ HUNG_MS: Final = 3_000
 SLOW_MS: Final = 300
 SLOW_FACTOR: Final = 4
 FAILING_AFTER_S: Final = 5.0
-PROBATION_S: Final = 10.0
-PROBATION_S_MAX: Final = 80.0
-RELAPSE_S: Final = 300.0
-"""A disk that fails again within this time after its probation gets a longer one."""
 STORE_WAIT_S: Final = 3.0
 """Shorter waits for a store say nothing about its disk: the write may be large, or a compaction
 behind."""
@@ -51,7 +42,6 @@ STALLED_S: Final = 30.0
 """After such a wait for a store, a node takes no clients, however the other disks are."""
 
 assert SLOW_MS < HUNG_MS <= DELAY_MS_MAX, "a disk whose writes fail counts as hung and slow"
-assert PROBATION_S <= PROBATION_S_MAX, "a relapse does not shorten the probation"
 
 
 def hung_disks(reports: Mapping[PlainNodeId, DiskReport]) -> set[PlainNodeId]:
@@ -85,30 +75,14 @@ class DiskFailureDetector:
     """The verdict on one disk. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._is_failing = False
-        self._lags = False
-        self._since_s = 0.0
-        """When it began or ceased to lag."""
-        self._probation_s = PROBATION_S
-        self._recovered_s = -inf
+        self._verdict = FlapDamper(FAILING_AFTER_S)
 
     def judge(self, own_ms: int, peers: Collection[DiskReport], now_s: float) -> DiskReport:
         """What the node reports from now on. `peers` are the living nodes on other hosts."""
         faster = sum(peer.delay_ms * SLOW_FACTOR <= own_ms for peer in peers)
         lags = own_ms >= SLOW_MS and 2 * faster > len(peers)
-        if lags != self._lags:
-            self._lags, self._since_s = lags, now_s
-        lasted_s = now_s - self._since_s
-        if lags and not self._is_failing and lasted_s >= FAILING_AFTER_S:
-            self._fail(now_s)
-        elif self._is_failing and not lags and (lasted_s >= self._probation_s or _is_needed(peers)):
-            self._is_failing, self._recovered_s = False, now_s
-        return DiskReport(own_ms, self._is_failing)
-
-    def _fail(self, now_s: float) -> None:
-        is_relapse = now_s - self._recovered_s < RELAPSE_S
-        longer_s = min(2 * self._probation_s, PROBATION_S_MAX)
-        self._is_failing, self._probation_s = True, longer_s if is_relapse else PROBATION_S
+        self._verdict.observe(now_s, has_symptom=lags, is_needed=_is_needed(peers))
+        return DiskReport(own_ms, self._verdict.is_failing)
 
 
 def _is_needed(peers: Collection[DiskReport]) -> bool:

@@ -103,6 +103,8 @@ class Feature(Enum):
     STEP_STARTS = Format.SEVENTH, "a step has the time of its start (`ProposedEntry.held_ms`)"
     TRIAL_ATTEMPTS = Format.SEVENTH, "claims for trials, which only 0.7.0 makes (`workers.relay`)"
     EARLY_SENDS = Format.NINTH, "jobs of tasks that are not registered yet (`types.execution.jobs`)"
+    LARGE_PROBES = Format.NINTH, "probes above the size of a jumbo frame (`gossip.links`)"
+    DEMOTIONS = Format.NINTH, "nodes with broken links give up their work (`gossip.demotion`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -115,6 +115,7 @@ METHODS: tuple[Method, ...] = (
     _row(34, fabric.Ping, fabric.Pong, Swimlane.PROBE),
     _row(35, fabric.OpenRelay, fabric.RelayOpened, Swimlane.GENERAL),
     _row(36, facts.GetFacts, facts.NodeFacts, Swimlane.GENERAL),
+    _row(37, fabric.LargePing, fabric.LargePing, Swimlane.LARGE_PROBE),
     _row(40, log.Store, log.LogletHeader, Swimlane.APPEND),
     _row(41, log.TailUpdate, None, Swimlane.APPEND),
     _row(42, log.Seal, log.LogletHeader, Swimlane.GENERAL),

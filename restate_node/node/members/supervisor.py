@@ -29,6 +29,7 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.cluster.hosts import member_name
 from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processes import (
     CheckMember,
@@ -171,10 +172,11 @@ class MemberSupervisor:
         """The newest process of each."""
         self._starting = Watch(frozenset(plan.further))
         self._turn = 0
+        self._demoted = Watch(frozenset[PlainNodeId]())
 
     async def start(self, running: RunningNode) -> None:
         """Keep all members running until the stop. Returns when each serves or has failed."""
-        tasks = self._first.tasks
+        tasks, self._demoted = self._first.tasks, running.membership.demoted
         tasks.spawn(TaskKind.INGRESS, "requests of members", self._end_requests_at_stop())
         for number in self._plan.further:
             leaving = MemberRetirement(self._first, running, number)
@@ -187,9 +189,12 @@ class MemberSupervisor:
     def choose(self, own_connections: int | None) -> int | None:
         """The member that gets a connection, or None if the first keeps it. New connections, which
         have no count, go to all in turn. An open one moves only to a member that has fewer.
+        A demoted member gets no connection while another member can take it.
         """
-        loads = self.loads()
-        if own_connections is None:
+        loads = {n: load for n, load in self.loads().items() if not self._is_demoted(n)}
+        if self._is_demoted(1):
+            number = min(loads, key=loads.__getitem__, default=None)
+        elif own_connections is None:
             self._turn += 1
             number = (None, *loads)[self._turn % (len(loads) + 1)]
         else:
@@ -227,6 +232,13 @@ class MemberSupervisor:
             if reason and self._first.cache.nodes.value.by_name(name) is not None:
                 return f"member {number} is not ready: {reason}"
         return None
+
+    def _is_demoted(self, number: int) -> bool:
+        if not self._demoted.value:
+            return False
+        host, nodes = self._first.options.node_name, self._first.cache.nodes.value
+        node = nodes.by_name(host if number == 1 else member_name(host, number))
+        return node is not None and node.id in self._demoted.value
 
     def _serving(self) -> list[_SupervisedMember]:
         return [one for one in self._members.values() if one.has_served and not one.has_ended]

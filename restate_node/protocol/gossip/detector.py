@@ -8,7 +8,7 @@ detour.
 
     tick ─────────────▶ SendGossip (two peers that are up, now and then one that is dead)
                         RequestGossip (peers not heard yet, or silent for half the threshold)
-                        Probe (links without traffic), LinksChanged
+                        Probe (links without traffic), ProbeLarge, LinksChanged
     gossip received ──▶ merge beats (greater wins) ──▶ judge ──▶ StatesChanged
                         merge leaderships (higher epoch wins) ─▶ LeadersChanged
     ready, failing over, own leadership ──▶ SendGossip to all, at once
@@ -23,7 +23,7 @@ It doubts this node before it declares others dead:
   * nothing depends on wall clocks: `clock_skew` compares them for operators only.
 
 Invariants: the known beat of a generation never goes down; the own state depends on the own phase
-only; a message carries at most one beat per node and a bounded number of leaderships.
+and demotion only; a message carries at most one beat per node and a bounded number of leaderships.
 
 Sans-io: the driver is `cluster.membership`, which passes monotonic time in seconds as `now`.
 """
@@ -34,11 +34,14 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from random import Random
 from typing import Final
 
+from msgspec.structs import replace
+
 from restate_node.protocol.gossip.effects import (
     Effect,
     LeadersChanged,
     LinksChanged,
     Probe,
+    ProbeLarge,
     RequestGossip,
     SendGossip,
     StatesChanged,
@@ -126,7 +129,7 @@ class FailureDetector:
     def states(self) -> dict[PlainNodeId, NodeLiveness]:
         """The state of every node, this node included."""
         states = {node: peer.state for node, peer in self._peers.items()}
-        states[self._me.node.id] = _own_state(self._me.phase)
+        states[self._me.node.id] = _own_state(self._me)
         return states
 
     def leaders(self) -> Mapping[PartitionId, Leadership]:
@@ -241,11 +244,23 @@ class FailureDetector:
             effects.append(links)
         return effects
 
+    def judge_large_probes(self, answered: Container[PlainNodeId], now: float) -> list[Effect]:
+        """Judge the links by the peers that have answered a large probe. Follows `judge_links`."""
+        probed = self._links.tick_large(self._time.at(now), self._peers, answered)
+        return [ProbeLarge(probed)] if probed else []
+
+    def set_demoted(self, is_demoted: bool) -> list[Effect]:
+        """Demote this node, or restore it. Its next beat tells the others."""
+        if is_demoted == self._me.is_demoted:
+            return []
+        self._me = replace(self._me, is_demoted=is_demoted)
+        return [self._states_changed()]
+
     def enter(self, phase: LifecyclePhase, now: float, unix_ms: int) -> list[Effect]:
         """Mark this node as ready or about to leave. An earlier phase is ignored."""
         if phase <= self._me.phase:
             return []
-        self._me = Heartbeat(self._me.node, self._me.instance_ts, self._me.beat, phase)
+        self._me = replace(self._me, phase=phase)
         self._beat(now)
         return [self._states_changed(), *self.flush(now, unix_ms)]
 
@@ -301,16 +316,17 @@ class FailureDetector:
 
     def _states_changed(self) -> StatesChanged:
         alive = [peer.node for peer in self._peers.values() if peer.state is NodeLiveness.ALIVE]
-        if _own_state(self._me.phase) is NodeLiveness.ALIVE:
+        if _own_state(self._me) is NodeLiveness.ALIVE:
             alive.append(self._me.node)
-        return StatesChanged(self.states(), frozenset(alive))
+        living = (self._me, *(self._peers[node] for node in self._peers_up()))
+        demoted = frozenset(one.node.id for one in living if one.is_demoted)
+        return StatesChanged(self.states(), frozenset(alive), demoted)
 
     # ------------------------------------------------------------ telling
 
     def _beat(self, now: float) -> None:
         if not self.is_lonely(now):
-            me = self._me
-            self._me = Heartbeat(me.node, me.instance_ts, me.beat + 1, me.phase, self._links.broken)
+            self._me = replace(self._me, beat=self._me.beat + 1, broken_links=self._links.broken)
 
     def _gossip(self, now: float, unix_ms: int, leaderships: tuple[Leadership, ...]) -> Gossip:
         beats = tuple(peer.as_beat() for peer in self._peers.values() if peer.beat)
@@ -358,8 +374,10 @@ class FailureDetector:
         return due[:ASKED_PEERS_MAX]
 
 
-def _own_state(phase: LifecyclePhase) -> NodeLiveness:
-    match phase:
+def _own_state(me: Heartbeat) -> NodeLiveness:
+    if me.is_demoted:
+        return NodeLiveness.FAILING_OVER
+    match me.phase:
         case LifecyclePhase.STARTING:
             return NodeLiveness.SUSPECT
         case LifecyclePhase.READY:

@@ -31,6 +31,12 @@ class Probe(msgspec.Struct, frozen=True):
     peers: Sequence[PlainNodeId]
 
 
+class ProbeLarge(msgspec.Struct, frozen=True):
+    """Test the direct links to these peers with packets of full size."""
+
+    peers: Sequence[PlainNodeId]
+
+
 class LinksChanged(msgspec.Struct, frozen=True):
     """The broken links of all living nodes, and the peers that this node cannot call at all."""
 
@@ -43,6 +49,7 @@ class StatesChanged(msgspec.Struct, frozen=True):
 
     states: Mapping[PlainNodeId, NodeLiveness]
     alive: frozenset[GenerationalNodeId]
+    demoted: frozenset[PlainNodeId] = frozenset()
 
 
 class LeadersChanged(msgspec.Struct, frozen=True):
@@ -52,5 +59,5 @@ class LeadersChanged(msgspec.Struct, frozen=True):
 
 
 Effect: TypeAlias = (
-    SendGossip | RequestGossip | Probe | LinksChanged | StatesChanged | LeadersChanged
+    SendGossip | RequestGossip | Probe | ProbeLarge | LinksChanged | StatesChanged | LeadersChanged
 )

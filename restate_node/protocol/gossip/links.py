@@ -12,6 +12,11 @@ tick is a turn of the event loop on both nodes. So the limit grows with the slow
 a busy peer nor a dead one has a broken link. The link counts as broken until it has worked for the
 time of probation, because each change of the route ends the connections and their pending calls.
 
+A path with a wrong MTU passes small packets and drops large ones. So each link also gets a *large
+probe* every few seconds. The link is broken if small answers keep coming, and no large one does.
+Only time with small answers counts, and late answers count, too. So a slow or saturated link,
+which delays both sizes, is not broken.
+
 Times are *pause-aware* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
 """
 
@@ -21,12 +26,17 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from math import inf
 from random import Random
+from typing import Final
 
 import msgspec
 
 from restate_node.protocol.gossip.peer import PeerRecord
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
+
+LARGE_PROBE_INTERVAL_S: Final = 5.0
+ONLY_SMALL_ANSWERS_S_MAX: Final = 12.0
+"""The interval, and the time in which TCP repeats a lost packet five times."""
 
 Peers = Mapping[PlainNodeId, PeerRecord]
 
@@ -45,6 +55,9 @@ class LinkThresholds(msgspec.Struct, frozen=True):
 class _Link:
     answered_at: float
     probed_at: float = -inf
+    large_probed_at: float = 0.0
+    only_small_answers_s: float = 0.0
+    """For how long the peer has given small answers since its last large one."""
     beat: int = 0
     unanswered_beats: int = 0
     broken_until: float = -inf
@@ -82,16 +95,39 @@ class LinkMonitor:
         )
         return self._take_probes(at, peers)
 
+    def tick_large(
+        self, at: float, peers: Peers, answered: Container[PlainNodeId]
+    ) -> list[PlainNodeId]:
+        """Judge all links by the large answers since the last tick. Returns the peers that get a
+        large probe. Call it after `tick`.
+        """
+        due: list[PlainNodeId] = []
+        for node, link in self._links.items():
+            if node in answered or peers[node].state is NodeLiveness.DEAD:
+                link.only_small_answers_s = 0.0
+            elif link.only_small_answers_s > ONLY_SMALL_ANSWERS_S_MAX:
+                self._mark_broken(link, at)
+            if peers[node].state is not NodeLiveness.DEAD and (
+                at - link.large_probed_at >= LARGE_PROBE_INTERVAL_S
+            ):
+                link.large_probed_at = at
+                due.append(node)
+        return due
+
     def _judge(self, link: _Link, peer: PeerRecord, at: float, *, has_answered: bool) -> None:
         if has_answered:
+            link.only_small_answers_s += min(at - link.answered_at, 2 * self._rules.probe_after_s)
             link.answered_at, link.unanswered_beats = at, 0
         elif peer.state is NodeLiveness.DEAD:
             link.broken_until, link.unanswered_beats = -inf, 0
-        elif peer.state is NodeLiveness.ALIVE and peer.beat != link.beat:
+        elif (peer.state is NodeLiveness.ALIVE or peer.is_demoted) and peer.beat != link.beat:
             link.unanswered_beats += 1
         link.beat = peer.beat
         if link.unanswered_beats >= self._rules.broken_after_beats:
-            link.broken_until = at + max(self._rules.probation_s, self._rules.probe_after_s)
+            self._mark_broken(link, at)
+
+    def _mark_broken(self, link: _Link, at: float) -> None:
+        link.broken_until = at + max(self._rules.probation_s, self._rules.probe_after_s)
 
     def _third_node(self, target: PlainNodeId, at: float, peers: Peers) -> PlainNodeId | None:
         """A peer that this node reaches and that reaches the target. The present one stays, unless
@@ -111,7 +147,10 @@ class LinkMonitor:
         return self._rng.choice(best) if best else None
 
     def _is_silent(self, link: _Link, at: float) -> bool:
-        return at - link.answered_at > self._rules.silent_after_s
+        drops_large = (
+            at < link.broken_until and link.only_small_answers_s > ONLY_SMALL_ANSWERS_S_MAX
+        )
+        return drops_large or at - link.answered_at > self._rules.silent_after_s
 
     def _take_probes(self, at: float, peers: Peers) -> list[PlainNodeId]:
         due = [

@@ -9,6 +9,8 @@
             │                       FAILING_OVER           SUSPECT, on probation ──▶ ALIVE
             └── a new life of the node starts here again, from any state
 
+A demoted node (`gossip.demotion`) also counts as failing over, for as long as its beats say so.
+
 *Heard* means that the beat rose. A message from the node itself proves that it lives. A relayed
 beat proves it only if it is higher than one that was received before: the first relayed beat that a
 new node gets may be of a node that died long ago.
@@ -71,6 +73,7 @@ class PeerRecord:
         "heard_at",
         "instance_ts",
         "is_connected",
+        "is_demoted",
         "needs_trim",
         "node",
         "phase",
@@ -90,6 +93,7 @@ class PeerRecord:
         self.instance_ts = instance_ts
         self.beat = 0
         self.broken_links: tuple[BrokenLink, ...] = ()
+        self.is_demoted = False
         self.disk: DiskReport | None = None
         self.needs_trim = False
         self.phase = LifecyclePhase.STARTING
@@ -133,6 +137,7 @@ class PeerRecord:
             self.seen_at = now
         if heard.beat > self.beat:
             self.beat, self.broken_links = heard.beat, heard.broken_links
+            self.is_demoted = heard.is_demoted
         self.phase = max(self.phase, heard.phase)
 
     def forgive(self, not_before: float) -> None:
@@ -162,7 +167,7 @@ class PeerRecord:
             return NodeLiveness.SUSPECT
         if self.state is NodeLiveness.DEAD and self._pause_s < rules.busy_until_s:
             self._relapsed = False
-        if self.phase is LifecyclePhase.FAILING_OVER:
+        if self.phase is LifecyclePhase.FAILING_OVER or self.is_demoted:
             return NodeLiveness.FAILING_OVER
         if self._relapsed and not self._passed_probation(at, rules):
             return NodeLiveness.SUSPECT
@@ -180,4 +185,6 @@ class PeerRecord:
 
     def as_beat(self) -> Heartbeat:
         """The beat of this peer, to pass on to other nodes."""
-        return Heartbeat(self.node, self.instance_ts, self.beat, self.phase, self.broken_links)
+        return Heartbeat(
+            self.node, self.instance_ts, self.beat, self.phase, self.broken_links, self.is_demoted
+        )

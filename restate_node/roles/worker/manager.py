@@ -189,6 +189,13 @@ class PartitionManager:
             if running is not None and running.processor.life is not None:
                 running.processor.life.elector.yield_to(leader.epoch)
 
+    def step_down(self) -> None:
+        """End all terms now, and lead nothing until the controller orders it again."""
+        for processor in self._processors().values():
+            processor.order(RunMode.FOLLOWER)
+            if processor.life is not None:
+                processor.life.elector.step_down()
+
     def follow_hold(self) -> None:
         """Stop the attempts when a hold begins, and start the waiting runs when it ends."""
         slots = self._context.services.slots

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import Final
 
-from restate_node.protocol.disk_health import PROBATION_S
+from restate_node.protocol.flap_damping import PROBATION_S
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.sim.checkers.disk_failover import SECONDS_MAX
 from restate_node.sim.faults.disks import FailingDisk

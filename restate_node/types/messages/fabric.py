@@ -35,6 +35,8 @@ class Swimlane(IntEnum):
     """Since format 3."""
     PROBE = 6
     """Since format 3. This lane never takes a detour, because it tests the direct link."""
+    LARGE_PROBE = 7
+    """Since format 9. Like `PROBE`. A lost large packet would block the small probes behind it."""
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -82,6 +84,12 @@ class Ping(msgspec.Struct, frozen=True, array_like=True):
 
 class Pong(msgspec.Struct, frozen=True, array_like=True):
     """The answer to a `Ping`."""
+
+
+class LargePing(msgspec.Struct, frozen=True, array_like=True):
+    """Tests whether a link carries packets of full size. The receiver sends it back."""
+
+    padding: bytes
 
 
 class OpenRelay(msgspec.Struct, frozen=True, array_like=True):

@@ -25,7 +25,7 @@ class NodeLiveness(Enum):
     """Not heard of yet, not ready yet, or recently dead and on probation. Gets no new work."""
     DEAD = "dead"
     FAILING_OVER = "failing-over"
-    """Still answers but will stop soon. Placement treats it as dead."""
+    """Still runs, but will stop soon or is demoted. Placement treats it as dead."""
 
 
 class LifecyclePhase(IntEnum):
@@ -54,6 +54,8 @@ class Heartbeat(Message, frozen=True):
     phase: LifecyclePhase
     broken_links: tuple[BrokenLink, ...] = ()
     """Those that begin at the node. They travel with its beat, so they reach the other end, too."""
+    is_demoted: bool = False
+    """Broken links separate the node from the majority. Since format 9."""
 
 
 class Leadership(Message, frozen=True):

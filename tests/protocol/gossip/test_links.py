@@ -95,3 +95,23 @@ def test_a_node_that_only_receives_reaches_no_peer() -> None:
     view.run(32, set())
     assert view.links.broken == (BrokenLink(1, 2, None), BrokenLink(1, 3, None))
     assert view.links.out_of_reach == {2, 3}
+
+
+@pytest.mark.parametrize(
+    ("small", "large_every", "is_broken"),
+    [
+        pytest.param({2, 3}, 99, True, id="only small packets pass"),
+        pytest.param({2, 3}, 11, False, id="large answers are late"),
+        pytest.param({2}, 99, False, id="all answers are late"),
+    ],
+)
+def test_a_link_must_carry_large_packets(small: set, large_every: int, is_broken: bool) -> None:
+    """Goal: a wrong MTU gets a detour, and a slow link does not. How: 19 s of answers of node 3."""
+    view, probed = View(2, 3), []
+    for _ in range(19):
+        view.run(1, small)
+        probed += view.links.tick_large(
+            view.at, view.peers, {2} if view.at % large_every else {2, 3}
+        )
+    assert view.links.broken == (BrokenLink(1, 3, through=2),) * is_broken
+    assert probed == [2, 3] * 3

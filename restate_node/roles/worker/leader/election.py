@@ -120,6 +120,11 @@ class LeaderElector:
         if self._term is not None and self._term.epoch < epoch:
             self._end_term()
 
+    def step_down(self) -> None:
+        """End the term, if there is one, without waiting for a successor."""
+        if self._term is not None:
+            self._end_term()
+
     def stop(self) -> None:
         """Step down, at the end of this life."""
         self._end_term()

@@ -1,0 +1,52 @@
+"""Demotes this node while broken links separate it from the majority of the hosts.
+`protocol.gossip.demotion` decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from restate_node.cluster.membership import Membership
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.protocol.cluster_format import cluster_format
+from restate_node.protocol.flap_damping import FlapDamper
+from restate_node.protocol.gossip.demotion import (
+    DEMOTED_AFTER_S,
+    can_serve,
+    has_further_copies,
+    nodes_to_demote,
+)
+from restate_node.types.data_format import Feature
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.gossip import NodeLiveness
+
+POLL_S: Final = 0.5
+
+
+async def follow_links(me: PlainNodeId, metadata: MetadataCache, membership: Membership) -> None:
+    """Demote and restore this node, until cancelled. It sleeps while all links work."""
+    verdict, loop = FlapDamper(DEMOTED_AFTER_S), asyncio.get_running_loop()
+    while True:
+        serving = {node.id for node in membership.alive.value}
+        verdict.observe(
+            loop.time(),
+            has_symptom=me in _outside_of_majority(metadata, membership),
+            is_needed=not can_serve(metadata.nodes.value, serving),
+        )
+        membership.set_demoted(verdict.is_failing)
+        if verdict.is_failing or membership.links.value:
+            await asyncio.sleep(POLL_S)
+        else:
+            await membership.links.until(bool)
+
+
+def _outside_of_majority(metadata: MetadataCache, membership: Membership) -> frozenset[PlainNodeId]:
+    nodes, states = metadata.nodes.value, membership.states.value
+    # Earlier releases ignore a demotion, so the nodes would disagree on who is the controller.
+    if cluster_format(nodes) < Feature.DEMOTIONS.since:
+        return frozenset()
+    if not has_further_copies(metadata.logs.value, metadata.partition_table.value):
+        return frozenset()
+    living = {node for node, state in states.items() if state is not NodeLiveness.DEAD}
+    return nodes_to_demote(nodes, living, membership.links.value)
