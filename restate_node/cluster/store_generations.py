@@ -12,8 +12,9 @@ A store is *behind* if its number is lower than one of 2 or 3. That never happen
 because of the order, and because no number ever decreases. Earlier releases write none of the
 numbers.
 
-A copy of the current generation looks like the original, and so does one whose later generations
-are known only to nodes that are down.
+A copy of the current generation has the same numbers as the original. Raft finds it if the metadata
+has changed since (`protocol.raft.follower`), and the node then raises number 2 above its stores.
+A copy whose later generations are known only to nodes that are down looks like the original.
 
 Partition stores need no number of their own: they read what they lack from the log.
 
@@ -23,6 +24,7 @@ serve, and the metadata server also before each message of another voter.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from typing import Final
 
@@ -42,6 +44,9 @@ class StoreGenerations:
         self._required = self._read(FILE)
         self.is_new = not self._required
         """No earlier process has started its stores in this directory."""
+        self._writing = asyncio.Lock()
+        self.outdated = asyncio.Event()
+        """Set once `outdate_all` has ended."""
 
     def learn(self, generation: int) -> None:
         """The cluster knows that all stores of this node have seen this generation."""
@@ -62,20 +67,34 @@ class StoreGenerations:
         """Mark a store as current: it is sound, or empty, or the cluster has recorded its loss.
         Waits while the disk is full. Raises StoreError.
         """
-        number = max(generation, self._required)
-        if number > self._of(store):
-            await self._write(f"{store}/{FILE}", number)
-            self._stores[store] = number
+        async with self._writing:
+            await self._record(store, generation)
 
     async def record_start(self, stores: Iterable[str], generation: int) -> None:
         """Steps 1 and 2, for those of the stores that exist. A store that is behind stays behind.
         Waits while the disk is full. Raises StoreError.
         """
-        for store in stores:
-            if self._disk.exists(store) and not self.is_behind(store):
-                await self.record(store, generation)
-        self.learn(generation)
-        await self._write(FILE, self._required)
+        async with self._writing:
+            for store in stores:
+                if self._disk.exists(store) and not self.is_behind(store):
+                    await self._record(store, generation)
+            self.learn(generation)
+            await self._write(FILE, self._required)
+
+    async def outdate_all(self) -> None:
+        """Mark all stores as behind, also for later starts. Waits while the disk is full. Raises
+        StoreError.
+        """
+        async with self._writing:
+            self.learn(max((self._required, *self._stores.values())) + 1)
+            await self._write(FILE, self._required)
+        self.outdated.set()
+
+    async def _record(self, store: str, generation: int) -> None:
+        number = max(generation, self._required)
+        if number > self._of(store):
+            await self._write(f"{store}/{FILE}", number)
+            self._stores[store] = number
 
     def _of(self, store: str) -> int:
         if store not in self._stores:

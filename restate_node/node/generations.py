@@ -11,7 +11,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.roles.log_server import log_store
-from restate_node.roles.log_server.start import update_me_with_retries
+from restate_node.roles.log_server.start import StartupError, update_me_with_retries
 from restate_node.roles.metadata_server import storage
 from restate_node.runtime.ports import Clock
 
@@ -30,3 +30,12 @@ async def record_generation(
     await update_me_with_retries(
         cache, client, clock, lambda node: replace(node, stores_generation=generation)
     )
+
+
+async def stop_if_outdated(generations: StoreGenerations) -> None:
+    """Raise StartupError if the log store proves to be an older copy while it serves. The next
+    start reports the loss to the cluster.
+    """
+    await generations.outdated.wait()
+    if generations.is_behind(log_store.DIRECTORY):
+        raise StartupError("the log store is an older copy: start the node again, and repair it")

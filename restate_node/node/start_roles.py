@@ -18,7 +18,7 @@ from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.router import Reply
 from restate_node.node.base_node import BaseNode
 from restate_node.node.disk_monitor import DiskMonitor
-from restate_node.node.generations import record_generation
+from restate_node.node.generations import record_generation, stop_if_outdated
 from restate_node.node.running_node import (
     AdminComponents,
     LogComponents,
@@ -89,6 +89,8 @@ async def open_log_server(node: BaseNode, *, has_moved: bool = False) -> OpenLog
     if not node.has_role(Role.LOG_SERVER):
         await record_generation(generations, node.cache, node.client, clock)
         return None
+    if node.metadata_server is not None:
+        await node.metadata_server.compare_with_leader()
     store = await when_there_is_space(lambda: LogStore.open(node.ports.disk))
     repairable = node.options.log_server.repair_after_data_loss
     mode = await prepare(
@@ -102,6 +104,7 @@ async def open_log_server(node: BaseNode, *, has_moved: bool = False) -> OpenLog
     )
     if mode is StartMode.WHOLE:
         await record_generation(generations, node.cache, node.client, clock)
+        node.tasks.spawn(TaskKind.LOG_SERVER, "older copy check", stop_if_outdated(generations))
     server = LogServer(store, node.fabric, node.tasks)
     node.closing.push_async_callback(server.close)
     summaries = node.ports.meters.summaries

@@ -12,10 +12,11 @@ from restate_node.roles.log_server.log_store import DIRECTORY as LOG_STORE
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.disk import SimDisk
+from restate_node.runtime.simulated.links import FirewallRule
 from restate_node.runtime.simulated.volume import VolumeSnapshot
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.metadata import MetadataServerPhase
-from restate_node.types.nodes import Role, StorageState
+from restate_node.types.nodes import NodeLocation, Role, StorageState
 from restate_node.types.options.log_server import LogServerOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
@@ -255,5 +256,57 @@ def test_the_right_disk_may_return_after_starts_with_an_empty_one() -> None:
         volume.restore(copy)
         await edit_first_node(world, "node-2", storage_state=StorageState.READ_WRITE)
         await start(world, "node-1")
+
+    run(scenario)
+
+
+async def revert_running_node(world: NodeWorld, *, is_leader: bool) -> tuple[str, str]:
+    """Put back a snapshot from before a write of metadata. Returns the node, and another one."""
+    await start(world, *ALL)
+    name = next(n for n in ALL if world.nodes[n].metadata_server.replica.leads is is_leader)
+    other, copy = next(n for n in ALL if n != name), world.volume(name).copy()
+    await edit_first_node(world, other, location=NodeLocation.parse("region.zone"))
+    await asyncio.sleep(1)
+    world.kill(name)
+    world.volume(name).restore(copy)
+    return name, other
+
+
+@pytest.mark.parametrize(("is_leader", "down_s"), [(False, 0), (True, 0), (True, 5)])
+def test_a_snapshot_of_a_running_node_is_an_older_copy(is_leader: bool, down_s: int) -> None:
+    """Goal: its log server never serves, and the usual repair applies. How: a follower or the
+    leader of the metadata store is reverted, and starts twice.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        name, other = await revert_running_node(world, is_leader=is_leader)
+        await asyncio.sleep(down_s)
+        world.start(name)
+        assert LOST in await error_of(world, name)
+        world.kill(name)
+        world.start(name, log_server=LogServerOptions(repair_after_data_loss=True))
+        await world.ready(name)
+        entry = world.nodes[other].cache.nodes.value.by_name(name)
+        assert entry.storage_state is StorageState.DATA_LOSS and not votes(world, name)
+        assert await world.run(name, world.nodes[name].metadata_server.restore_vote()) is None
+        await until(lambda: votes(world, name))
+
+    run(scenario)
+
+
+def test_a_reverted_node_that_hears_its_leader_late_stops() -> None:
+    """Goal: the finding is not missed. How: the node starts with its port closed."""
+
+    async def scenario(world: NodeWorld) -> None:
+        name, _ = await revert_running_node(world, is_leader=False)
+        for client in ALL:
+            world.network.block(client, name, FirewallRule.REJECT)
+        world.start(name)
+        await world.ready(name)
+        world.network.heal()
+        assert "is an older copy" in await error_of(world, name)
+        world.kill(name)
+        world.start(name)
+        assert LOST in await error_of(world, name)
 
     run(scenario)

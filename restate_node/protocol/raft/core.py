@@ -141,6 +141,8 @@ class RaftCore:
         """Process a message, which may be late or duplicated. `IllegalState` is fatal."""
         state = self._state
         state.note(type(message).__name__, f"N{message.sender}", message.term)
+        if state.is_reverted:  # It has forgotten its votes, and might elect a second leader.
+            return
         if not self._is_trusted(message) or len(state.outbox) >= state.options.outbox_messages_max:
             return
         if message.term > state.term:
@@ -406,6 +408,15 @@ class RaftCore:
     def voters(self) -> Voters:
         """The voters in effect, committed or not."""
         return self._state.log.voters
+
+    @property
+    def is_reverted(self) -> bool:
+        """Whether a leader has shown that this storage is an older copy (`raft.follower`)."""
+        return self._state.is_reverted
+
+    def stalled_followers(self) -> tuple[PlainNodeId, ...]:
+        """The followers that answer this replica, but stay behind. Empty unless it leads."""
+        return () if self._leader is None else self._leader.stalled_followers()
 
     def status(self) -> RaftStatus:
         """The state of this replica, for operators."""

@@ -2,6 +2,14 @@
 
 The replies go to the outbox. The driver sends them only after it has persisted the entries of the
 same batch, so a follower may acknowledge an entry that is still only in memory here.
+
+A heartbeat's commit index is at most what this follower has acknowledged. So if the log ends below
+it, the storage has been *reverted* to an older copy. Nothing else looks the same:
+
+  * a crash keeps acknowledged entries, because they were synced before the reply;
+  * a late or repeated heartbeat names committed entries, which no leader ever replaces;
+  * a heartbeat for a former storage of this node finds no voter here, or a log that has the entry
+    that added this storage. That entry follows all that the former storage has acknowledged.
 """
 
 from __future__ import annotations
@@ -25,8 +33,12 @@ def follow(state: RaftState, message: LeaderMessage) -> None:
     """Process a message from the leader of the current term."""
     match message:
         case AppendEntries():
+            _note_commit(state, message)
             _append(state, message)
+        case Heartbeat() if state.is_voter and message.commit > state.log.last_index:
+            state.is_reverted = True
         case Heartbeat():
+            _note_commit(state, message)
             state.log.commit_to(message.commit)
             state.outbox.append(
                 HeartbeatReply(state.me, message.sender, state.term, message.read_round)
@@ -35,6 +47,13 @@ def follow(state: RaftState, message: LeaderMessage) -> None:
             _install(state, message)
         case _:
             assert_never(message)
+
+
+def _note_commit(state: RaftState, message: AppendEntries | Heartbeat) -> None:
+    """Remember what the leader has stored, so that its successor can find it reverted, too."""
+    storage = message.sender, state.log.voters.created_at_millis.get(message.sender)
+    known = state.announced_commits.get(storage, Index(0))
+    state.announced_commits[storage] = max(known, message.commit)
 
 
 def _append(state: RaftState, message: AppendEntries) -> None:

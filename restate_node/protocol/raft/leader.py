@@ -20,7 +20,7 @@ Rules:
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from restate_node.protocol.raft.progress import Progress, ProgressState
 from restate_node.protocol.raft.read_index import ReadQueue
@@ -53,6 +53,8 @@ from restate_node.types.raft import (
     Voters,
     encode_voters,
 )
+
+STALLED_TIMEOUTS_MAX: Final = 10
 
 
 class Leader:
@@ -90,9 +92,12 @@ class Leader:
         state.log.append(state.term, EntryKind.EMPTY, b"")
 
     def _follow_voters(self, voters: Voters) -> None:
-        for node in voters.created_at_millis:
-            if node != self._state.me and node not in self._progress:
-                self._progress[node] = Progress(Index(self._state.log.last_index + 1))
+        state, last = self._state, self._state.log.last_index
+        for node, storage in voters.created_at_millis.items():
+            if node != state.me and node not in self._progress:
+                # A former leader had synced the entries whose commit it announced.
+                match = min(state.announced_commits.get((node, storage), 0), last)
+                self._progress[node] = Progress(Index(last + 1), match)
 
     # -- requests
 
@@ -163,7 +168,18 @@ class Leader:
         if state.elapsed_ticks < state.election_ticks:
             return True
         state.elapsed_ticks = 0
+        self._age_stalls()
         return self._heard_quorum()
+
+    def _age_stalls(self) -> None:
+        for progress in self._progress.values():
+            is_stalled = progress.recently_active and progress.match < self._state.log.committed
+            progress.stalled_timeouts = progress.stalled_timeouts + 1 if is_stalled else 0
+
+    def stalled_followers(self) -> tuple[PlainNodeId, ...]:
+        """The followers that answer heartbeats, but stay behind. They help to commit nothing."""
+        followers = self._progress.items()
+        return tuple(node for node, one in followers if one.stalled_timeouts > STALLED_TIMEOUTS_MAX)
 
     def _age_transfer(self) -> None:
         if self._transfer_to is not None:

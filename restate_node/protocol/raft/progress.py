@@ -42,13 +42,14 @@ class Progress:
         "recently_active",
         "snapshot_age_ticks",
         "snapshot_index",
+        "stalled_timeouts",
         "state",
     )
 
-    def __init__(self, following: Index) -> None:
-        """A follower with an unknown log. The leader first tries entry `following`."""
+    def __init__(self, following: Index, match: int = 0) -> None:
+        """A follower whose log is unknown after `match`. The leader first tries `following`."""
         self.state = ProgressState.PROBE
-        self.match = Index(0)
+        self.match = Index(match)
         """The follower has confirmed that its log equals the leader's up to here."""
         self.next = following
         """The first entry of the next append. In PROBE it is a guess, which refusals lower."""
@@ -66,6 +67,8 @@ class Progress:
         """In SNAPSHOT: the last entry that the snapshot covers."""
         self.snapshot_age_ticks = 0
         """In SNAPSHOT: the time since it was sent. After an election timeout it counts as lost."""
+        self.stalled_timeouts = 0
+        """For how many election timeouts it has answered, and taken no entry that it lacks."""
         self._in_flight: deque[Index] = deque()
         """In REPLICATE: the last entry of each unanswered append, oldest first."""
 
@@ -96,7 +99,8 @@ class Progress:
 
     def accepted(self, index: Index) -> bool:
         """Record that the follower has all entries up to `index`. Returns whether that is new."""
-        news = index > self.match
+        if news := index > self.match:
+            self.stalled_timeouts = 0
         self.match = max(self.match, index)
         self.next = max(self.next, Index(self.match + 1))
         while self._in_flight and self._in_flight[0] <= index:

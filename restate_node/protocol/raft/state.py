@@ -10,7 +10,7 @@ from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import ReadState
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.raft import HardState, RaftMessage, RaftRole, Term
+from restate_node.types.raft import HardState, Index, RaftMessage, RaftRole, Term
 
 FAILED_TERMS_MAX: Final = 6
 CALM_TIMEOUTS: Final = 20
@@ -25,9 +25,11 @@ class RaftState:
     """Owned by `RaftCore`. The roles read and write it."""
 
     __slots__ = (
+        "announced_commits",
         "calm_ticks",
         "elapsed_ticks",
         "failed_terms",
+        "is_reverted",
         "leader",
         "log",
         "me",
@@ -72,6 +74,10 @@ class RaftState:
         """Recent terms that committed nothing."""
         self.calm_ticks = 0
         """Since a term began, or `failed_terms` was lowered."""
+        self.announced_commits: dict[tuple[PlainNodeId, int | None], Index] = {}
+        """The highest commit index that each leader has sent, by its node and storage."""
+        self.is_reverted = False
+        """The log lacks entries that this storage has acknowledged. The replica then stays mute."""
         self.reset_election_timer()
 
     @property
@@ -93,7 +99,8 @@ class RaftState:
     @property
     def is_voter(self) -> bool:
         """Whether the newest voters include this node with its current storage."""
-        return self.log.voters.created_at_millis.get(self.me) == self.storage_id
+        is_listed = self.log.voters.created_at_millis.get(self.me) == self.storage_id
+        return is_listed and not self.is_reverted
 
     @property
     def has_lease(self) -> bool:

@@ -103,6 +103,8 @@ from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
+COMPARISON_S_MAX: Final = 3.0
+COMPARISON_POLL_S: Final = 0.02
 _KIND_OF: Final = {key: kind for kind, key in KEY_OF.items()}
 
 
@@ -294,6 +296,8 @@ class Participant:
             last_index=raft.last_index,
             snapshot_index=raft.snapshot_index,
             snapshot_bytes=self._storage.snapshot_bytes,
+            stalled=self.replica.stalled_followers(),
+            recovered_at_millis=raft.voters.recovered_at_millis,
         )
 
     def leader_hint(self) -> LeaderHint | None:
@@ -352,6 +356,26 @@ class Participant:
         """Stop serving: the storage has missed a generation."""
         async with self._founding:
             await self._give_up(self._older_copy_text())
+
+    async def give_up_as_reverted(self) -> None:
+        """Treat all stores of this node as older copies. Raises StoreError."""
+        logger.error(
+            "the disk of this node was reverted to an older state",
+            reason="the metadata store lacks entries that it had acknowledged",
+        )
+        await self._generations.outdate_all()
+        await self.give_up_as_older_copy()
+
+    async def compare_with_leader(self) -> None:
+        """After the join, wait until this voter has caught up or was found reverted. Gives up after
+        a timeout, because a firewall may keep the leader from reaching it.
+        """
+        me = self.cache.me
+        assert me is not None, "the node has joined"
+        for _ in range(round(COMPARISON_S_MAX / COMPARISON_POLL_S)):
+            if self.phase is not MetadataServerPhase.MEMBER or self.stored_nodes().find(me):
+                return
+            await asyncio.sleep(COMPARISON_POLL_S)
 
     @property
     def is_older_copy(self) -> bool:

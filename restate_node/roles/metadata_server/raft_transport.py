@@ -6,7 +6,8 @@
 
 Each message names the time at which its group was recovered from one voter, if it was. If a
 message comes from a group without the latest recovery, the receiver drops it and only reports the
-recovery.
+recovery. Former voters could elect a leader before that report arrives, so each also asks for it
+with its first message.
 
 The fabric's handshake refuses nodes of other clusters. But it cannot detect that the disk of a node
 was replaced: such a node has the same id and has lost its votes. So each message names the storages
@@ -42,6 +43,8 @@ from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.metadata import (
     FragmentAck,
     GroupRecovered,
+    MetadataServerStatus,
+    MetadataServerStatusRequest,
     RaftEnvelope,
     RaftFragment,
     RaftRoute,
@@ -119,6 +122,8 @@ class RaftTransport:
         """The registered address of each sender whose last message has named another one."""
         self._assemblies: dict[PlainNodeId, _ReassemblyBuffer] = {}
         self._under_way: set[PlainNodeId] = set()
+        self._asked: set[PlainNodeId] = set()
+        """The receivers that were asked for their latest recovery."""
         self._streams = 0
         fabric.router.on(RaftEnvelope, self._on_envelope)
         fabric.router.on(RaftFragment, self._on_fragment)
@@ -136,6 +141,9 @@ class RaftTransport:
         target = self._target(message.receiver)
         if route is None or target is None:
             return
+        if message.receiver not in self._asked:
+            self._asked.add(message.receiver)
+            self._fabric.submit(target, MetadataServerStatusRequest(), self._on_status)
         if _is_large(message):
             self._send_large(target, route, message)
         else:
@@ -190,6 +198,10 @@ class RaftTransport:
                 return
 
     # ------------------------------------------------------------ receiving
+
+    def _on_status(self, status: msgspec.Struct | RpcFailure) -> None:
+        if isinstance(status, MetadataServerStatus) and status.recovered_at_millis:
+            self._left_behind(status.recovered_at_millis)
 
     def _on_envelope(self, peer: Peer, envelope: RaftEnvelope, reply: Reply) -> None:
         if self._is_meant(peer, envelope.route, envelope.message):

@@ -83,6 +83,8 @@ class VoterReconciler:
         me = server.cache.nodes.value.by_name(server.node_name)
         if me is not None:
             server.check_owner(me.id)
+        if server.replica and server.replica.is_reverted:
+            await server.give_up_as_reverted()
         if server.replica and not server.is_current(0 if me is None else me.stores_generation):
             await server.give_up_as_older_copy()
         if me is None or server.refusal is not None:

@@ -136,6 +136,7 @@ class Replica:
         self._core = RaftCore(me, storage_id, raft_options(options), rng, restored)
         self._storage = storage
         self._options = options
+        self._rng = rng
         self._on_applied = on_applied
         self._changed: dict[str, None] = {}
         """The keys that were written but not yet published, in order."""
@@ -186,6 +187,15 @@ class Replica:
     def is_voter(self) -> bool:
         """Whether this storage may vote."""
         return self._core.voters.created_at_millis.get(self.me) == self.storage_id
+
+    @property
+    def is_reverted(self) -> bool:
+        """Whether this storage lacks entries that it has acknowledged."""
+        return self._core.is_reverted
+
+    def stalled_followers(self) -> tuple[PlainNodeId, ...]:
+        """The followers that answer this replica, but stay behind."""
+        return self._core.stalled_followers()
 
     @property
     def is_retired(self) -> bool:
@@ -321,7 +331,8 @@ class Replica:
         assert self._send is not None, "attach comes first"
         loop = asyncio.get_running_loop()
         tick_s = self._options.raft_tick_interval_ms / 1000
-        next_tick = loop.time() + tick_s
+        # Replicas that start together would tick together, campaign together, and split the vote.
+        next_tick = loop.time() + tick_s * self._rng.random()
         try:
             while True:
                 if self._fatal is not None:

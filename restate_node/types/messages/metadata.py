@@ -238,3 +238,7 @@ class MetadataServerStatus(msgspec.Struct, frozen=True, array_like=True):
     last_index: Index = Index(0)
     snapshot_index: Index = Index(0)
     snapshot_bytes: int = 0
+    stalled: tuple[PlainNodeId, ...] = ()
+    """The followers that answer this leader, but stay behind. Since format 9."""
+    recovered_at_millis: int = 0
+    """When its group was recovered from one voter, if it was. Since format 9."""

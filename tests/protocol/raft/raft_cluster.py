@@ -185,6 +185,7 @@ class Cluster:
         core = self.replicas[message.receiver].core
         if core is not None and self.can_pass(message):
             core.receive(message)
+            assert not core.is_reverted, "no crash or late message looks like a reverted disk"
 
     def settle(self, rounds_max: int = 1000) -> None:
         """Process and deliver until nothing is left."""

@@ -21,6 +21,7 @@ from restate_node.types.raft import (
     EntryKind,
     HardState,
     Heartbeat,
+    HeartbeatReply,
     Index,
     InstallSnapshot,
     InstallSnapshotReply,
@@ -412,3 +413,42 @@ def test_a_second_compaction_keeps_the_later_entries() -> None:
     log.applied = Index(3)
     log.compact(Index(3), snapshot_at(3))
     assert tuple(log.between(log.first_index, log.last_index)) == stored[3:]
+
+
+@pytest.mark.parametrize(
+    ("term", "commit", "storage_id", "is_reverted"),
+    [
+        pytest.param(5, 3, 100, True, id="an acknowledged entry is missing"),
+        pytest.param(5, 2, 100, False, id="only the commit index was lost"),
+        pytest.param(4, 3, 100, False, id="a former leader"),
+        pytest.param(5, 3, 101, False, id="meant for the former storage"),
+    ],
+)
+def test_a_reverted_storage_stays_mute(
+    term: int, commit: int, storage_id: int, is_reverted: bool
+) -> None:
+    """Goal: it neither votes nor campaigns. How: a heartbeat for a log of two entries."""
+    core = replica(1, 1, storage_id=storage_id)
+    core.receive(Heartbeat(PEER, ME, term, commit, 0))
+    for _ in range(30):
+        core.tick()
+    core.receive(Vote(OTHER, ME, 9, 9, 9, False))
+    assert (core.is_reverted, work(core) == ()) == (is_reverted, is_reverted)
+
+
+@pytest.mark.parametrize(("answers", "stalled"), [(True, (OTHER,)), (False, ())])
+def test_a_leader_names_the_follower_that_stays_behind(answers: bool, stalled: tuple) -> None:
+    """Goal: `doctor` can report it, and not one that is down. How: it takes no entry for long."""
+    core = replica(1)
+    core.campaign()
+    for reply in (PreVoteReply(PEER, ME, 6, True), VoteReply(PEER, ME, 6, True)):
+        core.receive(reply)
+    for _ in range(130):
+        work(core)
+        core.receive(AppendEntriesReply(PEER, ME, 6, accepted=True, index=2))
+        if answers:
+            core.receive(HeartbeatReply(OTHER, ME, 6, 0))
+        core.tick()
+    assert core.stalled_followers() == stalled
+    core.receive(AppendEntriesReply(OTHER, ME, 6, accepted=True, index=2))
+    assert core.stalled_followers() == ()

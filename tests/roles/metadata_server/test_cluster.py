@@ -94,8 +94,9 @@ async def test_a_blank_disk_of_a_provisioned_node_founds_nothing(loop: SimLoop) 
 
 
 @pytest.mark.parametrize("death", list(CrashKind))
-@simulated(3)
-async def test_all_restart_from_disk(loop: SimLoop, death: CrashKind) -> None:
+@pytest.mark.parametrize("seed", range(8))
+@simulated()
+async def test_all_restart_from_disk(loop: SimLoop, death: CrashKind, seed: int) -> None:
     """Goal: acknowledged writes survive a crash of all voters. How: kill all three at once.
     After the restart they find each other from their disks alone, elect a leader, and serve the
     value."""

@@ -180,6 +180,7 @@ async def test_former_members_that_come_back_are_refused(loop: SimLoop, seed: in
         assert reply.verdict is VoterChangeStatus.FORBIDDEN
         assert "replicated-metadata-server" in reply.reason
     assert n2.server is not None and set(n2.server.status().voters) == {N2}
+    await asyncio.sleep(0.1)  # A server first stops, and then syncs its refusal.
     for host in [machine.host for machine in (n1, n3) if fenced(machine)]:
         world.kill(host)
         again = await world.boot(host, HOSTS)
