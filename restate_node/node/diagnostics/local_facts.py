@@ -164,6 +164,7 @@ def _peers(me: PlainNodeId, membership: Membership) -> PeerFacts:
         tuple(Link(to.target, to.through) for to in membership.broken_links() if to.source == me),
         {n: now_ms - seen_ms for n in away if (seen_ms := membership.last_seen_ms(n)) is not None},
         dict(membership.wrong_clocks()),
+        tuple(sorted(membership.demoted.value)),
     )
 
 

@@ -22,6 +22,9 @@ from restate_node.types.options.settings import DAY_MS
 
 PAUSED_MAX: Final = 0.5
 RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
+FIX_NETWORK: Final = (
+    "Fix the network between these nodes (firewalls in both directions, routes, MTU), and then run"
+)
 _WITHOUT: Final = {
     Role.ADMIN: "no leader is appointed, and no service can be registered",
     Role.WORKER: "no partition runs",
@@ -31,8 +34,7 @@ _WITHOUT: Final = {
 
 def down(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """A node that has lost its data may stop at its start: `stores` reports that."""
-    nodes = [n for n, s in cluster.silent.items() if s.is_refused and n not in cluster.lost]
-    if nodes:
+    if nodes := _unexplained(cluster, is_refused=True):
         state = f"{by_number(nodes, 'is', 'are')} down"
         start = f"Start {by_number(nodes, 'it', 'them')} again."
         if all(not cluster.hosts[cluster.nodes[n].host] <= set(nodes) for n in nodes):
@@ -42,11 +44,16 @@ def down(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 def unresponsive(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """Timeouts cannot tell a paused process from a lost machine."""
-    nodes = [n for n, s in cluster.silent.items() if not s.is_refused and n not in cluster.lost]
-    if nodes:
+    if nodes := _unexplained(cluster, is_refused=False):
         state = f"{by_number(nodes, 'does', 'do')} not answer (paused, cut off or gone)"
         check = f"Check process, machine and network, and restart {by_number(nodes, 'it', 'them')}."
         yield _silent(FindingCode.NODE_UNRESPONSIVE, cluster, nodes, state, check)
+
+
+def _unexplained(cluster: ClusterAnalysis, *, is_refused: bool) -> list[PlainNodeId]:
+    """The silent nodes that no other rule reports."""
+    silent = (node for node, silence in cluster.silent.items() if silence.is_refused is is_refused)
+    return [node for node in silent if node not in cluster.lost | cluster.cut_off]
 
 
 def _silent(
@@ -144,7 +151,7 @@ def cut_off(cluster: ClusterAnalysis) -> Iterator[Finding]:
             node_ids(nodes),
             f"{cluster.named(nodes)} {state}: {cluster.effect}.",
             (*gaps, *cluster.symptoms()),
-            Remediation("Fix the network between the nodes, and then run", WAIT),
+            Remediation(FIX_NETWORK, WAIT),
         )
 
 
@@ -219,7 +226,7 @@ def broken_links(cluster: ClusterAnalysis) -> Iterator[Finding]:
         node_ids(node for pair in pairs for node in pair),
         f"The link {between} is broken: {effect}.",
         (f"N{n} cannot reach N{link.to} at {cluster.nodes[link.to].address}" for n, link in links),
-        Remediation("Fix the network between these nodes, and then run", WAIT),
+        Remediation(FIX_NETWORK, WAIT),
     )
 
 

@@ -71,9 +71,9 @@ class FindingCode(Enum):
         "start it again.",
     )
     NODE_CUT_OFF = (
-        "A node answers the operator, but it and the other nodes cannot reach each other.",
-        "Check firewalls, names and certificates between the nodes. The node continues by itself "
-        "when the network works; see [Broken links](operations.md#broken-links).",
+        "A node runs, but it cannot reach the other nodes, or they cannot reach it.",
+        "Check firewalls, MTU, names and certificates between the nodes. The node continues by "
+        "itself when the network works; see [Broken links](operations.md#broken-links).",
     )
     NODE_STARTING = (
         "A node is starting or stopping, or has just returned and gets no work yet.",
@@ -138,8 +138,10 @@ class FindingCode(Enum):
         "[continue from one of them](repair.md#metadata-without-a-majority).",
     )
     MEMBER_DOES_NOT_VOTE = (
-        "A running metadata server should vote, but does not. Usually it has lost its store.",
-        "Add it again. It then gets the metadata from the other voters.",
+        "A metadata server should vote, but has lost its store, or stays behind its leader.",
+        "If it has lost its store, add it again. It then gets the metadata from the other voters. "
+        "A voter of release 0.8.0 or older that stays behind may be "
+        "[an older copy](repair.md#an-older-copy-of-a-node).",
     )
     LOG_STOPPED = (
         "A log takes no records, although all nodes answer.",
@@ -149,7 +151,7 @@ class FindingCode(Enum):
     LINK_BROKEN = (
         "Two living nodes cannot reach each other.",
         "Their traffic takes [a detour](operations.md#broken-links) if a third node reaches both. "
-        "Check firewalls and routes between the two.",
+        "Check firewalls, routes and MTU between the two.",
     )
     NO_LEADER = (
         "A partition has no leader, although all nodes answer.",

@@ -81,8 +81,13 @@ class ClusterAnalysis:
             if entry.id not in self.answers
         }
         ready = {n: a for n, a in sorted(self.answers.items()) if a.is_ready and not a.is_stopping}
-        self.present = _largest_side(ready)
-        self.cut_off = frozenset(ready.keys() - self.present.keys())
+        demoted = {node for answer in ready.values() for node in answer.peers.demoted}
+        self.present = _largest_side({n: a for n, a in ready.items() if n not in demoted} or ready)
+        links = (link for answer in ready.values() for link in answer.peers.broken_links)
+        running = demoted.union(link.to for link in links if link.through is None)
+        unreached = running.intersection(self.silent)
+        self.cut_off = frozenset(unreached.union(ready) - self.present.keys())
+        """Also silent nodes whose gossip still arrives: a restart would not help them."""
         self.absent = frozenset(self.nodes.keys() - self.present.keys())
         self.lost = frozenset(
             entry.id for entry in layout.members if entry.storage_state is StorageState.DATA_LOSS
@@ -95,13 +100,16 @@ class ClusterAnalysis:
             self.replicas[replica.partition][node] = replica
         votes = (answer.vote for answer in self.answers.values() if answer.vote is not None)
         self.voters = max(votes, key=lambda vote: vote.members_version, default=VoteFacts()).members
-        self.voting = frozenset(n for n, a in self.present.items() if a.vote and a.vote.votes)
-        leaders = [replica for _, replica in self.all_replicas() if replica.is_leader]
+        own_votes = {node: answer.vote for node, answer in self.present.items() if answer.vote}
+        self.stalled_voters = frozenset(n for vote in own_votes.values() for n in vote.stalled)
+        self.voting = frozenset(n for n, v in own_votes.items() if v.votes) - self.stalled_voters
+        current = [replica for _, replica in self.all_replicas() if not self._is_deposed(replica)]
+        leaders = [replica for replica in current if replica.is_leader]
         self.stalled = frozenset(one.partition for one in leaders) - {
             one.partition for one in leaders if not self.is_stalled(one)
         }
         """The partitions whose leader applies nothing."""
-        self.unwritten = frozenset(r.partition for _, r in self.all_replicas() if _waits_for_log(r))
+        self.unwritten = frozenset(one.partition for one in current if _waits_for_log(one))
         """The partitions whose leader gets no record committed."""
         self.outage = Outage(
             not any(answer.vote and answer.vote.leads for answer in self.present.values())
@@ -232,6 +240,13 @@ class ClusterAnalysis:
         """The partitions that have stopped for another reason than their own replicas."""
         stopped = self.outage.logs | self.outage.partitions | self.stalled | self.unwritten
         return {n for n in stopped if not self.is_blocked(n)}
+
+    def _is_deposed(self, replica: ReplicaFacts) -> bool:
+        """Whether another replica leads in a later epoch than this one knows."""
+        leaders = (one for one in self.replicas[replica.partition].values() if one.is_leader)
+        return replica.epoch is not None and any(
+            (one.epoch or 0) > replica.epoch for one in leaders
+        )
 
     def _is_led(self, partition: int) -> bool:
         replicas = self.replicas[partition].items()

@@ -76,6 +76,7 @@ def replica_of(status: ProcessorStatus) -> ReplicaFacts:
         problem=status.problem,
         transfer=status.transfer,
         differs_at_lsn=status.differs_at_lsn,
+        epoch=status.observed_epoch,
     )
 
 
@@ -83,7 +84,9 @@ def vote_of(node: PlainNodeId | None, status: MetadataServerStatus) -> VoteFacts
     """The facts in the status of that node's metadata server."""
     votes = status.phase is MetadataServerPhase.MEMBER
     nodes = tuple(sorted(status.voters))
-    return VoteFacts(votes, votes and status.leader == node, nodes, status.voters_version)
+    return VoteFacts(
+        votes, votes and status.leader == node, nodes, status.voters_version, status.stalled
+    )
 
 
 def joined(documents: Sequence[ClusterFacts]) -> ClusterFacts:

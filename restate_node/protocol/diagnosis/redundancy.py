@@ -14,6 +14,7 @@ from restate_node.protocol.diagnosis.formatting import (
     numbered,
     some,
 )
+from restate_node.types.data_format import Format, format_of
 from restate_node.types.diagnosis.facts import ReplicationGroup
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
@@ -47,14 +48,31 @@ def voters_without_vote(cluster: ClusterAnalysis) -> Iterator[Finding]:
     expected = wanted.union(cluster.voters).intersection(cluster.present)
     voting = cluster.voting.intersection(cluster.voters)
     if nodes := expected - voting - cluster.lost:
+        first, stalled = cluster.nodes[min(nodes)], sorted(nodes & cluster.stalled_voters)
+        behind = (f"N{node} answers the leader, but stays behind its log" for node in stalled)
         yield FindingCode.MEMBER_DOES_NOT_VOTE.finding(
             Severity.ERROR if cluster.outage.metadata else Severity.WARNING,
             node_ids(nodes),
             f"{cluster.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
             f"store: {cluster.effect}.",
-            (f"{len(voting)} of {counted(len(expected), 'server')} vote", *cluster.risks()),
-            _restore_vote(cluster.nodes[min(nodes)]),
+            (
+                f"{len(voting)} of {counted(len(expected), 'server')} vote",
+                *behind,
+                *cluster.risks(),
+            ),
+            (_let_catch_up if first.id in cluster.stalled_voters else _restore_vote)(first),
         )
+
+
+def _let_catch_up(node: Node) -> Remediation:
+    """Adding the voter again would hide that its log store has lost records, too."""
+    if format_of(node.binary_version) < Format.NINTH:
+        action = (
+            "If its disk was reverted, start it with release 0.9.0 or newer, which detects that. "
+            "Otherwise check its link to the metadata leader. Then run"
+        )
+        return Remediation(action, WAIT)
+    return Remediation("Check the bandwidth of its link to the metadata leader, and then run", WAIT)
 
 
 def _restore_vote(node: Node) -> Remediation:

@@ -67,6 +67,8 @@ class ReplicaFacts(_Facts, frozen=True):
     untrimmed: str | None = None
     """Why this leader can never trim its log."""
     repository_failure: str | None = None
+    epoch: int | None = None
+    """That of the last leader whose announcement it has read. None before format 9."""
 
 
 # ---------------------------------------------------------------- the work of leaders
@@ -292,6 +294,8 @@ class VoteFacts(_Facts, frozen=True):
     leads: bool = False
     members: tuple[PlainNodeId, ...] = ()
     members_version: int = 0
+    stalled: tuple[PlainNodeId, ...] = ()
+    """The followers that answer this leader, but stay behind."""
 
 
 class CertificateFacts(_Facts, frozen=True):
@@ -362,6 +366,7 @@ class PeerFacts(_Facts, frozen=True):
     broken_links: tuple[Link, ...] = ()
     silent_ms: dict[PlainNodeId, int] = {}
     clocks_ahead_ms: dict[PlainNodeId, int] = {}
+    demoted: tuple[PlainNodeId, ...] = ()
 
 
 class BundleDetails(_Facts, frozen=True):
