@@ -14,6 +14,7 @@ from restate_node.sim import space
 from restate_node.sim.diagnosis.trial import run_trial
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.hosts import run as hosts
+from restate_node.sim.links import run as links
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.restoring import run as restoring
 from restate_node.sim.run import Report, RunOptions, run_seed
@@ -120,6 +121,11 @@ def _hosts(options: RunOptions, sink: Sink | None) -> SeedResult:
     return SeedResult(options.seed, summary, outcome.findings)
 
 
+def _links(options: RunOptions, sink: Sink | None) -> SeedResult:
+    outcome = links.run_seed(options.seed, _bug("links", options), sink)
+    return SeedResult(options.seed, str(outcome.fault), outcome.findings)
+
+
 def _space(options: RunOptions, sink: Sink | None) -> SeedResult:
     outcome = space.run_seed(options.seed, _bug("space", options), sink)
     summary = f"{outcome.settings}: recovered in {outcome.recovery_seconds:.1f}s"
@@ -166,6 +172,7 @@ SIMULATORS: Final[Mapping[str, Simulator]] = {
     "cluster": Simulator(_cluster, "catalog"),
     "restoring": Simulator(_restoring, "backups"),
     "hosts": Simulator(_hosts, "hosts"),
+    "links": Simulator(_links, "demotions"),
     "space": Simulator(_space, "space"),
     "streams": Simulator(_streams, "streams"),
     "workers": Simulator(_workers, "workers"),

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import restate
 
-from tests.process.node_processes import NodeProcess, http
+from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_application
 from tests.promises.operations_cluster import DEAD, NODES, OperatedCluster
 from tests.promises.page_tables import members, table
@@ -193,3 +193,29 @@ def test_a_host_changes_its_name_and_network_and_grows(tmp_path: Path) -> None:
     first.start().wait_ready()
     walk.count_at(beta)
     walk.end()
+
+
+@pytest.mark.needs("nft")
+@isolated
+def test_a_half_connected_node_gives_up_its_work(tmp_path: Path) -> None:
+    """Goal: the others serve all keys, `doctor` blames the network, and the node returns by itself.
+    How: the controller's host closes its port, and then loses the large packets of its peers.
+    """
+    walk = Walk(tmp_path)
+    walk.register()
+    others, first = _grow(walk), walk.first
+    peers = ", ".join(node.machine.address for node in others)
+
+    def await_health(status: int) -> None:
+        page = f"{first.ingress}/restate/health"
+        eventually(lambda: http(page)[0] == status, 120, f"the health check answers {status}")
+
+    for packets in ("tcp dport 5122", "meta length > 1400"):
+        first.machine.filter_input(f"ip saddr {{ {peers} }} {packets} drop")
+        await_health(503)
+        for node in others:
+            walk.count_at(node)
+        walk.until(lambda: "N1 (alpha) is cut off" in others[0].ctl("doctor").out, "a finding")
+        first.machine.filter_input("")
+        await_health(200)
+        walk.count_at(first)

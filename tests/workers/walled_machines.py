@@ -58,6 +58,12 @@ class Machine:
         self._ip(f"rule add pref 10 ipproto tcp dport {port} lookup main")
         self._ip("rule add pref 20 prohibit")
 
+    def filter_input(self, rule: str) -> None:
+        """Replace its firewall for incoming packets by one rule of nftables, or by none."""
+        chain = f"chain input {{ type filter hook input priority 0\n{rule}\n}}"
+        rules = f"flush ruleset\ntable inet test {{\n{chain}\n}}\n"
+        subprocess.run([*self.inside, "nft", "-f", "-"], input=rules, text=True, check=True)
+
     def listens(self) -> bool:
         tables = Path(f"/proc/{self._holder.pid}/net").glob("tcp*")
         return any(

@@ -11,6 +11,7 @@ It can only if `absent` knows of the restart, so otherwise the fault ends with t
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from restate_node.runtime.simulated.hosts import CrashKind
@@ -20,6 +21,7 @@ from restate_node.sim.world import LOG_STORE, NodeIncarnation, World
 
 POLL_SECONDS: Final = 0.1
 POLLS_MAX: Final = 30
+REPLICATION_SECONDS: Final = 0.5
 
 
 async def roll_back(fault: Rollback, world: World) -> None:
@@ -66,3 +68,16 @@ def _knows(life: NodeIncarnation, restarted: NodeIncarnation) -> bool:
     assert server is not None and me is not None, "`World.lives` has only nodes that are ready"
     voter = server.stored_nodes().node(me.id)
     return voter is not None and voter.stores_generation == me.generation
+
+
+async def revert_running(
+    host: str, world: World, change_metadata: Callable[[], Awaitable[None]]
+) -> None:
+    """Put back a snapshot of the host's volume that was taken while its node ran."""
+    copy = world.volume(host).copy()
+    await change_metadata()
+    await asyncio.sleep(REPLICATION_SECONDS)
+    world.crash(host, CrashKind.POWER_LOST)
+    world.volume(host).restore(copy)
+    world.machines[host].has_lost_store = True
+    world.start(host)

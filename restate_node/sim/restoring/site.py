@@ -53,6 +53,7 @@ class SiteOptions:
     members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
     """As in `WorldOptions`."""
     workers: WorkersOptions = field(default_factory=WorkersOptions)
+    copies: int = 2
 
 
 class Site:
@@ -76,7 +77,7 @@ class Site:
                 log_server=replace(plain.log_server, scrub_interval_ms=0),
             )
 
-        hosts, copies = options.hosts, min(2, len(options.hosts))
+        hosts, copies = options.hosts, min(options.copies, len(options.hosts))
         setting = WorldOptions(
             hosts, copies, options.partitions, options.scenario, None, changed, options.members
         )
