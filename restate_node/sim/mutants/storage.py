@@ -7,12 +7,12 @@ from dataclasses import replace
 from typing import Any
 
 from restate_node.cluster.store_generations import StoreGenerations
+from restate_node.protocol.log import durability
 from restate_node.protocol.log.quorum import FMajority, NodesetChecker
 from restate_node.protocol.log.read_cursor import TrimGap
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.log_server import log_store
 from restate_node.roles.log_server.service import LogServer
-from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import store_cleanup
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, LogApplier
@@ -26,7 +26,7 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.options.choices import DurabilityMode
 
 
-@mutant(log_trimmer, "durable_point")
+@mutant(durability, "durable_point")
 def trim_past_durable_point(
     _: Original, mode: DurabilityMode, archived: Lsn | None, replicas: Sequence[Lsn | None]
 ) -> Lsn | None:
