@@ -216,8 +216,10 @@ class RaftCore:
         """
         match message:
             case PreVote():
+                # A node that alone cannot hear the leader must not depose it.
                 return not self._state.has_lease
             case PreVoteReply(granted=True):
+                # It names the term that we asked for. Entering it now would depose a sound leader.
                 return True
             case Vote(transfer=False) if self._state.has_lease:
                 return False
@@ -232,11 +234,14 @@ class RaftCore:
         state = self._state
         match message:
             case AppendEntries() | Heartbeat() | InstallSnapshot():
+                # A node whose term ran ahead ignores the leader, and the lease keeps it from
+                # winning. This reply forces an election, after which the node can follow again.
                 reply = AppendEntriesReply(
                     state.me, message.sender, state.term, accepted=False, index=Index(0)
                 )
                 state.outbox.append(reply)
             case PreVote():
+                # Otherwise the only node with a complete log could ask in an old term forever.
                 state.outbox.append(PreVoteReply(state.me, message.sender, state.term, False))
             case _:
                 pass
