@@ -12,8 +12,8 @@ A store is *behind* if its number is lower than one of 2 or 3. That never happen
 because of the order, and because no number ever decreases. Earlier releases write none of the
 numbers.
 
-A copy of the current generation has the same numbers as the original. Raft finds it if the metadata
-has changed since (`protocol.raft.follower`), and the node then raises number 2 above its stores.
+A copy of the current generation has the same numbers as the original. Raft finds it if its log
+has grown since (`protocol.raft.follower`), and the node then raises number 2 above its stores.
 A copy whose later generations are known only to nodes that are down looks like the original.
 
 Partition stores need no number of their own: they read what they lack from the log.
@@ -30,6 +30,7 @@ from typing import Final
 
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Disk
+from restate_node.types.cluster.hosts import MEMBERS_MAX, member_directory
 
 FILE: Final = "GENERATION"
 
@@ -82,10 +83,15 @@ class StoreGenerations:
             await self._write(FILE, self._required)
 
     async def outdate_all(self) -> None:
-        """Mark all stores as behind, also for later starts. Waits while the disk is full. Raises
-        StoreError.
+        """Mark all stores of this host as behind, also for later starts. Waits while the disk is
+        full. Raises StoreError.
         """
         async with self._writing:
+            # Further members are on the same disk, and have no vote that could reveal the revert.
+            for number in range(2, MEMBERS_MAX + 1):
+                path = f"{member_directory(number)}/{FILE}"
+                if generation := self._read(path):
+                    await self._write(path, generation + 1)
             self.learn(max((self._required, *self._stores.values())) + 1)
             await self._write(FILE, self._required)
         self.outdated.set()

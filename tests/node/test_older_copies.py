@@ -310,3 +310,25 @@ def test_a_reverted_node_that_hears_its_leader_late_stops() -> None:
         assert LOST in await error_of(world, name)
 
     run(scenario)
+
+
+@pytest.mark.medium
+def test_a_revert_of_a_quiet_host_reaches_its_members() -> None:
+    """Goal: no change of metadata is needed, and members without a vote learn of it, too. How: the
+    snapshot is a minute old.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        await start(world, *ALL)
+        await asyncio.sleep(30)
+        volume, of_member = world.volume("node-3"), f"member-2/{FILE}"
+        volume.files[of_member] = b"4\n"
+        copy = volume.copy()
+        await asyncio.sleep(61)
+        world.kill("node-3")
+        volume.restore(copy)
+        world.start("node-3")
+        assert LOST in await error_of(world, "node-3")
+        assert volume.files[of_member] == b"5\n"
+
+    run(scenario)

@@ -55,6 +55,8 @@ from restate_node.types.raft import (
 )
 
 STALLED_TIMEOUTS_MAX: Final = 10
+EMPTY_ENTRY_TICKS: Final = 600
+"""A minute, by default."""
 
 
 class Leader:
@@ -66,6 +68,7 @@ class Leader:
         "_progress",
         "_reads",
         "_state",
+        "_ticks",
         "_transfer_elapsed",
         "_transfer_sent",
         "_transfer_to",
@@ -76,6 +79,7 @@ class Leader:
         self._state = state
         self._progress: dict[PlainNodeId, Progress] = {}
         self._reads = ReadQueue()
+        self._ticks = 0
         self._heartbeat_due = False
         self._heartbeat_elapsed = 0
         """Ticks since the last regular heartbeat."""
@@ -163,6 +167,7 @@ class Leader:
         if self._heartbeat_elapsed >= state.options.heartbeat_ticks:
             self._heartbeat_elapsed = 0
             self._heartbeat_due = True
+        self._grow_log()
         self._age_transfer()
         self._age_snapshots()
         if state.elapsed_ticks < state.election_ticks:
@@ -170,6 +175,14 @@ class Leader:
         state.elapsed_ticks = 0
         self._age_stalls()
         return self._heard_quorum()
+
+    def _grow_log(self) -> None:
+        """Append an empty entry now and then. Only a missing entry reveals a reverted disk, and
+        metadata may not change for weeks.
+        """
+        self._ticks += 1
+        if self._ticks % EMPTY_ENTRY_TICKS == 0 and self._progress and self._busy() is None:
+            self._append(EntryKind.EMPTY, b"")
 
     def _age_stalls(self) -> None:
         for progress in self._progress.values():
