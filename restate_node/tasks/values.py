@@ -2,7 +2,8 @@
 
 A decorator may add arguments, or take some for itself. A call that fits only the decorator has its
 positional arguments in a list instead, as pairs: the parameter whose annotation applies, and the
-value. So `save(7, force=True)` is `{"*": [["row", 7]], "force": true}`.
+value. It also lists the keywords that are no parameters, so a worker can tell them from parameters
+that its release lacks. `save(7, force=True)` is `{"*": [["row", 7]], "**": ["force"], "force": …}`.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ _NAMED_REST: Final = inspect.Parameter.VAR_KEYWORD
 _RESULT: Final = "return"
 """No parameter can have this name."""
 _POSITIONAL: Final = "*"
+_OTHER_KEYWORDS: Final = "**"
 _UNTYPED: Final = ""
 _UNFIT: Final = "unfit"
 """Tags the reason why a result is not stored."""
@@ -83,7 +85,9 @@ class Signature:
             if not self._fits_decorator(args, kwargs):
                 raise TypeError(*error.args) from None
             pairs = [self._encoded_position(*one) for one in enumerate(args)]
-            named = {**self._converted(kwargs, self._encoders), _POSITIONAL: pairs}
+            others = sorted(kwargs.keys() - self._parameters.keys())
+            named = self._converted(kwargs, self._encoders)
+            named |= {_POSITIONAL: pairs, _OTHER_KEYWORDS: others}
         if len(text := json.dumps(named)) > ARGUMENTS_BYTES_MAX:
             largest = max(named, key=lambda name: len(json.dumps(named[name])))
             raise ValueError(
@@ -100,6 +104,8 @@ class Signature:
             raise TypeError(f"{self._name}() takes a JSON object with its arguments") from None
         if self._is_decorated and isinstance(pairs := given.get(_POSITIONAL), list):
             del given[_POSITIONAL]
+            others = cast("list[str]", given.pop(_OTHER_KEYWORDS, []))
+            self._check_shape(0, tuple(name for name in given if name not in others), True)
             return list(map(self._decoded_position, pairs)), self._converted(given, self._decoders)
         kwargs = self._converted(given, self._decoders)
         args = self._take_positional(kwargs, arguments.positions)

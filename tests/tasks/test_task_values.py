@@ -195,6 +195,17 @@ def test_a_decorator_gets_the_call_that_was_made(function, args, kwargs) -> None
     assert task.delay(*args, **kwargs).result() == task(*args, **kwargs)
 
 
+def test_a_new_keyword_behind_a_decorator_needs_new_code() -> None:
+    """Goal: an old worker declines the job. How: the decorator adds an argument to both."""
+
+    def later(session: complex, row: Line | None = None, force: bool = False) -> str: ...
+
+    old, new = Signature(spied(load), "load"), Signature(spied(later), "load")
+    assert old.decode(new.encode([], {"of_decorator": 1})) == ([], {"of_decorator": 1})
+    with pytest.raises(TypeError, match="unexpected keyword argument 'force'"):
+        old.decode(new.encode([], {"force": True}))
+
+
 def test_a_decorator_changes_no_accepted_call() -> None:
     """Goal: children keep their keys, and annotations hold. How: the JSON of release 0.8.0."""
     signature = Signature(spied(purge), "purge")
