@@ -37,6 +37,10 @@ class PreemptionReason(StrEnum):
     """Other attempts wait for the slot. Callers must not keep it from their callees."""
     SOON = "finishing"
     """The worker stops, and its step runner finishes what it can in the time that is left."""
+    UNLESS_JOB = "replaced"
+    """An embedded application continues on its next worker. This is `SOON` for a job, which has no
+    further step, and must still hear of its cancellation. For any other attempt, it is `NOW`.
+    """
     NOW = "leaving"
     """The worker or its node stops. Running steps still end."""
 

@@ -260,3 +260,32 @@ async def test_a_stop_waits_longer_for_jobs(world, node, monkeypatch, caplog):
     assert (await short.aresult(0), await long.aresult()) == (1, 1)
     (line,) = [one for one in caplog.messages if "interrupts a job" in one]
     assert f"{long.id} of Jobs/mail" in line
+
+
+@pytest.mark.usefixtures("both_forms")
+@pytest.mark.parametrize("version", ["v1", "v2"])
+@with_caller
+async def test_cancel_reaches_a_replaced_worker(world, node, monkeypatch, version):
+    """Goal: the job ends at once. How: the next worker starts, and that of the job stops."""
+    began, ended = asyncio.Event(), asyncio.Event()
+
+    async def export() -> None:
+        began.set()
+        try:
+            await asyncio.sleep(60)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(LongSteps, "job_timeout_s", 25.0)
+    jobs, task = release(export)
+    worker = await world.connect(jobs, version="v1")
+    job = await task.adelay()
+    await began.wait()
+    await world.connect(jobs, version=version)
+    stopping = asyncio.ensure_future(worker.stop())
+    await asyncio.sleep(2)
+    assert not ended.is_set() and await job.acancel()
+    await asyncio.wait_for(ended.wait(), 2)
+    with pytest.raises(JobCancelledError):
+        await job.aresult(3)
+    await stopping

@@ -315,7 +315,7 @@ class VersionManager:
             await self._store(stored.history)
         for worker in [worker for worker in self._processes if worker not in chosen]:
             self._withdraw(worker)
-            worker.ask_all(PreemptionReason.NOW)
+            worker.ask_all(PreemptionReason.UNLESS_JOB)
         if self._former and self._has_other_code_registered:
             undo = partial(register, discovered=self._former, force=True, breaking=True)
             with suppress(RegistryError):  # A hook is gone. That must not block the next release.

@@ -301,9 +301,9 @@ class LinkSession:
 
     def _at_shutdown(self, worker: Worker) -> PreemptionReason:
         """An embedded application continues on its next code, so it only ends its steps."""
-        return (
-            PreemptionReason.SOON if self._credentials and worker.process else PreemptionReason.NOW
-        )
+        if worker.process is None:
+            return PreemptionReason.NOW
+        return PreemptionReason.SOON if self._credentials else PreemptionReason.UNLESS_JOB
 
 
 async def _refuse(stream: LinkStream, status: int, reason: str) -> None:

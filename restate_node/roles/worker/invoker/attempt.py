@@ -194,7 +194,12 @@ class Attempt:
             elif isinstance(exchange, SlottedExchange):
                 timeouts = self._context.timeouts
                 self._preemption = Preemption(
-                    exchange, timeouts, self._has_waited, self.suspend, may_finish=has_runner
+                    exchange,
+                    timeouts,
+                    self._has_waited,
+                    self.suspend,
+                    may_finish=has_runner,
+                    is_job=destination.handler.is_task,
                 )
             if self._memory.size_bytes:
                 await exchange.drained()

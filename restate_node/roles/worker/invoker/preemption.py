@@ -27,11 +27,13 @@ class Preemption:
         suspend: Callable[[], None],
         *,
         may_finish: bool,
+        is_job: bool,
     ) -> None:
         """`has_waited` says whether the handler has only waited for this many seconds. With
         `may_finish`, the step runner decides how far the handler gets on a worker that stops.
         """
         self._may_finish = may_finish
+        self._may_finish_job = may_finish and is_job
         self._exchange = exchange
         self._timeouts = timeouts
         self._has_waited = has_waited
@@ -43,7 +45,7 @@ class Preemption:
     @property
     def is_leaving(self) -> bool:
         asked = self._exchange.preemption
-        return asked is PreemptionReason.NOW or (
+        return asked in (PreemptionReason.NOW, PreemptionReason.UNLESS_JOB) or (
             asked is PreemptionReason.SOON and not self._may_finish
         )
 
@@ -53,7 +55,10 @@ class Preemption:
 
     def _poll(self) -> None:
         self._timeouts.cancel(self._poll)
-        if self.is_leaving or self._has_waited(POLL_S):
+        is_exempt = (
+            self._may_finish_job and self._exchange.preemption is PreemptionReason.UNLESS_JOB
+        )
+        if (self.is_leaving and not is_exempt) or self._has_waited(POLL_S):
             self._suspend()
         else:
             self._timeouts.set(POLL_S, self._poll)
