@@ -65,10 +65,10 @@ class TaskFunction:
     async def why_unfit(self, attempt: JobAttempt) -> str | None:
         """Why the job needs another release of the function. None if this one may try it.
 
-        Arguments that fit the caller's code will fit its workers. Unchecked ones may never fit.
+        Only a job whose caller had other parameters waits. For any other, no deploy would help.
         """
         arguments = attempt.arguments
-        if arguments.positions is None:
+        if arguments.signature in (None, self.signature.digest):
             return None
         try:
             if len(arguments.text) <= CHECKED_ON_LOOP_BYTES_MAX:

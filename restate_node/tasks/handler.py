@@ -30,6 +30,7 @@ from restate_node.types.execution.jobs import (
     NAME_HEADER,
     NO_WORKER,
     POSITIONS_HEADER,
+    SIGNATURE_HEADER,
     TASK_KEY,
     TIMED_OUT_HEADER,
 )
@@ -98,7 +99,11 @@ class TaskHandler:
             CurrentJob(request.id, number, is_last_attempt=number > self._options.retries),
             request.headers.get(NAME_HEADER) or str(self._task),
             unique_id,
-            EncodedArguments(body.decode(errors="replace"), int(positions) if positions else None),
+            EncodedArguments(
+                body.decode(errors="replace"),
+                int(positions) if positions else None,
+                request.headers.get(SIGNATURE_HEADER),
+            ),
             float(expiry) if expiry else None,
             TIMED_OUT_HEADER in request.attempt_headers,
         )

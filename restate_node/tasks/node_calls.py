@@ -28,6 +28,7 @@ from restate_node.types.execution.jobs import (
     INPUT_ROUTE,
     NAME_HEADER,
     POSITIONS_HEADER,
+    SIGNATURE_HEADER,
     STATUS_PARAMETER,
     JobStatus,
 )
@@ -45,6 +46,8 @@ async def send(job: JobRequest, node: EmbeddedNode) -> str:
         headers[NAME_HEADER] = job.name
     if job.arguments.positions is not None:
         headers[POSITIONS_HEADER] = str(job.arguments.positions)
+    if job.arguments.signature is not None:
+        headers[SIGNATURE_HEADER] = job.arguments.signature
     delay_s = job.after_s if job.at_s is None else max(0, job.at_s - now_s())
     if job.expires_s is not None:
         headers[EXPIRY_HEADER] = repr(now_s() + delay_s + job.expires_s)

@@ -27,6 +27,8 @@ class EncodedArguments(NamedTuple):
     """A JSON object."""
     positions: int | None = None
     """How many the caller has given by position. None if no caller has checked them."""
+    signature: str | None = None
+    """The digest of the parameters against which the caller has checked them."""
 
 
 class Retention(NamedTuple):

@@ -28,6 +28,7 @@ from restate_node.tasks.converters import (
 )
 from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.records import EncodedArguments, Json
+from restate_node.tasks.signature_digest import signature_digest
 
 ARGUMENTS_BYTES_MAX: Final = 16 * 1024 * 1024
 """For all arguments of a job. It is half of what a node accepts by default."""
@@ -77,6 +78,11 @@ class Signature:
         self._is_decorated = hasattr(function, "__wrapped__")
         self._check_shape = lru_cache(SHAPES_REMEMBERED_MAX)(self._bind_shape)
 
+    @cached_property
+    def digest(self) -> str:
+        """The same in each process whose function has these parameters and annotations."""
+        return signature_digest(self._signature, self._hints)
+
     def encode(self, args: Sequence[object], kwargs: Mapping[str, object]) -> EncodedArguments:
         """Raises TypeError if the arguments do not fit, and ValueError if they are too large."""
         try:
@@ -94,7 +100,7 @@ class Signature:
                 f"{self._name}(): the argument {largest} is too large, since all may have "
                 f"{ARGUMENTS_BYTES_MAX >> 20} MiB: store it elsewhere, and pass its id"
             )
-        return EncodedArguments(text, len(args))
+        return EncodedArguments(text, len(args), self.digest)
 
     def decode(self, arguments: EncodedArguments) -> tuple[list[object], dict[str, object]]:
         """The positional and the keyword arguments. Raises TypeError if they do not fit."""

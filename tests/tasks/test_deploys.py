@@ -7,6 +7,7 @@ import inspect
 from datetime import timedelta
 from functools import wraps
 
+import pydantic
 import pytest
 import restate
 
@@ -289,3 +290,33 @@ async def test_cancel_reaches_a_replaced_worker(world, node, monkeypatch, versio
     with pytest.raises(JobCancelledError):
         await job.aresult(3)
     await stopping
+
+
+def taking(model: type):
+    async def book(order) -> str:
+        return str(order)
+
+    book.__annotations__["order"] = model
+    return book
+
+
+@with_caller
+async def test_a_value_that_is_no_longer_valid(world, node):
+    """Goal: its job fails, since no deploy would help. How: a validator refuses it later."""
+    free = {7}
+
+    class Order(pydantic.BaseModel):
+        seat: int
+
+        @pydantic.field_validator("seat")
+        @classmethod
+        def is_free(cls, seat: int) -> int:
+            assert seat in free, "the seat is taken"
+            return seat
+
+    jobs, task = release(taking(Order))
+    job = await task.adelay(Order(seat=7))
+    free.clear()
+    await world.connect(jobs)
+    with pytest.raises(JobFailedError, match="the seat is taken"):
+        await job.aresult(3)

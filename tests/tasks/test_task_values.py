@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import functools
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -212,6 +212,22 @@ def test_a_decorator_changes_no_accepted_call() -> None:
     assert signature.encode([7], {"tenant": "a"}).text == '{"row": 7, "tenant": "a"}'
     with pytest.raises(TypeError, match="row is a str"):
         signature.encode(["7"], {})
+
+
+def test_the_digest_follows_the_annotations() -> None:
+    """Goal: only a changed annotation changes it. How: define similar ones, in two modules."""
+
+    def digests(module: str) -> list[str]:
+        checked = Annotated[int, pydantic.AfterValidator(lambda value: value)]
+        fields = int, (int, 0), checked, pydantic.PositiveInt, list[Line], list[LongLine]
+        hints = [None, int, int | None, Literal["a"], Literal["a", "b"], Row, Point]
+        hints += [pydantic.create_model("M", __module__=module, a=one) for one in fields]
+        hints += [list[enum.Enum("E", names, module=module)] for names in ("a", "a b")]
+        hints += [make_dataclass("D", [one]) for one in (("a", int), ("a", str), ("b", int))]
+        return [Signature(echo_of(hint).__wrapped__, "echo").digest for hint in hints]
+
+    found = digests(__name__)
+    assert found == digests("__main__") and len(set(found)) == len(found)
 
 
 def test_each_kind_of_parameter() -> None:

@@ -27,6 +27,8 @@ a job that was accepted in this way has this header, too.
 """
 POSITIONS_HEADER: Final = "job-positions"
 """The caller has checked the arguments against its own code, and has given so many by position."""
+SIGNATURE_HEADER: Final = "job-signature"
+"""A digest of the parameters that the task has in the code of the caller."""
 NAME_HEADER: Final = "job-name"
 """The name of the job in lists, if its handler runs several functions."""
 EXPIRY_HEADER: Final = "job-expires-at"
