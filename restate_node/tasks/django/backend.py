@@ -45,7 +45,7 @@ from restate_node.tasks.django.api import (
     task_backends,
 )
 from restate_node.tasks.django.options import BackendOptions
-from restate_node.tasks.django.queue import QueueFunction, why_not_bound
+from restate_node.tasks.django.queue import QueueFunction, checked_arguments
 from restate_node.tasks.django.records import TaskCall, TaskRun, task_result
 from restate_node.tasks.execution import TaskFunction, child_key
 from restate_node.tasks.node_access import ask
@@ -154,12 +154,10 @@ class Backend(BaseTaskBackend):
     def _request(self, task: DjangoTask, call: TaskCall) -> JobRequest:
         """Raises ValueError if the arguments are too large."""
         queue, request = self._served.queues[_handler_of(call.queue if self.queues else "default")]
-        # Django accepts any arguments. Those that do not fit here must fail, and not wait.
-        positions = len(call.args) if why_not_bound(task, call) is None else None
         return replace(
             request,
             name=call.task,
-            arguments=queue.signature.encode((), vars(call))._replace(positions=positions),
+            arguments=checked_arguments(task, call, queue.signature.encode((), vars(call)).text),
             key=child_key(request.task, call.without_times()),
             at_s=task.run_after and task.run_after.timestamp(),
         )

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING
 
 from restate_node.tasks.django.records import TaskCall
 from restate_node.tasks.execution import TaskFunction
-from restate_node.tasks.records import JobAttempt
+from restate_node.tasks.records import EncodedArguments, JobAttempt
+from restate_node.tasks.signature_digest import signature_digest
 from restate_node.tasks.values import signature_of
 
 if TYPE_CHECKING:
@@ -32,14 +35,38 @@ class QueueFunction(TaskFunction):
             )
         except Exception as error:
             return f"{call.task} cannot be imported ({error!r})"
-        return None if attempt.arguments.positions is None else why_not_bound(task, call)
+        if attempt.arguments.signature in (None, _digest(task.func)):
+            return None
+        return _why_not_bound(task, call, only_keywords=attempt.arguments.positions is None)
 
 
-def why_not_bound(task: DjangoTask, call: TaskCall) -> str | None:
+def checked_arguments(task: DjangoTask, call: TaskCall, text: str) -> EncodedArguments:
+    """The JSON of a call, and what of the call fits the caller's code: all, its keywords, or none.
+
+    Django accepts any arguments, and a decorator may add some. A worker repeats only the check that
+    has passed here, so that a call which fits no release fails, and does not wait.
+    """
+    if _why_not_bound(task, call, only_keywords=False) is None:
+        return EncodedArguments(text, len(call.args), _digest(task.func))
+    if _why_not_bound(task, call, only_keywords=True) is None:
+        return EncodedArguments(text, None, _digest(task.func))
+    return EncodedArguments(text)
+
+
+@cache
+def _digest(function: Callable[..., object]) -> str:
+    """Django ignores annotations."""
+    return signature_digest(signature_of(function), {})
+
+
+def _why_not_bound(task: DjangoTask, call: TaskCall, *, only_keywords: bool) -> str | None:
     """Why the arguments do not fit the parameters of the task. None if they do."""
     context = [None] if task.takes_context else []
     try:
-        signature_of(task.func).bind(*context, *call.args, **call.kwargs)
+        if only_keywords:
+            signature_of(task.func).bind_partial(**call.kwargs)
+        else:
+            signature_of(task.func).bind(*context, *call.args, **call.kwargs)
     except TypeError as error:
         return f"{call.task}(): {error}"
     return None

@@ -46,13 +46,17 @@ with pytest.raises(ConfigurationError, match="has not opened a node"):
 teardown_test_environment()
 ours, failing, early = tasks.count_async.delay(), tasks.fail.enqueue(), tasks.count.enqueue()
 later_release = vars(tasks).pop("count")
+scanned, later_scan = tasks.scan.enqueue(2, dpi=3), tasks.scan
+tasks.scan = tasks.former_scan
 
 node = restate_node.embedded(app, f"{settings.HOME}/data").start()
 assert ours.result() == 0
 assert ended(failing).errors[0].exception_class is KeyError
 assert list(map(type, reported)) == [KeyError]
 asyncio.run(until(lambda: "count cannot be imported" in str(node.invocations())))
-tasks.count = later_release
+asyncio.run(until(lambda: "keyword argument 'dpi'" in str(node.invocations())))
+tasks.count, tasks.scan = later_release, later_scan
+assert ended(scanned).return_value == 6
 assert (ended(early).return_value, early.attempts) == (0, 1)
 assert [one.connection for one in opened] == [None, None]
 

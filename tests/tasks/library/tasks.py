@@ -1,5 +1,7 @@
 """Django's tasks, and one of ours."""
 
+from functools import wraps
+
 from django.contrib.auth.models import Group
 
 import restate_node
@@ -41,3 +43,19 @@ async def describe(context, prefix, *, suffix):
 @task(queue_name="slow-mail")
 def fail() -> None:
     raise KeyError("no")
+
+
+def with_session(function):
+    return wraps(function)(lambda *args, **kwargs: function("session", *args, **kwargs))
+
+
+@task
+@with_session
+def scan(session, page: int, dpi: int = 1) -> int:
+    return page * dpi
+
+
+@task
+@with_session
+def former_scan(session, page: int) -> int:
+    return page
