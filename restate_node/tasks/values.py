@@ -87,8 +87,9 @@ class Signature:
         """Raises TypeError if the arguments do not fit, and ValueError if they are too large."""
         try:
             named = self._by_name(args, kwargs)
-        except _OtherParametersError as error:
-            if not self._fits_decorator(args, kwargs):
+        except TypeError as error:
+            may_fit = isinstance(error, _OtherParametersError) or self._fits_shifted(args, kwargs)
+            if not (may_fit and self._fits_decorator(args, kwargs)):
                 raise TypeError(*error.args) from None
             pairs = [self._encoded_position(*one) for one in enumerate(args)]
             others = sorted(kwargs.keys() - self._parameters.keys())
@@ -159,6 +160,13 @@ class Signature:
         with suppress(TypeError, ValueError):
             signature_of(self._function, follow_wrapped=False).bind(*args, **kwargs)
             return self._is_decorated
+        return False
+
+    def _fits_shifted(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
+        """Whether the call fits if a decorator fills a first parameter that has no annotation."""
+        with suppress(TypeError):
+            self._by_name([None, *args], kwargs)
+            return self._hints[next(iter(self._parameters))] is object
         return False
 
     def _encoded_position(self, index: int, value: object) -> tuple[str, object]:

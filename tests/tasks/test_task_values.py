@@ -171,6 +171,7 @@ def test_an_unfit_result_fails_only_its_reader() -> None:
 
 def save(row: Line, session: complex, tenant: str = "public") -> str: ...
 def load(session: complex, row: Line | None = None) -> str: ...
+def label(session, row: int, text: str = "") -> str: ...
 def purge(row: int, tenant: str = "public", *more: int) -> str: ...
 
 
@@ -184,6 +185,7 @@ def spied(function):
         (save, [Line(Decimal(1))], {"tenant": "acme"}),
         (load, [Line(Decimal(1))], {}),
         (purge, [7], {"tenant": "acme"}),
+        (label, [7, "x"], {}),
         (purge, [], {"row": 7}),
         (purge, [7, "acme", 8], {}),
         (purge, [7], {"of_decorator": ID}),
@@ -212,6 +214,9 @@ def test_a_decorator_changes_no_accepted_call() -> None:
     assert signature.encode([7], {"tenant": "a"}).text == '{"row": 7, "tenant": "a"}'
     with pytest.raises(TypeError, match="row is a str"):
         signature.encode(["7"], {})
+    for function, args in ((label, [7, "x"]), (spied(label), ["7", "x"])):
+        with pytest.raises(TypeError, match="row is a str"):
+            Signature(function, "label").encode(args, {})
 
 
 def test_the_digest_follows_the_annotations() -> None:
