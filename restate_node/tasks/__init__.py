@@ -15,8 +15,8 @@
     job_process                   runs a job in a process that can be ended
     django/                       the backend for `django.tasks`
 
-This package imports only the standard library, the SDK, the public API of `restate_node`, and the
-headers that it shares with the node (`types.execution.jobs`).
+This package imports only the standard library, the SDK, the public API of `restate_node`, the
+headers that it shares with the node (`types.execution.jobs`), and `host.django_connections`.
 """
 
 from restate_node.installation import Extra

@@ -23,6 +23,7 @@ from typing import Final, NoReturn
 
 import restate
 
+from restate_node.application.host.django_connections import check_connections
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks.connections import closing_connections
 from restate_node.tasks.execution import TaskFunction
@@ -100,6 +101,7 @@ class _JobRunner:
                 adopt_orphans()
         write(self._stream, Started())
         self._job_pid = os.getpid()
+        check_connections()
         with closing_connections():
             return copy_context().run(FUNCTIONS[order.task].call, order.attempt)
 

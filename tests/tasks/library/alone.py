@@ -59,6 +59,7 @@ tasks.count, tasks.scan = later_release, later_scan
 assert ended(scanned).return_value == 6
 assert (ended(early).return_value, early.attempts) == (0, 1)
 assert [one.connection for one in opened] == [None, None]
+assert tasks.break_connection.delay().result() == tasks.break_connection.delay().result()
 
 query = f"select job_name, journal_retention as kept from sys_invocation where id = '{failing.id}'"
 rows = node.admin("POST", "/query", {"query": query})["rows"]

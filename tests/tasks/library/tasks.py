@@ -1,8 +1,10 @@
 """Django's tasks, and one of ours."""
 
+import os
 from functools import wraps
 
 from django.contrib.auth.models import Group
+from django.db import connection
 
 import restate_node
 
@@ -18,6 +20,16 @@ jobs = restate_node.Tasks("Library")
 def rename(group: int, name: str) -> str:
     Group.objects.filter(pk=group).update(name=name)
     return count.enqueue().id
+
+
+@jobs.task(time_limit_s=300, reuse_process=True)
+def break_connection() -> int:
+    """Leaves a persistent connection as a restart of the database does."""
+    connection.settings_dict["CONN_MAX_AGE"] = None
+    Group.objects.count()
+    connection.connection.close()
+    connection.is_usable = lambda: False
+    return os.getpid()
 
 
 @jobs.task
