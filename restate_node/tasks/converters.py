@@ -332,6 +332,7 @@ def _items(values: Iterable[object], converters: Iterable[Converter]) -> list[ob
 def _mapping(hint: object, encodes: bool) -> Converter:
     of_keys, of_values = get_args(hint) or (object, object)
     convert_key, convert_value = (converter(one, encodes=encodes) for one in (of_keys, of_values))
+    convert_tagged_key = convert_key
     is_untyped = convert_key is convert_value is _untyped(encodes)
     if isinstance(of_keys, type) and issubclass(of_keys, int):
         convert_key = partial(_number_key, convert_key, encodes)
@@ -342,12 +343,35 @@ def _mapping(hint: object, encodes: bool) -> Converter:
         if not _is_mapping(value):
             raise _misfit(value, hint)
         if not is_untyped:
+            if not encodes and _tag_of(value) and not _accepts(convert_key, TAG):
+                # The release of its caller had no annotation yet.
+                return _tagged_entries(value, hint, convert_tagged_key, convert_value)
             return _entries(value, convert_key, convert_value)
         if not _is_mapping(result := convert_value(value)):
             raise _misfit(result, hint)
         return result
 
     return convert
+
+
+def _accepts(convert: Converter, value: object) -> bool:
+    with suppress(MismatchError):
+        convert(value)
+        return True
+    return False
+
+
+def _tagged_entries(
+    given: object, hint: object, decode_key: Converter, decode_value: Converter
+) -> dict[object, object]:
+    """Applies an annotation to the pairs of `_encoded_dict`."""
+    if not _is_mapping(sent := decode_untyped(given)):
+        raise _misfit(sent, hint)
+    return _entries(
+        sent,
+        lambda key: decode_key(encode_untyped(key)),
+        lambda item: decode_value(encode_untyped(item)),
+    )
 
 
 def _text_key(convert: Converter, key: object) -> str:

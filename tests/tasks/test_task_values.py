@@ -74,6 +74,7 @@ def echo_of(hint: object) -> Any:
         (None, {1: {ID: float("inf")}}),
         (None, {TAG: ["UUID", "a user's text"]}),
         (dict, {TAG: ["unfit", "a user's text"]}),
+        (dict[str, list], {TAG: ["dict", [[1, "a user's text"]]]}),
         (dict[str, Any], {"at": NOON}),
         (float, float("nan")),
         (str | bytes, b"a"),
@@ -157,6 +158,16 @@ def test_a_wrong_value_fails_at_the_caller(hint: object, value: object, reason: 
 def test_lazy_text_arrives_as_text(hint: object) -> None:
     """Goal: `gettext_lazy` travels, as with Celery. How: with and without an annotation."""
     assert repr(echo_of(hint).delay(lazystr("Welcome")).result()) == "'Welcome'"
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [(UUID, ID), (dict[int, str], {1: "a"}), (dict[UUID, dict[int, datetime]], {ID: {1: NOON}})],
+)
+def test_an_annotation_may_be_added_later(hint: object, value: object) -> None:
+    """Goal: a waiting job keeps its value. How: only the worker has the annotation."""
+    old, new = (Signature(echo_of(one).__wrapped__, "echo") for one in (None, hint))
+    assert new.decode(old.encode([value], {})) == ([value], {})
 
 
 def test_an_unfit_result_fails_only_its_reader() -> None:
