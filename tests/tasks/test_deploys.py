@@ -320,3 +320,20 @@ async def test_a_value_that_is_no_longer_valid(world, node):
     await world.connect(jobs)
     with pytest.raises(JobFailedError, match="the seat is taken"):
         await job.aresult(3)
+
+
+@pytest.mark.parametrize(
+    ("extra", "seen"), [("ignore", "a=1"), ("allow", "a=1 b=2"), ("forbid", "a=1 b=2")]
+)
+@with_caller
+async def test_a_model_decides_on_a_new_field(world, node, extra, seen):
+    """Goal: the job waits only if the old model forbids the field. How: the caller comes first."""
+    before = pydantic.create_model("Order", __config__={"extra": extra}, a=int)
+    after = pydantic.create_model("Order", __base__=before, b=(int, 0))
+    (old, _), (new, task) = release(taking(before)), release(taking(after))
+    worker = await world.connect(old)
+    job = await task.adelay(after(a=1, b=2))
+    await asyncio.sleep(3)
+    assert await job.astatus() == ("waiting" if extra == "forbid" else "succeeded")
+    await deploy(world, worker, new, "v2")
+    assert await job.aresult(3) == seen
