@@ -68,9 +68,9 @@ class TaskFunction:
         Only a job whose caller had other parameters waits. For any other, no deploy would help.
         """
         arguments = attempt.arguments
-        if arguments.signature in (None, self.signature.digest):
-            return None
         try:
+            if arguments.signature in (None, self.signature.digest):
+                return None
             if len(arguments.text) <= CHECKED_ON_LOOP_BYTES_MAX:
                 self.signature.decode(arguments)
             else:

@@ -17,6 +17,8 @@ from types import UnionType
 from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
 _OF_PROCESS: Final = re.compile(r" at 0x[0-9a-f]+")
+_UNORDERED: Final = list[object]((Union, UnionType, Literal))
+"""The order of their arguments depends on the caches of `typing`."""
 
 
 def signature_digest(signature: inspect.Signature, hints: Mapping[str, object]) -> str:
@@ -41,7 +43,7 @@ def _text(hint: object, definitions: dict[int, str]) -> str:
     origin: object = get_origin(hint)
     if origin is not None:
         inner = [_text(one, definitions) for one in get_args(hint)]
-        if origin in (Union, UnionType, Literal):  # Their order depends on the caches of `typing`.
+        if origin in _UNORDERED:
             return "|".join(sorted(inner))
         return f"{_text(origin, definitions)}[{','.join(inner)}]"
     if (name := getattr(hint, "__name__", None)) is None:
@@ -56,7 +58,7 @@ def _parts(hint: object) -> list[object]:
     """The annotations, names and constraints that decide which values a class or an alias takes."""
     parts: list[object] = []
     with suppress(Exception):  # An annotation is a user's code, and may not resolve at run time.
-        if not isinstance(hint, type):
+        if not inspect.isclass(hint):
             return [getattr(hint, "__supertype__", None), getattr(hint, "__value__", None)]
         if issubclass(hint, Enum):
             return [member.value for member in hint]
