@@ -219,3 +219,4 @@ def test_a_half_connected_node_gives_up_its_work(tmp_path: Path) -> None:
         first.machine.filter_input("")
         await_health(200)
         walk.count_at(first)
+    walk.end()
