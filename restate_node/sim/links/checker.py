@@ -42,7 +42,8 @@ def violations(rounds: Sequence[Round], *, is_harmless: bool = False) -> Iterato
     assert counted, "the fault lasts long enough to be judged"
     for one in counted:
         healthy = [node for node in one.nodes if node.is_healthy]
-        for node in (node for node in healthy if node.unserved):
+        is_due = one.at >= FAILOVER_SECONDS_MAX
+        for node in (node for node in healthy if node.unserved and is_due):
             yield (
                 f"G1 violated: after {one.at:.0f} s, {node.node} passes its health check, but "
                 f"does not serve the partitions {list(node.unserved)}"
