@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
+from restate_node.node.config import resolution
 from restate_node.node.members.retirement import MemberRetirement
 from restate_node.protocol.member_plan import MemberAction
 from restate_node.roles.log_server.log_store import STORE_OPTIONS, LogStore
@@ -241,6 +242,7 @@ async def test_only_another_host_that_knows_a_worker_replaces_the_file(lab, monk
     await lab.open(handler, ())
     await lab.workers.popitem()[1].stop()
     name = member_name("node-1", 2) if peer == "member" else "node-2"
+    monkeypatch.setattr(resolution, "check_name", lambda *_: None)  # It refuses that of a member.
     lab.world.start("node-2", node_name=name, roles=("http-ingress",))
     await lab.world.ready("node-2")
     await asyncio.sleep(5)

@@ -10,7 +10,7 @@ import pytest
 from tests.promises.operations_cluster import OperatedCluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def calm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OperatedCluster]:
     """Three nodes, two partitions, everything twice: for scenarios that only look."""
     cluster = OperatedCluster(tmp_path_factory.mktemp("calm"))
