@@ -72,9 +72,9 @@ class TaskFunction:
             if arguments.signature in (None, self.signature.digest):
                 return None
             if len(arguments.text) <= CHECKED_ON_LOOP_BYTES_MAX:
-                self.signature.decode(arguments)
+                self.signature.check(arguments)
             else:
-                await asyncio.to_thread(self.signature.decode, arguments)
+                await asyncio.to_thread(self.signature.check, arguments)
         except Exception as error:  # The step meets any other error of a validator again.
             return str(error) if isinstance(error, TypeError) else None
         return None

@@ -11,7 +11,7 @@ from __future__ import annotations
 import inspect
 import json
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from importlib import import_module
@@ -120,6 +120,22 @@ class Signature:
         may_lack = self._is_decorated and arguments.positions is None
         self._check_shape(len(args), tuple(kwargs), may_lack)
         return args, kwargs
+
+    def check(self, arguments: EncodedArguments) -> None:
+        """Raise TypeError if the arguments do not fit. Warn of a field that a model would drop.
+
+        The field may be one that a deploy adds, or one that it removes. So the `extra` of the
+        Pydantic model decides whether the job runs.
+        """
+        args, kwargs = self.decode(arguments)
+        with suppress(TypeError, ValueError):
+            kept = json.loads(self.encode(args, kwargs).text)
+            for name, sent in json.loads(arguments.text).items():
+                if (field := next(_dropped_fields(sent, kept.get(name)), None)) not in (None, TAG):
+                    warn_once(
+                        f"{self._name}() runs without the field {field!r} of its argument {name}, "
+                        'which this code lacks: give the model extra="forbid" to let such jobs wait'
+                    )
 
     def encode_result(self, result: object) -> str:
         """The job's work is done, so a result that does not fit fails only `decode_result`."""
@@ -233,6 +249,16 @@ class Signature:
             hint = _resolved(parameter.annotation, names)
             hints[name] = GenericAlias(list, hint) if parameter.kind is _REST else hint
         return hints
+
+
+def _dropped_fields(sent: Json, kept: Json) -> Iterator[str]:
+    """The keys, at any depth, that the first value has and the second lacks."""
+    if isinstance(sent, dict) and isinstance(kept, dict):
+        for key, value in sent.items():
+            yield from _dropped_fields(value, kept[key]) if key in kept else (key,)
+    elif isinstance(sent, list) and isinstance(kept, list):
+        for pair in zip(sent, kept, strict=False):
+            yield from _dropped_fields(*pair)
 
 
 def _stored_result(given: Json) -> Json:

@@ -18,12 +18,15 @@ from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
+from restate_node.types.options.invoker import InvokerOptions
+from restate_node.types.options.worker import WorkerOptions
 from restate_node.workers import wait_queue
 from tests.embedding.test_embedded_versions import use_embedded_sessions
 from tests.waiting import until
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 pytestmark = pytest.mark.medium
+SLOTS = 160
 TWO_ATTEMPTS = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
 
 
@@ -145,6 +148,25 @@ async def test_a_backlog_moves_in_portions(world, node, monkeypatch):
     backlog = [await task.adelay() for _ in range(7)]
     await world.connect(jobs, version="v2")
     assert [await job.aresult(1) for job in backlog] == [1] * 7
+
+
+def test_a_backlog_beyond_the_slots_of_the_node():
+    """Goal: a job of another task starts at once. How: more mails wait than the node has slots."""
+    jobs, mails, urgent = release(mail, invoice)
+
+    async def flood() -> None:
+        await asyncio.gather(*(mails.adelay(600) for _ in range(SLOTS + 50)))
+        assert await (await urgent.adelay()).aresult(1) == 1
+
+    async def story(world: WorkerWorld) -> None:
+        invoker = InvokerOptions(concurrent_invocations_limit=SLOTS)
+        await world.cluster(worker=WorkerOptions(invoker=invoker))
+        await world.connect(restate.app([jobs.service, release(mail, service="Other")[0].service]))
+        caller = await world.connect(None)
+        with offered(caller.link, caller.node, "world"):
+            await caller.run(flood())
+
+    run(story)
 
 
 @with_caller
@@ -326,7 +348,7 @@ async def test_a_value_that_is_no_longer_valid(world, node):
     ("extra", "seen"), [("ignore", "a=1"), ("allow", "a=1 b=2"), ("forbid", "a=1 b=2")]
 )
 @with_caller
-async def test_a_model_decides_on_a_new_field(world, node, extra, seen):
+async def test_a_model_decides_on_a_new_field(world, node, caplog, extra, seen):
     """Goal: the job waits only if the old model forbids the field. How: the caller comes first."""
     before = pydantic.create_model("Order", __config__={"extra": extra}, a=int)
     after = pydantic.create_model("Order", __base__=before, b=(int, 0))
@@ -337,3 +359,4 @@ async def test_a_model_decides_on_a_new_field(world, node, extra, seen):
     assert await job.astatus() == ("waiting" if extra == "forbid" else "succeeded")
     await deploy(world, worker, new, "v2")
     assert await job.aresult(3) == seen
+    assert caplog.text.count("without the field 'b' of its argument order") == (extra == "ignore")
