@@ -209,6 +209,8 @@ class Appender:
     def _send(self) -> None:
         while self._unsent and (segment := self._segment) is not None:
             if self._outstanding and not segment.loglet.keeps_order:
+                # A second request could overtake the first, whose records readers would then drop
+                # as duplicates.
                 return
             joined = self._take_joinable()
             self._was_joined = is_joined = len(joined) > 1
@@ -220,9 +222,10 @@ class Appender:
             self._sent.append(joined)
 
     def _put_back(self, joined: list[_PendingAppend]) -> None:
-        """The loglet's window is full. The next acknowledgement retries."""
+        """Queue batches again that the loglet's full window has refused."""
         self._unsent.extendleft(reversed(joined))
         if self._outstanding == 0 and self._retry_send is None:
+            # Others have filled the window, so no acknowledgement of ours will cause a retry.
             self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
 
     def _send_again(self) -> None:
@@ -257,8 +260,10 @@ class Appender:
             for pending in joined:
                 pending.maybe_written = pending.maybe_written or result.maybe_written
             self._must_pause = result.status is AppendStatus.OVERLOADED
+            # An overloaded segment is sound. Sealing it would only add to the load.
             self._fall_back(None if self._must_pause else segment.index)
         if self._state is _State.SETTLING and self._outstanding == 0:
+            # Only now is it known which batches to repeat, so that they keep their order.
             self._settled()
         elif self._unsent and not self._is_coalescing:
             self._send()

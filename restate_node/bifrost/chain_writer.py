@@ -109,6 +109,7 @@ class ChainWriter:
         while True:
             if result.logs.version > logs.version and await self._write(logs, result.logs):
                 return result
+            # A stale cache could reject an edit that is valid, or take it for done.
             if fresh and result.logs.version == logs.version:
                 return result
             if fresh:

@@ -172,6 +172,7 @@ class Bifrost:
             tail = await self.loglet_of(segment).find_tail()
             if tail.is_sealed:  # the chain may already have a next segment
                 await self._chain_writer.refresh()
+            # The tail of a former segment would lie below the records of the next one.
             if self._chain(log).tail == segment:
                 lsn = to_lsn(segment.base_lsn, tail.offset)
                 return FindTailResult(segment.index, LogTail(tail.state, lsn))
@@ -256,7 +257,9 @@ class Bifrost:
         return OpenSegment(tail.index, tail.base_lsn, self.loglet_of(tail))
 
     def use_of_log_servers(self) -> Use:
-        """Counts the last nodeset that this node chose for each log, also before it is stored."""
+        """The number of logs on each log server, by the last nodeset that this node chose for each
+        log. A nodeset counts even before it is stored.
+        """
         return self._use
 
     def seal_would_hang(self, segment: Segment) -> bool:
@@ -279,7 +282,9 @@ class Bifrost:
             chain = self._chain(log)
             former = chain.tail
             if former.index != expected:
+                # Sealing the winner's segment, too, would let two writers interrupt each other.
                 return ReconfigurationResult(former, former.base_lsn, former)
+            # Before the seal: if no nodeset exists, the log must not be left sealed.
             params = self._params(log, chain, request)
             base = await self._sealed_tail(former)
             edit = ExtendLog(log, expected, base, params, hlc(self.unix_ms()))

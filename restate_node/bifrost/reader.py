@@ -79,7 +79,9 @@ class LogReader:
         self._chain: Chain | None = None
         self._cursor: ReadCursor | None = None
         self._at_tail: tuple[ReadCursor, Lsn, Loglet] | None = None
-        """With the base of the open segment, if its loglet tells its tail."""
+        """The cursor, and the base and loglet of the open segment, if that loglet tells its
+        tail.
+        """
         self._failures = 0
         self.is_abandoned = False
         """True while the owner has cancelled a read and not started another."""
@@ -122,6 +124,7 @@ class LogReader:
                 offset, tail = LogletOffset(cursor.position - base + 1), loglet.known_tail
                 if tail.value.offset == offset and not tail.value.is_sealed:
                     await tail.next_change(self._latest)
+                # A forced seal during the wait may have ended the segment below this batch.
                 if self._latest.value is self._chain and (batch := loglet.read_newest(offset)):
                     return (cursor.received_newest(batch),)
             return await self._next(bytes_max)
@@ -199,10 +202,11 @@ class LogReader:
             async with asyncio.timeout(jittered(CLOSE_AFTER_S, self._rng)):
                 await self._latest.until(lambda chain: chain is not None and chain.tail != segment)
         except TimeoutError:
+            # The next writer may be waiting for this reader, and both would wait forever.
             await self._close(self._log, segment.index)
 
     async def _pause(self, reason: str) -> None:
-        """A new chain ends the pause: it may say where a sealed loglet ends."""
+        """Wait before a retry. A new chain ends the wait: it may say where a sealed loglet ends."""
         self._failures += 1
         if self._failures % COMPLAIN_AFTER_FAILURES == 0:
             logger.warning(

@@ -80,7 +80,7 @@ class Rereplicator:
             await asyncio.sleep(SETTLE_S)
 
     async def _move_all(self, log: LogId, follows_replication: bool) -> None:
-        """A segment that cannot move does not hold up the others."""
+        """Move each segment of the log that needs it. A failed move does not hold up the others."""
         before, problem = None, ""
         while move := self._next(log, before, follows_replication):
             before = move.work.base_lsn
@@ -119,6 +119,7 @@ class Rereplicator:
             # An empty log server cannot keep a trim point, and the chain needs no such segment.
             await self._chain_writer.edit(TrimLog(work.log, to_lsn(work.base_lsn, last)))
         elif trim_point == 0 or await self._trim(move, trim_point):
+            # Without the trim point, the targets could not tell trimmed records from lost ones.
             if self._generations(move) != generations:
                 raise LogUnavailable("a log server restarted, and may have lost its new copies")
             await self._commit(move)
@@ -140,7 +141,7 @@ class Rereplicator:
                 raise LogUnavailable(f"N{node} did not confirm the seal")
 
     async def _copy(self, move: RereplicationPlan) -> LogletOffset:
-        """Returns the highest trim point of the segment."""
+        """Copy the segment to each target. Returns the highest trim point of the segment."""
         nodes, trim_point = self._metadata.nodes.value, LogletOffset(0)
         for target in move.targets:
             progress = RepairProgress(dry_run=False, before=StorageState.READ_WRITE)
@@ -149,7 +150,7 @@ class Rereplicator:
         return trim_point
 
     async def _trim(self, move: RereplicationPlan, point: LogletOffset) -> bool:
-        """Whether all targets have the trim point."""
+        """Trim the segment on all targets. Returns whether all have confirmed the trim."""
         request = TrimLoglet(move.params.loglet_id, point, move.work.end)
         answers = ask_each(
             self._fabric, move.targets, request, TrimReply, timeout_s=ANSWER_TIMEOUT_S

@@ -152,7 +152,7 @@ class ServerRepair:
         _check(vote_problem)
 
     async def _restore_vote(self) -> str | None:
-        """Returns the error, if any. The records are restored all the same."""
+        """Restore the node's vote if it was lost. Returns the error, which stops no other step."""
         if self._vote is None or not self._vote.has_lost_vote:
             return None
         problem = None if self.progress.dry_run else await self._vote.restore_vote()
@@ -176,6 +176,7 @@ class ServerRepair:
             logs = await self._bifrost.chains()
             if await self._close_open(logs):
                 continue
+            # The server has forgotten its seals, and could give a former sequencer a write quorum.
             _check(await self._server.close_logs(ended_logs(logs)))
             every = ended_loglets(logs, self._me.id)
             work = [one for one in every if one.params.loglet_id not in finished]
@@ -183,6 +184,7 @@ class ServerRepair:
                 break
             await self._restore(work)
             if self.progress.problems:
+                # Back in service, the server would deny records that it has acknowledged.
                 return
             finished.update(one.params.loglet_id for one in work)
         else:
@@ -276,8 +278,10 @@ class ServerRepair:
             self.progress.loglets_done += 1
 
     async def _drop(self, work: RepairTask) -> None:
-        """A log server of an earlier release keeps no trim point beyond its records. If the only
-        peer that has it lost its disk, too, the trimmed records would count as lost.
+        """Remove a wholly trimmed segment from its chain. Raises RepairRefused.
+
+        A log server of an earlier release keeps no trim point beyond its records. If the only peer
+        with the trim point lost its disk, too, the trimmed records would count as lost.
         """
         last = to_lsn(work.base_lsn, LogletOffset(work.end - 1))
         try:

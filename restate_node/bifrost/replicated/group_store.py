@@ -99,6 +99,7 @@ class GroupStore:
         tail, now_s = self._context.known_tail.value, self._context.clock.monotonic()
         if tail.is_sealed:
             return
+        # With the old global tail, a log server that missed earlier groups would refuse forever.
         self._store = msgspec.structs.replace(self._store, known_global_tail=tail.offset)
         self._wave.judge_by(self._context.nodes.checker)
         self._run(self._wave.next_wave(int(now_s * 1000)), now_s)

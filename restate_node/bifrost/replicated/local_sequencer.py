@@ -99,6 +99,7 @@ class LocalSequencer:
 
     def _ended(self, group: Group, status: AppendStatus) -> None:
         if status is not AppendStatus.OK:
+            # No later group can be released behind this one, so their callers would wait forever.
             self.seal(status)
             return
         advance = self._sequencer.committed(group)
@@ -108,6 +109,7 @@ class LocalSequencer:
             for placed in advance.appends:
                 placed.token(AppendResult(status, placed.first_offset))
             if self._release is None:
+                # If no store follows, readers on other nodes would not hear of this commit.
                 self._release = self._context.loop.call_later(
                     self._announce_after_s, self._announce_tail
                 )
@@ -116,7 +118,9 @@ class LocalSequencer:
     # ------------------------------------------------------------ announcing the global tail
 
     def _announce_tail(self) -> None:
-        """Send it, unless a store has carried it. The commit of that store sets the timer again."""
+        """Send the global tail to the nodeset, unless a store has carried it. The commit of that
+        store sets the timer again.
+        """
         self._release, tail = None, self.known_tail.value
         if tail.offset == self._carried_tail and not tail.is_sealed:
             return

@@ -20,7 +20,7 @@ from restate_node.types.monitoring import metrics
 
 
 class LocalStore:
-    """One for each such sequencer."""
+    """Passes the groups of one sequencer to the log server of its own node."""
 
     def __init__(self, context: SequencerContext, on_ended: OnEnded) -> None:
         me = context.nodes.params.sequencer

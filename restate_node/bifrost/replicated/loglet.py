@@ -239,6 +239,7 @@ class ReplicatedLoglet:
         """
         if tail.is_sealed:
             self._proven_end = self._proven_end or tail
+            # Readers get only the seal. The chain may still record a lower end than this tail.
             known = self._remote_tail.value.offset
             self._remote_tail.set(LogletTail(TailState.SEALED, known))
         else:

@@ -129,12 +129,14 @@ class ReplicatedProvider:
     def _sequencer(self, nodes: LogletNodes) -> LocalSequencer | None:
         params = nodes.params
         if params.sequencer != self._metadata.me:
+            # This includes earlier generations of this node, whose offsets it would assign again.
             return None
         existing = self._sequencers.get(params.loglet_id)
         if existing is not None:
             return existing
         retired = self._retired.get(loglet_log(params.loglet_id), -1)
         if loglet_segment(params.loglet_id) <= retired:
+            # A second sequencer would start at offset 1, and get OK for the first one's records.
             return None
         context = SequencerContext(
             nodes, self._fabric, self._clock, self._rng, self._cache, meters=self._meters

@@ -92,7 +92,7 @@ class QuorumOperations:
         self._loglet = nodes.params.loglet_id
         self._read_timeout = AdaptiveReadTimeout(ROUND_TIMEOUT_S)
         self._round_timeout_s = ROUND_TIMEOUT_S
-        """It doubles when timeouts have failed a round, so that slow log servers are heard."""
+        """The timeout doubles after it has failed a round, so that slow log servers are heard."""
         self._failed_targets: set[PlainNodeId] = set()
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 
@@ -109,6 +109,7 @@ class QuorumOperations:
                     return LogletTail(TailState.SEALED, tail)
                 case NeedsRepair():
                     await self._repair(checker, decision)
+                    # Otherwise the tail may rest on a log server that has since lost its data.
                     if self._nodes.checker is checker:
                         return LogletTail(TailState.SEALED, decision.tail)
                 case NeedsSeal():
@@ -116,6 +117,7 @@ class QuorumOperations:
                 case WaitForQuorum(tail):
                     waited += 1
                     if sequencer_is_gone or waited > WAIT_ROUNDS_MAX:
+                        # Nobody may ever complete these stores. After a seal, a repair can.
                         await self.seal()
                     else:
                         await self._wait_for(tail)
@@ -226,6 +228,7 @@ class QuorumOperations:
         logger.info("loglet tail repair", loglet=self._name, first=first, tail=tail)
         digests = await self._digests(first, tail)
         order = tuple(self._nodes.reading_order(self._rng))
+        # Otherwise each repair would choose the same target whose disk hangs.
         nodeset = sorted(self._nodes.params.nodeset, key=self._failed_targets.__contains__)
         writable = (*(n for n in nodeset if n in checker.writable), *self._nodes.under_repair)
         if needed.only is not None:
@@ -283,7 +286,7 @@ class QuorumOperations:
         request = Store(
             self._loglet,
             self._nodes.params.sequencer,
-            OLDEST_OFFSET,
+            OLDEST_OFFSET,  # A global tail would release records that the chain may still drop.
             run.first_offset,
             run.count,
             run.body,

@@ -25,7 +25,7 @@ A group ends in exactly one of three ways:
     Committed          a write quorum has stored it.
     SealedByMajority   an f-majority is sealed, and the others cannot complete a write quorum. The
                        group may nevertheless survive: repair decides.
-    Reconfigure        all writable log servers, including the graylisted ones, are too few for a
+    NodesetFailed      all writable log servers, including the graylisted ones, are too few for a
                        write quorum. The loglet needs another nodeset.
 
 A wave ends early if the missing answers cannot complete a write quorum: waiting for the timeout
@@ -206,6 +206,7 @@ class AppendWave:
         if status is Status.OK:
             return self._stored(node)
         if status in _SEALED:
+            # A seal is permanent. Retrying there would keep the group from ever ending.
             self._graylist.sealed.add(node)
         elif status not in _TRANSIENT:
             self._graylist.punish(node, now_ms)
@@ -234,8 +235,10 @@ class AppendWave:
         wave.
         """
         if self.phase is WavePhase.BACKING_OFF and not self._is_sealed():
+            # The next wave is already scheduled. Each late answer would schedule another.
             return []
         if self._quorum.write_quorum(self.committed | self.waiting):
+            # This comes before the seal: a group that is given up here would be appended twice.
             return []
         if self._is_sealed():
             return self._end(SealedByMajority())
@@ -248,6 +251,7 @@ class AppendWave:
         """
         unusable: Set[PlainNodeId] = self._graylist.sealed
         if self.waves >= DEAD_WAVES_MAX:
+            # Otherwise a group that needs a dead log server would retry until that returns.
             unusable = unusable | self._graylist.dead
         return choose_spread(
             self._quorum,

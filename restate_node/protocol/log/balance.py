@@ -26,7 +26,9 @@ from restate_node.types.nodes import NodesConfiguration, by_host
 
 DIFFERENCE_MIN: Final = 2
 TRIES_PER_SERVER_MAX: Final = 2
-"""Zones may forbid each move, and a try costs time."""
+"""How many logs of one log server a search tries to move. Zones may forbid all moves, and each try
+costs time.
+"""
 
 
 def writer_count(logs: Logs) -> int:
@@ -80,6 +82,8 @@ def next_move(
         chosen = choose(log, present, busy, *unfit)
         if len(chosen) != len(present) or len(added := chosen.difference(present)) != 1:
             continue
+        # With a smaller difference, or a nodeset that `placement` would not keep, the log would
+        # move back and forth.
         if use[busy] - use[new := added.pop()] >= DIFFERENCE_MIN and choose(log, chosen) == chosen:
             nodeset = tuple(new if node == busy else node for node in present)
             reason = f"{plain_text(busy)} has {use[busy]} logs, and {plain_text(new)} {use[new]}"

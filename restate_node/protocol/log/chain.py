@@ -188,6 +188,7 @@ def next_index(chain: Chain | None) -> SegmentIndex:
 
 def _add(chain: Chain | None, edit: AddLog) -> EditOutcome:
     if chain is not None:
+        # Two nodes may add a log at once. A new chain would drop the records of the first.
         return ChainUnchanged(chain)
     return ChainEdited(Chain((_segment(edit, OLDEST_LSN, SegmentIndex(0)),)))
 
@@ -195,11 +196,13 @@ def _add(chain: Chain | None, edit: AddLog) -> EditOutcome:
 def _extend(chain: Chain, edit: ExtendLog) -> EditOutcome:
     tail = chain.tail
     if tail.index != edit.expected:
+        # The author has not sealed this tail, so its base could cut off acknowledged records.
         return SegmentMismatch(tail)
     if isinstance(tail, SealMarker) and tail.permanent:
         return PermanentlySealed(tail)
     must_replace = isinstance(tail, SealMarker)
     if edit.base_lsn < tail.base_lsn or (must_replace and edit.base_lsn != tail.base_lsn):
+        # Readers rely on the recorded end. Moving it would take back records, or add some.
         return BaseMismatch(tail)
     segment = _segment(edit, edit.base_lsn, next_index(chain))
     return ChainEdited(_ending_in(chain, segment))
@@ -208,8 +211,10 @@ def _extend(chain: Chain, edit: ExtendLog) -> EditOutcome:
 def _seal(chain: Chain, edit: SealLog) -> EditOutcome:
     tail = chain.tail
     if tail.index != edit.expected:
+        # A marker for an earlier segment could cut off acknowledged records of this tail.
         return SegmentMismatch(tail)
     if isinstance(tail, SealMarker):
+        # Two searches may find different tails. Readers may already rely on the first one.
         return ChainUnchanged(chain)
     if edit.tail_lsn < tail.base_lsn:
         return BaseMismatch(tail)
@@ -235,6 +240,7 @@ def _trim(chain: Chain, trim_point: Lsn) -> EditOutcome:
 
 def _move(chain: Chain, edit: MoveSegment) -> EditOutcome:
     assert edit.params.loglet_id == edit.former.loglet_id, "a segment keeps its loglet"
+    # The open segment never moves: its sequencer would still commit on the former nodeset.
     for position, segment in enumerate(chain.segments[:-1]):
         if isinstance(segment, ReplicatedSegment) and segment.params == edit.former:
             moved = replace(segment, params=edit.params, origin=None)

@@ -34,7 +34,9 @@ POINTS_MAX: Final = 1024
 the latest.
 """
 ADVANCE_MIN: Final = 2
-"""A new point needs at least this distance, because the former point's record also uses an LSN."""
+"""The least distance between two durable points. The record of a point uses an LSN itself, so with
+a distance of 1 an idle partition would write points forever.
+"""
 NEEDS_ARCHIVE: Final = frozenset((
     DurabilityMode.BALANCED,
     DurabilityMode.SNAPSHOT_ONLY,
@@ -116,12 +118,12 @@ def trim_limit(
 
 
 def is_worth_proposing(point: Lsn | None, recorded: Lsn | None) -> bool:
-    """Whether a point is far enough above the last one in the log."""
+    """Whether a durable point is far enough above the `recorded` one to be appended to the log."""
     return point is not None and point >= (recorded or 0) + ADVANCE_MIN
 
 
 class SlowReader(NamedTuple):
-    """A reader for which trims above its position wait, but only for so long."""
+    """A reader that delays trims above its position, by at most `wait_ms_max`."""
 
     position: Lsn
     wait_ms_max: int
@@ -165,4 +167,5 @@ class TrimQueue:
 
 def _lowest(lsns: Sequence[Lsn | None]) -> Lsn | None:
     known = [lsn for lsn in lsns if lsn]
+    # A replica that has not reported may still need every record.
     return min(known) if known and len(known) == len(lsns) else None

@@ -113,7 +113,7 @@ def checksums(run: StoredRun) -> ChecksumRun:
 
 
 def unbroken_from(spans: Iterable[OffsetRange], trim_point: LogletOffset) -> LogletOffset:
-    """Where the last part without gaps begins. After the trim point if nothing is stored."""
+    """The first offset after the last gap. Without spans, the offset after the trim point."""
     joined = merged(spans)
     return joined[-1].first if joined else LogletOffset(trim_point + 1)
 
@@ -145,6 +145,7 @@ def answer(
         if run.first_offset + run.count <= window.first:
             continue
         room -= len(run.body)
+        # The first run always goes, or a large one would block its reader forever.
         if answered and room < 0:
             return answered, run.first_offset
         answered.append(part(run, window))

@@ -79,7 +79,7 @@ class Admit(msgspec.Struct, frozen=True):
     backfill: bool = False
     """The records may fill a gap: write only the missing ones (see the module's docstring)."""
     persist: PersistedLoglet | None = None
-    """Write this together with the records."""
+    """The state to write in one batch with the records."""
 
 
 class AlreadyDurable(msgspec.Struct, frozen=True):
@@ -103,7 +103,7 @@ class Reject(msgspec.Struct, frozen=True):
 
 
 class PersistSeal(msgspec.Struct, frozen=True):
-    """Write this after everything staged, sync, call `seal_durable()`, then answer OK."""
+    """Write `persist` after everything staged, sync, call `seal_durable()`, then answer OK."""
 
     persist: PersistedLoglet
 
@@ -113,7 +113,7 @@ class AlreadySealed(msgspec.Struct, frozen=True):
 
 
 class PersistTrim(msgspec.Struct, frozen=True):
-    """Write this, sync, call `durable(trim_point + 1)`, then answer OK. Records up to the trim
+    """Write `persist`, sync, call `durable(trim_point + 1)`, then answer OK. Records up to the trim
     point can be deleted afterwards.
     """
 
@@ -167,9 +167,9 @@ class LogletState:
         self.known_global_tail = kept.known_global_tail
         """All offsets below it are committed. The true global tail may be higher."""
         self.local_tail = LogletOffset(max(local_tail, kept.trim_point + 1))
-        """Follows the last record that is durable here."""
+        """The offset after the last record that is durable here."""
         self.staged_tail = self.local_tail
-        """Follows the last record that was accepted, durable or not."""
+        """The offset after the last record that was accepted, durable or not."""
         self.unbroken_from = self.local_tail if unbroken_from is None else unbroken_from
         """From here to the staged tail, no record is missing."""
         self.disabled = False
@@ -193,8 +193,10 @@ class LogletState:
         if (refusal := self._refusal(store, sender)) is not None:
             return Reject(refusal)
         if tail <= self.staged_tail and self._is_covered(first, tail):
+            # A retry waits for the sync, too. An earlier OK would count a copy that a crash loses.
             return AlreadyDurable() if tail <= self.local_tail else WaitInFlight(tail)
         if self._seal_pending:
+            # Records behind the seal would be acknowledged above the tail that the seal reports.
             return Reject(Status.SEALING) if store.repair else WaitForSeal()
         return self._stage(store, tail)
 
@@ -220,14 +222,18 @@ class LogletState:
     def _refusal(self, store: Store, sender: GenerationalNodeId) -> Status | None:
         """Check the rules in order of precedence. Returns None if the store is acceptable."""
         if self.sealed and not store.repair:
+            # Otherwise a former sequencer could commit at LSNs that the next segment uses.
             return Status.SEALED
         if self.disabled:
             return Status.DISABLED
         if self.sequencer is not None and self.sequencer != store.sequencer:
+            # Two sequencers would put different records at the same offset.
             return Status.SEQUENCER_MISMATCH
         ahead = store.first_offset - max(self.staged_tail, self.known_global_tail)
         if ahead and not store.repair:
             if ahead > 0:
+                # A search for the tail would count the skipped offsets as stored here, although
+                # they may have no copy at all.
                 return Status.OUT_OF_BOUNDS
             if sender != store.sequencer:
                 return Status.SEQUENCER_MISMATCH
@@ -271,6 +277,7 @@ class LogletState:
         if self.disabled:
             return Reject(Status.DISABLED)
         if self._seal_pending:
+            # After an earlier OK, a crash could undo a seal on which the caller relies.
             return WaitForSeal()
         self.sequencer = seal.sequencer
         self._seal_pending = True
@@ -297,13 +304,15 @@ class LogletState:
         """
         self.release(trim.known_global_tail)
         if trim.trim_point >= max(self.known_global_tail, self.local_tail):
+            # Later stores at these offsets would count as trimmed, and get OK without a write.
             return Reject(Status.MALFORMED)
         if self.disabled:
             return Reject(Status.DISABLED)
         if trim.trim_point <= self.trim_point:
             return AlreadyTrimmed()
         if self._seal_pending and trim.trim_point >= self.staged_tail:
-            return Reject(Status.SEALING)  # nothing is staged behind a seal
+            # The trim would move the staged tail behind the seal, which must be the last write.
+            return Reject(Status.SEALING)
         self.trim_point = trim.trim_point
         self.staged_tail = LogletOffset(max(self.staged_tail, trim.trim_point + 1))
         return PersistTrim(self.persisted())
@@ -336,6 +345,7 @@ class LogletState:
         contains only durable records.
         """
         first = max(request.from_offset, self.trim_point + 1)
+        # A seal may still drop the records above it, after a reader has applied them.
         bound = self.known_global_tail
         if request.beyond_global_tail:
             bound = max(bound, self.local_tail)

@@ -15,7 +15,7 @@ about new nodes, so it never moves a log: `balance` does that.
 
 Candidates are log servers in storage state read-write, and of each host only the first in that
 order: a second one would write the same disk again. Those with a full disk are left out if the
-others can form a write quorum. Dead ones usually come back, so they may be nodes. They are left
+others can form a write quorum. Dead ones usually come back, so they may be chosen. They are left
 out if the segment would need them: it would stop the log, and no command could replace it.
 
 Invariants: the living nodes are a write quorum and an f-majority. A nodeset that is passed as
@@ -41,7 +41,7 @@ from restate_node.types.log.storage_rules import shared_hosts_text
 from restate_node.types.nodes import Node, NodeLocation, NodesConfiguration, by_host
 
 NODESET_SIZE_MAX = 128
-"""Maximum number of nodes."""
+"""The maximum number of nodes in a nodeset."""
 
 _HASH_SEED = 14712721395741015273
 
@@ -95,6 +95,7 @@ def select_nodeset(
 
     for avoided in (full, (*full, *dead), ()):
         choice = select(avoided)
+        # A segment that needs a dead node could not commit, or could not be sealed and replaced.
         if isinstance(choice, Nodeset) and _works(choice, replication, nodes, dead):
             return choice
     choice = select(dead)
@@ -116,7 +117,9 @@ def _works(
 
 
 def _turns(nodes: NodesConfiguration, own: PlainNodeId | None) -> dict[PlainNodeId, int]:
-    """The order of the candidates in each location, from the writer's position in its own."""
+    """The rank of each candidate within its location. Rank 0 is at the position that the writer
+    `own` has in its own location. Empty if the writer is no candidate.
+    """
     locations: dict[NodeLocation, list[PlainNodeId]] = {}
     for node in nodes.log_servers():
         if node.storage_state.in_new_nodesets:

@@ -86,6 +86,7 @@ def judge_log(
         return KeepSegment("the log is sealed until the next append")
     params = tail.params if isinstance(tail, ReplicatedSegment) else None
     if params is not None and (missed := missed_for_seal(params, nodes, dead)):
+        # Half a seal would stop a log that may still take appends.
         return KeepSegment(f"the segment cannot be sealed without {nodes_text(missed)}")
     chosen = select_nodeset(
         log,
@@ -111,7 +112,7 @@ def judge_log(
 def missed_for_seal(
     params: ReplicatedParams, nodes: NodesConfiguration, dead: Collection[PlainNodeId]
 ) -> frozenset[PlainNodeId]:
-    """The dead nodes, if the others are no f-majority."""
+    """The dead nodes of the nodeset if a seal needs any of them, otherwise the empty set."""
     quorum = NodesetChecker(params.nodeset, nodes, params.replication)
     missed = quorum.effective.intersection(dead)
     return frozenset() if quorum.f_majority(quorum.effective - missed).passed else missed
@@ -145,6 +146,7 @@ def _nodeset_cause(
         return None
     unfit = [n for n in sorted(present) if not nodes.storage_state(n).in_new_nodesets]
     if unfit:
+        # Also onto a smaller nodeset, or one of three log servers could never be drained.
         return "moves off " + ", ".join(
             f"{plain_text(n)} ({nodes.storage_state(n).value})" for n in unfit
         )

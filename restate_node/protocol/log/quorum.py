@@ -46,7 +46,7 @@ class FMajority(Enum):
 
     @property
     def passed(self) -> bool:
-        """Whether a procedure may act on it."""
+        """Whether the answers suffice to seal a loglet, or to decide its tail."""
         return self in (FMajority.SUCCESS, FMajority.SUCCESS_WITH_RISK)
 
 
@@ -68,7 +68,8 @@ class _Scope(msgspec.Struct, frozen=True):
         return sum(not domain.isdisjoint(nodes) for domain in self.domains) >= self.factor
 
     def majority(self, nodes: frozenset[PlainNodeId]) -> FMajority:
-        """Counts complete domains only, so a scope never returns BEST_EFFORT."""
+        """Whether `nodes` include enough complete domains. Never returns BEST_EFFORT."""
+        # One silent node is enough for its domain to take part in a write quorum.
         sure = sum(domain <= nodes for domain in self.authoritative)
         if sure >= self.needed:
             return FMajority.SUCCESS
@@ -118,6 +119,7 @@ class NodesetChecker:
         self._node_needed = max(1, len(self.effective) - self._copies + 1)
         factors = [pair for pair in replication.factors if pair[0] is not LocationScope.NODE]
         if len({_domain(entry, LocationScope.NODE, nodes) for entry in states}) < len(states):
+            # Otherwise all copies of a record could lie on one host, and be lost together.
             factors.append((LocationScope.NODE, self._copies))
         self._scopes = tuple(self._scope(scope, factor, nodes) for scope, factor in factors)
         self._domains = tuple(
@@ -125,7 +127,7 @@ class NodesetChecker:
             for scope, factor in factors
         )
         self.flood = tuple(sorted(self.writable)) if self.write_quorum(self.writable) else ()
-        """All nodes that accept stores, if they are a write quorum."""
+        """All nodes that accept stores. Empty if they are no write quorum."""
 
     def write_quorum(self, nodes: Iterable[PlainNodeId]) -> bool:
         """Whether `nodes` have enough copies in enough places."""
@@ -155,6 +157,7 @@ class NodesetChecker:
         will be.
         """
         trusted = self._authoritative.intersection(nodes)
+        # A node that is empty now may have been part of a write quorum, so it counts as silent.
         others = self._nodeset - trusted
         if not trusted or len(others) < self._copies:
             return bool(trusted)
@@ -199,7 +202,11 @@ class NodesetChecker:
 def _domain(
     entry: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
 ) -> str | PlainNodeId:
-    """An unknown node accepts no stores. As its own host, it only makes f-majorities larger."""
+    """The failure domain of a node in the scope.
+
+    An unknown node counts as a host of its own. That is safe: the node accepts no stores, and only
+    makes f-majorities larger.
+    """
     node = nodes.node(entry)
     if scope is LocationScope.NODE:
         return entry if node is None else node.host

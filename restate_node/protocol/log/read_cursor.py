@@ -108,12 +108,13 @@ class ReadCursor:
         """
         current = self._segment
         if current is None or current.index != segment.index:
+            # Each loglet has its own offsets. Another's tail would release uncommitted records.
             return
         if known_global_tail > self._global_tail:
             self._global_tail = known_global_tail
 
     def next_step(self) -> ReadStep:
-        """Decide what to do now. A returned Gap counts as delivered."""
+        """Decide what to do now. A returned `TrimGap` counts as delivered."""
         segment = self._segment
         if segment is None:
             return self._skip(self._chain.head.base_lsn)
@@ -131,7 +132,7 @@ class ReadCursor:
         if segment is None or isinstance(segment, SealMarker):
             return ()
         if segment.index != asked.segment.index:
-            return ()  # a late answer for a finished segment
+            return ()  # The records of a finished segment would get the LSNs of this one.
         window = self._window(segment)
         trimmed = LogletOffset(min(answer.trim_point + 1, window.tail))
         if trimmed <= window.first:
@@ -156,6 +157,7 @@ class ReadCursor:
             if run.first_offset + run.count <= position:
                 continue
             if run.first_offset > position or position >= window.tail:
+                # Continuing would skip records that this log server lacks, or pass the limit.
                 break
             piece = part(run, OffsetRange(position, window.tail))
             first = to_lsn(segment.base_lsn, position)
@@ -182,6 +184,7 @@ class ReadCursor:
     def _window(self, segment: LogletSegment) -> OffsetRange:
         """The offsets that may be read."""
         base, end = segment.base_lsn, self._end
+        # A sealed loglet may have records beyond its end, whose LSNs belong to the next segment.
         tail = self._global_tail if end is None else to_offset(base, end)
         return OffsetRange(to_offset(base, self.position), tail)
 

@@ -101,6 +101,7 @@ def plan_repair(
         if holders is None or scope.quorum.write_quorum(holders):
             continue
         if not holders:
+            # Skipping these offsets would leave a gap below the tail, which no reader can pass.
             unheard = tuple(node for node in scope.readable if node not in digests)
             return DataUnavailable(start, stop, unheard)
         targets = _targets(scope, digests, holders)
@@ -154,6 +155,7 @@ def _targets(
     records.
     """
     lacking = [node for node in scope.writable if node not in holders]
+    # Otherwise each attempt could choose the same dead target, and fail.
     lacking.sort(key=lambda node: node not in digests)
     chosen: list[PlainNodeId] = []
     for node in lacking:

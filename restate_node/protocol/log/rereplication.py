@@ -55,7 +55,9 @@ class RereplicationPlan(msgspec.Struct, frozen=True):
 
 
 def can_move_segments(nodes: NodesConfiguration, leaving: Collection[PlainNodeId] = ()) -> bool:
-    """Whether all nodes that stay follow a move. Earlier releases keep the first nodeset."""
+    """Whether all nodes that stay run a release that can read a moved segment. Earlier releases
+    would go on reading from its first nodeset.
+    """
     staying = {
         node.id: node
         for node in nodes.all_nodes()
@@ -74,7 +76,7 @@ def next_move(
     before: Lsn | None = None,
     follows_replication: bool = True,
 ) -> RereplicationPlan | None:
-    """The move of the newest segment that needs one and begins before that LSN. Older segments can
+    """The move of the newest segment that needs one and begins below `before`. Older segments can
     wait, because they are trimmed first.
 
     Without `follows_replication`, only nodes that have left cause a move.
@@ -133,7 +135,11 @@ def _moved(
     nodes: NodesConfiguration,
     dead: Collection[PlainNodeId],
 ) -> ReplicatedParams:
-    """Former nodes stay, unless so many are silent that no node could learn the trim point."""
+    """The parameters of the segment after its move.
+
+    The former nodes stay beside the targets, so that trims reach them. If the nodes that answer
+    would then be no f-majority, only those stay: otherwise no node could learn the trim point.
+    """
     kept = [node for node in params.nodeset if nodes.storage_state(node) not in LEFT]
     nodeset = tuple(dict.fromkeys((*targets, *kept)))
     quorum = NodesetChecker(nodeset, nodes, wanted)

@@ -66,6 +66,7 @@ class SealQuorumTracker:
         """Process a log server's answer. It counts if the loglet is sealed there."""
         self._known_global_tail = max(self._known_global_tail, header.known_global_tail)
         if not header.sealed:
+            # This log server has promised nothing, and could still complete a write quorum.
             return self.failed(node, header.status.name.lower())
         self._failed.pop(node, None)
         self._sealed.add(node)

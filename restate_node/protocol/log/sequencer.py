@@ -111,9 +111,9 @@ class InDoubtAppends(Generic[Token]):
     """The appends without an answer after a seal."""
 
     sent: tuple[Token, ...]
-    """May have been written, now or later. The caller must not simply write them again."""
+    """Appends that may be written, now or later. Writing them again may duplicate them."""
     unsent: tuple[Token, ...]
-    """Certainly not written."""
+    """Appends that were certainly not written."""
 
 
 class Sequencer(Generic[Token]):
@@ -140,11 +140,13 @@ class Sequencer(Generic[Token]):
         self._groups: deque[StoreGroup[Token]] = deque()
         """Groups that were sent and not released, in the order of their offsets."""
         self._committed: set[LogletOffset] = set()
-        """The first offsets of those groups that have a write quorum, behind one that has none."""
+        """The first offsets of the groups that have a write quorum, but wait for an earlier
+        group.
+        """
         self._window_bytes = 0
-        """Of all waiting batches and groups."""
+        """The bytes of all waiting batches, and of all groups in flight."""
         self.known_global_tail = tail
-        """Follows the last released record."""
+        """The offset after the last released record."""
         self.phase = SequencerPhase.OPEN
 
     @property
@@ -167,6 +169,7 @@ class Sequencer(Generic[Token]):
             return AppendRefused(AppendStatus.SEALED)
         if tail - 1 > OFFSET_MAX:
             return AppendRefused(AppendStatus.RECONFIGURE)
+        # An empty window takes any batch, or a large one would be refused forever.
         if first > self.known_global_tail and self._overflows(batch):
             return AppendRefused(AppendStatus.OVERLOADED)
         self._waiting.append(StoreGroup(first, tail, batch, (OffsetAssigned(token, first),)))
@@ -190,9 +193,11 @@ class Sequencer(Generic[Token]):
         effect.
         """
         if self.phase is SequencerPhase.SEALED or group.first_offset < self.known_global_tail:
+            # The seal, or an earlier release, has answered these callers already.
             return TailAdvance((), self.known_global_tail)
         assert self._groups and group.tail <= self._groups[-1].tail, "the group was never sent"
         if group.first_offset > self.known_global_tail:
+            # An earlier group may still fail. The loglet would then end below these records.
             self._committed.add(group.first_offset)
             return TailAdvance((), self.known_global_tail)
         answerable = self._release()

@@ -48,7 +48,7 @@ SUM_BYTES: Final = 8
 
 
 class RepairTask(msgspec.Struct, frozen=True):
-    """A loglet that names the server, which should have all of `[1, end)` that is not trimmed."""
+    """A loglet to restore. The log server should have each untrimmed record of `[1, end)`."""
 
     log: LogId
     base_lsn: Lsn
@@ -121,9 +121,11 @@ def ended_loglets(logs: Logs, node: PlainNodeId) -> tuple[RepairTask, ...]:
 
 
 def ended_logs(logs: Logs) -> dict[LogId, SegmentIndex]:
-    """The last segment of each log from which the node accepts no more records. No open segment may
-    name the node. Open segments on other nodes count as ended, because the node gets none of their
-    records.
+    """The index of each log's last segment. Up to that segment, the repaired log server accepts no
+    more records from sequencers.
+
+    The caller MUST first close the open segments that name the server. Other open segments count as
+    ended, because the server gets none of their records.
     """
     return {log: chain.tail.index for log, chain in sorted(logs.chains.items())}
 
@@ -142,6 +144,7 @@ def judge_window(
     assert target in answers, "the target must have answered"
     trim_point = max(answer.trim_point for answer in answers.values())
     start = LogletOffset(min(max(first, trim_point + 1), end))
+    # Beyond the shortest answer, a record that was only not listed would count as missing.
     tail = min(end, *(answer.next_offset for answer in answers.values()))
     if tail <= start:
         return RepairWindow(start, (), trim_point)
@@ -170,8 +173,10 @@ def _simple_steps(
     sums = {node: _sums(answer, start, tail) for node, answer in answers.items()}
     holders = tuple(node for node, one in sums.items() if one)
     if len({sums[node] for node in holders}) != 1:
+        # Copying from the first holder could spread a damaged record.
         return None
     if len(sums[holders[0]]) != (tail - start) * SUM_BYTES:
+        # All holders have the same gap, which must not pass as repaired.
         return None
     return () if target in holders else (CopyStep(start, tail, holders),)
 

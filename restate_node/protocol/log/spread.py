@@ -28,7 +28,7 @@ _NO_NODES: frozenset[PlainNodeId] = frozenset()
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """Send to these nodes, in this order. With `graylist_dropped`, forget the given graylist."""
+    """Send to these nodes, in this order. `graylist_dropped`: they include graylisted nodes."""
 
     nodes: tuple[PlainNodeId, ...]
     graylist_dropped: bool = False
@@ -58,6 +58,7 @@ def choose_spread(
     if checker.write_quorum(trusted | committed):
         return Spread(shuffled(trusted - committed, random))
     if checker.write_quorum(usable | committed):
+        # The graylist is only a suspicion. One timeout must not end the loglet.
         return Spread(shuffled(usable - committed, random), graylist_dropped=True)
     names = ", ".join(plain_text(node) for node in sorted(usable)) or "none"
     return NoSpread(

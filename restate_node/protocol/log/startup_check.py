@@ -71,6 +71,7 @@ def decide_start(
 ) -> StartDecision:
     """Decide what to do when the role starts."""
     if marker is not None and marker.id != me:
+        # This store lacks the records and seals that this node has promised to keep.
         return RefuseStart(
             f"the log store in this data directory belongs to N{marker.id}, this is N{me} "
             f"('{name}'): correct base-dir or node-name"
@@ -81,14 +82,17 @@ def decide_start(
         case StorageState.DATA_LOSS:
             return AwaitRepair() if repairable else RefuseStart(data_loss_text(me))
         case StorageState.READ_WRITE | StorageState.READ_ONLY if marker is None:
+            # An empty store would report low tails, and a seal could drop acknowledged records.
             return ReportDataLoss(None if repairable else data_loss_text(me))
         case _:
             return StartNormally()
 
 
 def may_await_repair(node: Node, nodes: NodesConfiguration, *, has_moved: bool) -> bool:
-    """Whether a node with an empty directory stays up by default. Not if no other host can have its
-    records. Nor at a new address: that may be a second node with the same name, by mistake.
+    """Whether a node with an empty directory stays up for a repair by default.
+
+    The node stops if no other host can have its records. It also stops at a new address, because it
+    may be a second node that got the same name by mistake.
     """
     is_doubtful = has_moved and node.name == node.host  # A further member follows its first.
     return not is_doubtful and any(other.host != node.host for other in nodes.log_servers())

@@ -124,7 +124,7 @@ class NeedsRepair(msgspec.Struct, frozen=True):
     is_proven: bool = False
     """Nothing at or above the tail was or will be acknowledged, even if the copies fail."""
     only: frozenset[PlainNodeId] | None = None
-    """Under a lowered replication: copies on all of these are enough."""
+    """Under a lowered replication, the log servers whose copies are enough. Otherwise None."""
 
 
 class NeedsSeal(msgspec.Struct, frozen=True):
@@ -187,12 +187,15 @@ class TailQuorumTracker:
     def decide(self) -> TailDecision:
         """The decision that follows from the answers so far."""
         if self._all_provisioning:
+            # No record can exist, and the search would wait for log servers that do not serve yet.
             return OpenTail(OLDEST_OFFSET)
         sealed = {node for node, header in self._headers.items() if header.sealed}
         if self._quorum.f_majority(sealed).passed:
             return self._sealed_tail(sealed)
         if not self._quorum.f_majority(self._headers.keys()).passed:
+            # The silent nodes could be a write quorum, with acknowledged records above all answers.
             return TailPending()
+        # Half a seal may block the sequencer, so an open tail could keep readers waiting forever.
         return NeedsSeal() if sealed else self._open_tail()
 
     @property
@@ -206,9 +209,12 @@ class TailQuorumTracker:
         tail = max(committed, *(self._headers[node].local_tail for node in sealed))
         if tail == committed or self._is_replicated(tail):
             return SealedTail(tail)
+        # The last records have too few copies. Without a repair, one lost disk could take records
+        # that readers have applied.
         is_proven = self._quorum.proves(sealed)
         present = self._repairable.union(self._headers)
         if self._quorum.exhausted_by(present, self._repairable):
+            # No write quorum is left, so waiting for one would stop the log forever.
             if is_proven:
                 return NeedsRepair(committed, tail, is_proven)
             if self._quorum.proves(self._headers):
@@ -227,6 +233,8 @@ class TailQuorumTracker:
         tail = max(header.local_tail for header in self._headers.values())
         if tail <= self.known_global_tail:
             return OpenTail(self.known_global_tail)
+        # The highest local tail may include records that a seal will drop. The global tail in the
+        # answers may lie below records that were acknowledged. So neither is safe to return.
         return OpenTail(tail) if self._is_replicated(tail) else WaitForQuorum(tail)
 
     def _is_replicated(self, tail: LogletOffset) -> bool:

@@ -54,30 +54,36 @@ class Candidate:
     def take(self, reply: AnyVoteReply) -> None:
         """Count a vote. Votes of another term or kind of election are ignored."""
         if isinstance(reply, PreVoteReply) is not self._is_pre_vote:
+            # A replica grants pre-votes to many. Counted as votes, they could elect two leaders.
             return
         if reply.granted and reply.term != self._term:
+            # A late pre-vote for an earlier term must not start an election in this term.
             return
         self._votes.setdefault(reply.sender, reply.granted)
 
 
 def answer(state: RaftState, request: VoteRequest) -> None:
     """Grant or refuse a vote. The caller has already answered requests of earlier terms."""
+    # A candidate whose log is behind may lack committed entries, and would overwrite them.
     granted = _is_free(state, request) and state.log.covers(request.last_index, request.last_term)
     match request:
         case PreVote():
+            # A candidate whose term is ahead of ours would drop a grant in our term as stale.
             term = request.term if granted else state.term
             state.outbox.append(PreVoteReply(state.me, request.sender, term, granted))
         case Vote():
             if granted:
                 state.voted_for = request.sender
+                # Otherwise this replica could time out at once, and depose its own candidate.
                 state.elapsed_ticks = 0
             state.outbox.append(VoteReply(state.me, request.sender, state.term, granted))
 
 
 def _is_free(state: RaftState, request: VoteRequest) -> bool:
-    """Whether this replica can still grant its vote of that term to the sender."""
+    """Whether this replica can still vote for the sender in the term of the request."""
     if isinstance(request, PreVote) and request.term > state.term:
-        return True
+        return True  # This replica has not voted in that term.
     if state.voted_for is None:
         return state.leader is None
+    # A vote for a second candidate could elect two leaders in one term.
     return state.voted_for == request.sender

@@ -125,11 +125,13 @@ class RaftCore:
     # -- events
 
     def tick(self) -> None:
-        """One tick of time has passed."""
+        """Advance the timers by one tick. This may start an election, or end a leadership."""
         state = self._state
         state.tick()
         if self._leader is not None:
             if not self._leader.tick():
+                # A leader that can send but not receive commits nothing, yet its heartbeats would
+                # keep the followers from electing another leader.
                 state.note("no quorum answered")
                 self._become_follower(None)
         elif state.is_voter and state.elapsed_ticks >= state.timeout_ticks:
@@ -143,6 +145,7 @@ class RaftCore:
         state.note(type(message).__name__, f"N{message.sender}", message.term)
         if state.is_reverted:  # It has forgotten its votes, and might elect a second leader.
             return
+        # While the disk hangs, the driver takes no replies, and they would fill the memory.
         if not self._is_trusted(message) or len(state.outbox) >= state.options.outbox_messages_max:
             return
         if message.term > state.term:
@@ -188,6 +191,7 @@ class RaftCore:
             self._conclude_election()
 
     def _take_over(self) -> None:
+        # A late request must not make a removed node raise the term of the remaining voters.
         if self._state.role is RaftRole.FOLLOWER and self._state.is_voter:
             self._become_candidate(transfer=True)
 
@@ -201,8 +205,12 @@ class RaftCore:
             return True
         match message:
             case AppendEntries() | Heartbeat() | InstallSnapshot():
-                return True  # perhaps elected by voters that are unknown here
+                # The leader may have been added by entries that this log lacks. A replica that
+                # ignored the leader would never get those entries.
+                return True
             case PreVote() | Vote():
+                # A new voter has a longer log, and may need this vote for its majority. Any other
+                # stranger was removed, and must not disturb the group.
                 ours = (state.log.last_term, state.log.last_index)
                 return (message.last_term, message.last_index) > ours
             case TimeoutNow():
@@ -222,6 +230,7 @@ class RaftCore:
                 # It names the term that we asked for. Entering it now would depose a sound leader.
                 return True
             case Vote(transfer=False) if self._state.has_lease:
+                # A candidate must not depose a live leader, unless that leader has asked it to.
                 return False
             case AppendEntries() | Heartbeat() | InstallSnapshot():
                 self._become_follower(message.sender, message.term)
@@ -301,6 +310,8 @@ class RaftCore:
 
     def _step_down_if_removed(self) -> None:
         if self._leader is not None and self._leader.is_removed:
+            # Not before the commit: until then, this node may be the only one that can win an
+            # election, and it no longer campaigns.
             self._leader.resign()
             self._become_follower(None)
 
@@ -352,6 +363,7 @@ class RaftCore:
     def take_ready(self) -> Ready | None:
         """Return the next batch of work, or None. The previous batch must have been advanced."""
         if self._outstanding is not None:
+            # The next batch's messages could confirm a vote that is not durable yet.
             raise self._state.illegal("the previous Ready was not advanced: call advance first")
         if self._leader is not None:
             self._leader.flush()
@@ -378,6 +390,8 @@ class RaftCore:
             hard_state=hard_state if hard_state != given else None,
             snapshot=snapshot,
             entries=tuple(entries),
+            # After a crash, a forgotten vote could elect a second leader, and a forgotten entry
+            # could undo a commit. The commit index can be learned again.
             must_sync=is_voting or snapshot is not None or bool(entries),
             messages=tuple(state.outbox),
             committed=tuple(committed),
@@ -404,6 +418,7 @@ class RaftCore:
         if ready.committed:
             log.applied = max(log.applied, ready.committed[-1].index)
         if self._leader is not None:
+            # The leader's own sync may complete the majority. No reply would follow to commit it.
             self._leader.advance_commit()
             self._step_down_if_removed()
 

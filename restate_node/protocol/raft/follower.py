@@ -36,6 +36,7 @@ def follow(state: RaftState, message: LeaderMessage) -> None:
             _note_commit(state, message)
             _append(state, message)
         case Heartbeat() if state.is_voter and message.commit > state.log.last_index:
+            # With this storage, a majority could elect a leader that lacks committed entries.
             state.is_reverted = True
         case Heartbeat():
             _note_commit(state, message)
@@ -50,7 +51,9 @@ def follow(state: RaftState, message: LeaderMessage) -> None:
 
 
 def _note_commit(state: RaftState, message: AppendEntries | Heartbeat) -> None:
-    """Remember what the leader has stored, so that its successor can find it reverted, too."""
+    """Record the leader's commit index. If this replica leads later, its heartbeats use the index
+    to reveal a reverted disk of that former leader.
+    """
     storage = message.sender, state.log.voters.created_at_millis.get(message.sender)
     known = state.announced_commits.get(storage, Index(0))
     state.announced_commits[storage] = max(known, message.commit)
@@ -59,9 +62,11 @@ def _note_commit(state: RaftState, message: AppendEntries | Heartbeat) -> None:
 def _append(state: RaftState, message: AppendEntries) -> None:
     log = state.log
     if message.previous_index < log.committed:
-        # An old message: its entries are already committed, so acknowledge only the commit index.
+        # The previous entry may be compacted, and a refusal would send the leader further back.
+        # Committed entries match in any case, so the leader can continue after them.
         _accept(state, message, log.committed)
     elif log.term(message.previous_index) != message.previous_term:
+        # Appending here would leave a gap, or keep an entry that the leader does not have.
         _refuse(state, message)
     else:
         log.merge(message.entries)
@@ -77,6 +82,7 @@ def _accept(state: RaftState, message: AppendEntries, index: Index) -> None:
 
 
 def _refuse(state: RaftState, message: AppendEntries) -> None:
+    # Without the hint, the leader would need one round trip for each entry that differs.
     hint = state.log.agreement(message.previous_index, message.previous_term)
     reply = AppendEntriesReply(
         state.me,
@@ -93,10 +99,9 @@ def _refuse(state: RaftState, message: AppendEntries) -> None:
 def _install(state: RaftState, message: InstallSnapshot) -> None:
     log, meta = state.log, message.snapshot.meta
     if log.term(meta.index) == meta.term:
-        log.commit_to(
-            meta.index
-        )  # the log already has the whole snapshot: keep the entries after it
-    elif meta.index > log.committed:
+        # Installing it would delete the later entries, which this follower may have acknowledged.
+        log.commit_to(meta.index)
+    elif meta.index > log.committed:  # An older snapshot would undo committed entries.
         log.install(message.snapshot)
     reply = InstallSnapshotReply(
         state.me, message.sender, state.term, index=min(log.committed, log.last_index)

@@ -86,13 +86,14 @@ class Leader:
         self._transfer_to: PlainNodeId | None = None
         """The node that should take over. Meanwhile the leader accepts no proposals."""
         self._transfer_elapsed = 0
-        """Ticks since the transfer began. After an election timeout it is given up."""
+        """Ticks since the transfer began. The leader abandons it after an election timeout."""
         self._transfer_sent = False
-        """That node was asked to campaign since the last heartbeat."""
+        """Whether the target of the transfer was asked to campaign since the last heartbeat."""
         # A node whose removal is not yet committed still gets entries, and so learns of its
         # removal.
         self._follow_voters(state.log.voters_at(state.log.committed))
         self._follow_voters(state.log.voters)
+        # Without an entry of this term, reads and earlier entries would wait for the next write.
         state.log.append(state.term, EntryKind.EMPTY, b"")
 
     def _follow_voters(self, voters: Voters) -> None:
@@ -118,8 +119,11 @@ class Leader:
         if isinstance(changed, ProposalRefused):
             return changed
         if not self._knows_commit:
+            # Another log may hold an uncommitted change of a former leader. That change and this
+            # one could have disjoint majorities.
             return Busy("the leader has not yet committed an entry of its term: retry")
         if self._has_pending_voters:
+            # Voters that differ by two nodes can have disjoint majorities, and elect two leaders.
             return Busy("another change of voters is not yet committed: retry")
         busy = self._busy()
         if busy is not None:
@@ -131,8 +135,10 @@ class Leader:
     def _busy(self) -> Proposal | None:
         log = self._state.log
         if self._transfer_to is not None:
+            # With new entries, the target might never catch up, or would lose its election.
             return NotLeader(self._transfer_to)
         if log.last_index - log.committed >= self._state.options.uncommitted_entries_max:
+            # Under a slow majority, the log would grow without limit.
             return Busy("too many entries are not yet committed: retry")
         return None
 
@@ -198,6 +204,7 @@ class Leader:
         if self._transfer_to is not None:
             self._transfer_elapsed += 1
             if self._transfer_elapsed > self._state.options.election_ticks:
+                # Otherwise a dead target would block all proposals forever.
                 self._transfer_to = None
 
     def _age_snapshots(self) -> None:
@@ -205,6 +212,7 @@ class Leader:
             if progress.state is ProgressState.SNAPSHOT:
                 progress.snapshot_age_ticks += 1
                 if progress.snapshot_age_ticks > self._state.options.election_ticks:
+                    # If the snapshot or its reply was lost, the follower would never get entries.
                     progress.probe()
 
     def _heard_quorum(self) -> bool:
@@ -217,7 +225,7 @@ class Leader:
         return bool(quorum)
 
     def follows(self, node: PlainNodeId) -> bool:
-        """Whether this leader replicates to the node, which may already be in removal."""
+        """Whether this leader replicates to the node. It does until the node's removal commits."""
         return node in self._progress
 
     def take(self, reply: LeaderReply) -> None:
@@ -267,9 +275,12 @@ class Leader:
         log = self._state.log
 
         def matched(node: PlainNodeId) -> int:
+            # A crash loses the entries that are only in the leader's memory: they are no copy.
             return log.stable if node == self._state.me else self._progress[node].match
 
         index = Index(majority_value(log.voters, matched))
+        # An entry of an earlier term is not safe on a majority: a candidate whose last entry has a
+        # later term can still win, and overwrite it (Raft, figure 8).
         if index > log.committed and log.term(index) == self._state.term:
             log.commit_to(index)
 
@@ -284,6 +295,7 @@ class Leader:
 
     def flush(self) -> None:
         """Put all messages for the followers into the outbox."""
+        # With the commit index of its election, a new leader could miss an acknowledged write.
         if self._reads.is_waiting and self._knows_commit:
             self._reads.ask(self._state.log.committed)
             self._heartbeat_due = True
@@ -295,6 +307,7 @@ class Leader:
             self._send_heartbeats()
         self._send_transfer()
         if not self._has_pending_voters:
+            # Only after the sends above, or a removed node would not hear of that commit.
             self._forget_removed()
 
     def _send_entries(self, node: PlainNodeId, progress: Progress) -> None:
@@ -307,6 +320,7 @@ class Leader:
             previous = Index(progress.next - 1)
             previous_term = log.term(previous)
             if previous_term is None:
+                # The entries are compacted, so no append could ever bring this follower up to date.
                 self._send_snapshot(node, progress)
                 return
             entries = log.batch(progress.next, options.append_entries_max, options.append_bytes_max)
@@ -337,6 +351,7 @@ class Leader:
         if to is None or to not in self._progress:
             self._transfer_to = None
         elif not self._transfer_sent and self._progress[to].match == self._state.log.last_index:
+            # An earlier campaign would depose this leader, and could fail for its shorter log.
             self._transfer_sent = True  # repeated after the next heartbeat, in case it was lost
             self._send_timeout_now(to)
 
@@ -362,6 +377,7 @@ def _changed(voters: Voters, change: VoterChange) -> Voters | ProposalRefused:
     match change:
         case AddVoter(node, created_at_millis):
             if node in voters:
+                # A new storage must not take the place of one whose entries count for commits.
                 return ProposalRefused(
                     "cannot add node because it is still a member of the metadata cluster"
                 )
@@ -369,7 +385,9 @@ def _changed(voters: Voters, change: VoterChange) -> Voters | ProposalRefused:
         case RemoveVoter(node, created_at_millis):
             found = voters.created_at_millis.get(node)
             if found is None or created_at_millis not in (None, found):
+                # A late request for a former storage must not remove the node's new storage.
                 return ProposalRefused(f"node '{plain_text(node)}' is not a member")
             if len(voters) == 1:
+                # Without voters, the group could never commit again, not even a new voter.
                 return ProposalRefused("the last voter cannot be removed: add another node first")
             return voters.without_voter(node)

@@ -127,6 +127,7 @@ class RaftLog:
         bytes_total = 0
         for count, entry in enumerate(candidates):
             bytes_total += len(entry.data)
+            # The first entry always goes, or a large one would block its follower forever.
             if count and bytes_total > bytes_max:
                 return tuple(candidates[:count])
         return tuple(candidates)
@@ -136,7 +137,9 @@ class RaftLog:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: Index, term: Term) -> Index:
-        """The highest index up to `index` at which this log can match a log with `term` there."""
+        """The highest index at which this log may match another log, whose entry at `index` has
+        `term`. The result is at most `index`.
+        """
         index = min(index, self.last_index)
         while index > self.base_index and (self.term(index) or 0) > term:
             index = Index(index - 1)
@@ -155,6 +158,7 @@ class RaftLog:
         """Add entries from the leader after a matching entry. They replace conflicting entries."""
         for position, entry in enumerate(entries):
             if self.term(entry.index) == entry.term:
+                # Cutting here would let a late append delete newer, acknowledged entries.
                 continue
             self._cut(entry.index)
             assert entry.index == self.last_index + 1, "the entries leave a gap"
@@ -182,6 +186,7 @@ class RaftLog:
         """Delete the entries up to `index`. Followers that need them get the snapshot."""
         meta = snapshot.meta
         assert index <= meta.index <= self.applied, "a snapshot covers applied entries only"
+        # The leader's snapshot may have replaced the log while the driver stored this one.
         if meta.index > self.snapshot.meta.index:
             self.snapshot = snapshot
         if index <= self.base_index:
@@ -200,6 +205,7 @@ class RaftLog:
         for entry in reversed(entries):
             if entry.index <= self.stable:
                 return
+            # Otherwise the entry's replacement would count as durable, and never be written.
             if self.term(entry.index) == entry.term:
                 self.stable = entry.index
                 return
@@ -222,7 +228,9 @@ class RaftLog:
             return
         assert index > self.committed, f"entry {index} is committed and cannot be replaced"
         del self._entries[index - self.base_index - 1 :]
+        # Otherwise the replacements would be acknowledged without being written.
         self.stable = min(self.stable, self.last_index)
+        # Otherwise this replica would count majorities of voters that the group never adopted.
         while self._voter_indexes[-1] >= index:
             self._voter_indexes.pop()
             self._voter_values.pop()

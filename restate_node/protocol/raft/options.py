@@ -9,7 +9,7 @@ MIB = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class RaftOptions:
-    """`validate()` checks the relations between the fields."""
+    """The options of one replica. `validate` checks the relations between them."""
 
     election_ticks: int = 10
     """A follower campaigns after this time without a leader, plus up to half of it at random."""
@@ -30,7 +30,7 @@ class RaftOptions:
     reads_max: int = 4096
     """Linearizable reads that wait for a quorum."""
     outbox_messages_max: int = 4096
-    """Unsent messages at which a replica drops those that it receives: its disk does not answer."""
+    """With this many unsent messages, as when its disk hangs, a replica drops incoming messages."""
     story_events_max: int = 32
     """Recent events that the message of an `IllegalState` includes."""
 

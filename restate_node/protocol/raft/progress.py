@@ -58,17 +58,21 @@ class Progress:
         self.read_round = 0
         """The newest round of reads for which the follower has confirmed this leader."""
         self.recently_active = True
-        """It has answered since the leader last counted its quorum. A snapshot requires that."""
+        """The follower has answered since the last check of the quorum, so it may get a
+        snapshot.
+        """
         self.probe_sent = False
         """In PROBE: an append is unanswered, so no other is sent until an answer or a heartbeat."""
         self.nudged = False
-        """It is behind, so it gets an append even without news: that reveals a lost one."""
+        """The follower is behind, and gets an append even if that is empty. Its refusal reveals
+        that an earlier append was lost.
+        """
         self.snapshot_index = Index(0)
         """In SNAPSHOT: the last entry that the snapshot covers."""
         self.snapshot_age_ticks = 0
-        """In SNAPSHOT: the time since it was sent. After an election timeout it counts as lost."""
+        """In SNAPSHOT: the snapshot's age. After an election timeout, it counts as lost."""
         self.stalled_timeouts = 0
-        """For how many election timeouts it has answered, and taken no entry that it lacks."""
+        """The election timeouts in a row in which the follower answered, but made no progress."""
         self._in_flight: deque[Index] = deque()
         """In REPLICATE: the last entry of each unanswered append, oldest first."""
 
@@ -98,9 +102,10 @@ class Progress:
         self.snapshot_index = index
 
     def accepted(self, index: Index) -> bool:
-        """Record that the follower has all entries up to `index`. Returns whether that is new."""
+        """Record that the follower has all entries up to `index`. Returns whether `match` rose."""
         if news := index > self.match:
             self.stalled_timeouts = 0
+        # Replies may arrive out of order, and a late one must not take back a confirmation.
         self.match = max(self.match, index)
         self.next = max(self.next, Index(self.match + 1))
         while self._in_flight and self._in_flight[0] <= index:
@@ -110,6 +115,7 @@ class Progress:
                 self._enter(ProgressState.REPLICATE)
                 self.next = Index(self.match + 1)
             case ProgressState.SNAPSHOT if self.match >= self.snapshot_index:
+                # Not after a late reply to an append: the leader would send the snapshot again.
                 self.probe()
             case _:
                 pass
@@ -117,6 +123,7 @@ class Progress:
 
     def refused(self, index: Index, agreement: Index) -> None:
         """Record that the logs do not match at `index`. They match up to `agreement` at most."""
+        # Late refusals are ignored. Each would make the leader send the same entries again.
         if self.state is ProgressState.REPLICATE:
             if index > self.match:
                 self.probe()
@@ -133,10 +140,11 @@ class Progress:
             return
         self.nudged = True
         if len(self._in_flight) >= in_flight_max:
+            # If all appends of a full window were lost, no reply would ever open the window.
             self._in_flight.popleft()
 
     def probe(self) -> None:
-        """Start again from the last confirmed entry."""
+        """Enter PROBE, and continue after the last entry that the follower has confirmed."""
         self._enter(ProgressState.PROBE)
         self.next = Index(self.match + 1)
 

@@ -32,11 +32,13 @@ class ReadQueue:
 
     def __init__(self) -> None:
         self.number = 0
-        """Of the newest round. Heartbeats carry it, and their replies return it."""
+        """The number of the newest round. Heartbeats carry it, and their replies return it."""
         self.count = 0
-        """The reads that are not confirmed yet, with or without a round."""
+        """The number of unconfirmed reads, with or without a round."""
         self._waiting: list[bytes] = []
-        """Reads for the next round: one that began before they came proves nothing for them."""
+        """Reads for the next round. A round that began before a read cannot confirm the read:
+        another leader may have committed a write in between.
+        """
         self._asked: deque[_ReadRound] = deque()
         """Rounds that wait for a quorum, oldest first."""
 
@@ -56,7 +58,7 @@ class ReadQueue:
         self._waiting = []
 
     def confirm(self, number: int) -> list[ReadState]:
-        """Return the reads of this round and all earlier ones: a majority has answered it."""
+        """Remove and return the reads of all rounds up to `number`, which a majority answered."""
         confirmed: list[ReadState] = []
         while self._asked and self._asked[0].number <= number:
             asked = self._asked.popleft()

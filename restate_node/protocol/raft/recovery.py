@@ -51,7 +51,9 @@ class GroupRecovery(msgspec.Struct, frozen=True):
 def voters_after(
     restored: RestoredState, me: PlainNodeId, storage_id: int, now_millis: int
 ) -> Voters:
-    """Voters with only this storage. The mark always grows, whatever the clock returns."""
+    """The voters after a recovery: only this storage. Their mark is later than that of the previous
+    recovery, even if the clock went back.
+    """
     before = stored_voters(restored)
     mark = max(now_millis, before.recovered_at_millis + 1)
     return Voters(Version(before.version + 1), {me: storage_id}, mark)

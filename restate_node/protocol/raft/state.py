@@ -14,7 +14,7 @@ from restate_node.types.raft import HardState, Index, RaftMessage, RaftRole, Ter
 
 FAILED_TERMS_MAX: Final = 6
 CALM_TIMEOUTS: Final = 20
-"""A leader that lasts for this many election timeouts makes up for one failed term."""
+"""After this many election timeouts under one leader, `failed_terms` falls by one."""
 
 
 class IllegalState(Exception):
@@ -22,7 +22,7 @@ class IllegalState(Exception):
 
 
 class RaftState:
-    """Owned by `RaftCore`. The roles read and write it."""
+    """The state that the roles of one replica share. `RaftCore` owns it."""
 
     __slots__ = (
         "announced_commits",
@@ -62,18 +62,18 @@ class RaftState:
         self.role = RaftRole.FOLLOWER
         self.term = hard_state.term
         self.voted_for = hard_state.voted_for
-        """In this term. It MUST be durable before the vote leaves."""
+        """The candidate that got this term's vote. It MUST be durable before the vote leaves."""
         self.leader: PlainNodeId | None = None
-        """Of this term, if it is known."""
+        """The leader of this term, if it is known."""
         self.outbox: list[RaftMessage] = []
         """Messages that the driver has not taken yet."""
         self.reads: list[ReadState] = []
         """Confirmed reads that the driver has not taken yet."""
         self.story: deque[tuple[object, ...]] = deque(maxlen=options.story_events_max)
         self.failed_terms = 0
-        """Recent terms that committed nothing."""
+        """The number of recent terms that committed nothing. They lengthen the election timeout."""
         self.calm_ticks = 0
-        """Since a term began, or `failed_terms` was lowered."""
+        """Ticks with a known leader since the term began, or since `failed_terms` was lowered."""
         self.announced_commits: dict[tuple[PlainNodeId, int | None], Index] = {}
         """The highest commit index that each leader has sent, by its node and storage."""
         self.is_reverted = False
@@ -99,6 +99,7 @@ class RaftState:
     @property
     def is_voter(self) -> bool:
         """Whether the newest voters include this node with its current storage."""
+        # A new disk has lost the node's votes and entries, so the node's id is not enough.
         is_listed = self.log.voters.created_at_millis.get(self.me) == self.storage_id
         return is_listed and not self.is_reverted
 
@@ -123,11 +124,11 @@ class RaftState:
         self.voted_for = voted_for
 
     def note(self, *event: object) -> None:
-        """Remember an event for the message of an `IllegalState`. Formatted only then."""
+        """Remember an event. It is formatted only if an `IllegalState` reports it."""
         self.story.append(event)
 
     def illegal(self, what: str) -> IllegalState:
-        """Return the exception, with the latest events in its message."""
+        """Return an `IllegalState` whose message has `what` and the latest events."""
         events = "; ".join(" ".join(map(str, event)) for event in self.story)
         return IllegalState(
             f"N{self.me} {self.role.value} term {self.term}: {what}; stop this replica and compare "

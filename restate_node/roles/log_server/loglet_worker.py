@@ -153,7 +153,7 @@ class LogletWorker:
             self._wake_tail_waiters()
 
     def handle_tail_notice(self, message: TailUpdate) -> None:
-        """The global tail has advanced."""
+        """Record a new global tail, and answer the callers that wait for it."""
         self.state.release(message.known_global_tail)
         self._wake_tail_waiters()
 
@@ -186,7 +186,8 @@ class LogletWorker:
                 point = persist.trim_point
                 self._write([row], lambda done: self._trim_written(point, records, reply, done))
             case AlreadyTrimmed() if trim.trim_point > self._durable_trim_point:
-                self._write([], partial(self._answer_trim, reply))  # behind the earlier trim
+                # A crash could still undo the earlier trim, so the answer waits for its sync.
+                self._write([], partial(self._answer_trim, reply))
             case AlreadyTrimmed():
                 self._answer_trim(reply, done=True)
             case Reject(status):
@@ -308,6 +309,7 @@ class LogletWorker:
             rows.append(persisted_row(self.state.loglet, admit.persist))
         doubt = None
         if admit.backfill:
+            # Until the sync, a repair must not count these rows as a copy: a crash may lose them.
             self._doubtful.append(doubt := OffsetRange(admit.first_offset, admit.tail))
         self._writes += 1
         self._writer.stage(rows, partial(self._store_written, admit.tail, doubt, reply))
@@ -368,6 +370,7 @@ class LogletWorker:
             self.state.durable(LogletOffset(trim_point + 1))
             self._wake_in_flight_waiters()
             self._wake_tail_waiters()
+            # Only now: deleted records without a durable trim point would look lost.
             self._delete_below(trim_point, records)
         self._answer_trim(reply, done)
 

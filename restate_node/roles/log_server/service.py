@@ -192,6 +192,7 @@ class LogServer:
             raise RpcFailure(RpcCode.FORBIDDEN, "only nodes of the cluster may store records")
         worker = self.worker(store.loglet)
         if self.state is LogServerState.STARTING_UP and not store.repair:
+            # This server may have lost a seal, and could give a former sequencer a write quorum.
             reply(worker.state.header(Status.DISABLED))
             return
         worker.handle_store(store, peer.node, reply)
@@ -218,7 +219,9 @@ class LogServer:
     def _serve_reads(
         self, kind: type[Read], read: Callable[[LogletWorker, Read], msgspec.Struct]
     ) -> None:
-        """If a row cannot be read, the caller gets an error and asks another log server."""
+        """Serve one kind of read. An unreadable row fails the read, so its caller asks
+        elsewhere.
+        """
 
         def handle(_: Peer, request: Read, reply: Reply) -> None:
             try:

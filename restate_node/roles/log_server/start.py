@@ -92,6 +92,7 @@ async def prepare(
         case StartNormally():
             return StartMode.WHOLE
         case ProvisionStorage(write_marker):
+            # The marker comes first: after a crash, read-write without it would mean data loss.
             if write_marker:
                 await write_own_marker(store, me, clock)
             await _set_state(cache, client, clock, StorageState.READ_WRITE)

@@ -172,6 +172,7 @@ class Writer:
                 await self._work.wait()
 
     async def _sync(self) -> None:
+        # Rows that are written during the sync may miss it, so they wait for the next one.
         syncing, self._written = self._written, []
         self._syncing_since_s = began_s = self._loop.time()
         try:
@@ -181,6 +182,7 @@ class Writer:
             self._pause(error)
             return
         except StoreError as error:
+            # No retry: the kernel may have dropped the pages, and a second sync would succeed.
             self._fail(error, syncing)
             return
         finally:

@@ -174,6 +174,7 @@ class RaftTransport:
         self, target: PlainNodeId | str, route: RaftRoute, message: RaftMessage
     ) -> None:
         if message.receiver in self._under_way:
+            # Raft repeats a slow snapshot, and each new stream would discard the parts of the last.
             return
         self._under_way.add(message.receiver)
         self._streams += 1
@@ -185,7 +186,9 @@ class RaftTransport:
     async def _send_parts(
         self, target: PlainNodeId | str, route: RaftRoute, message: RaftMessage, stream: int
     ) -> None:
-        """If it ends early, the receiver drops the parts when the next stream starts."""
+        """Send a message in fragments. After a failure, the receiver drops the fragments when the
+        next stream starts.
+        """
         data = _encode(message)
         parts = -(-len(data) // FRAGMENT_BYTES)
         for part in range(parts):
@@ -250,6 +253,7 @@ class RaftTransport:
         if route.receiver_storage != self._storage or not self._is_of_our_group(route):
             return False
         if not self._is_current(route.receiver_generation):
+            # An older copy of the storage has forgotten votes, and could vote twice in a term.
             return False
         voter = self._voters().created_at_millis.get(sender)
         if voter is not None and not _may_speak(voter, route.sender_storage, message):
@@ -261,16 +265,17 @@ class RaftTransport:
         return True
 
     def _outdated_address(self, route: RaftRoute) -> str | None:
-        """The registered address of a starting sender, if it names another. Loopback does not
-        count: it may not have chosen its address yet.
+        """The registered address of a starting sender whose message names another address. A
+        loopback address does not count, because the sender may not have chosen its address yet.
         """
         registered = self._cache.address_of(route.sender)
         named = route.sender_address
         return None if named == registered or is_loopback_address(named) else registered
 
     def _is_of_our_group(self, route: RaftRoute) -> bool:
-        """Whether both belong to the same recovery of the group. If not, the node with the older
-        one is notified of the later recovery."""
+        """Whether sender and receiver belong to the same recovery of the group. If not, the node
+        with the older recovery is notified of the later one.
+        """
         voters = self._voters()
         ours, theirs = voters.recovered_at_millis, route.recovered_at_millis
         if not len(voters) or theirs is None or theirs == ours:
@@ -284,6 +289,7 @@ class RaftTransport:
 
 def _may_speak(voter: int, storage: int, message: RaftMessage) -> bool:
     if isinstance(message, LeaderReply | AnyVoteReply):
+        # Another storage lacks the voter's votes and entries, so it must not count for a majority.
         return storage == voter
     return storage >= voter
 

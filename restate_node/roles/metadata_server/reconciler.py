@@ -59,7 +59,7 @@ Target = PlainNodeId | str
 
 
 class VoterReconciler:
-    """Serves one Voter."""
+    """Moves one `Participant` between its phases."""
 
     def __init__(self, server: Participant) -> None:
         self._server = server
@@ -70,8 +70,8 @@ class VoterReconciler:
         self._rejoining = asyncio.Lock()
 
     async def run(self) -> None:
-        """Until cancelled; raises StoreError, StorageMismatchError. Cancellation-safe: the next
-        check repeats each step.
+        """Run until cancelled. Raises StoreError, StorageMismatchError. Cancellation is safe,
+        because the next check repeats each step.
         """
         while True:
             self._server.changed.clear()

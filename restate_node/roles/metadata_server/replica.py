@@ -199,13 +199,14 @@ class Replica:
 
     @property
     def is_retired(self) -> bool:
-        """Removed without a message from the leader: it is a standby in the nodes configuration,
-        and no leader contacts it. It must not disturb the remaining voters by campaigns.
+        """Whether this replica was removed without hearing of it from the leader: the nodes
+        configuration calls it a standby, and no leader contacts it. Its campaigns would disturb the
+        remaining voters.
         """
         return self._retired and self.leader is None
 
     def retire(self, retired: bool) -> None:
-        """Set whether it is a standby in the nodes configuration that this node has."""
+        """Set whether this node's nodes configuration calls this replica a standby."""
         self._retired = retired
 
     # ------------------------------------------------------------ requests
@@ -292,6 +293,7 @@ class Replica:
             self._raise_unserved(proposal)
         former = self._proposals.pop(proposal.index, None)
         if former is not None:
+            # Its entry was replaced. Without an answer, the caller would wait until its timeout.
             self._fail(former)
         waiting = self._waiting(is_write=True)
         assert waiting.term == proposal.term, "a leader proposes in its own term"
@@ -380,6 +382,7 @@ class Replica:
 
     async def _handle(self, ready: Ready) -> None:
         assert self._send is not None
+        # The messages confirm votes and entries, which a crash must not take back.
         await self._storage.persist(ready)
         for message in ready.messages:
             self._send(message)
@@ -413,6 +416,7 @@ class Replica:
             return
         self._publish_changed()
         if waiting.term != entry.term:
+            # Another leader has replaced the entry, so this is the outcome of another command.
             self._fail(waiting)
         elif not waiting.decided.done():
             waiting.decided.set_result(outcome)
@@ -437,7 +441,9 @@ class Replica:
         logger.info("metadata snapshot installed", index=snapshot.meta.index)
 
     def _publish_changed(self) -> None:
-        """Only the last value of each key: a start replays hundreds, and decoding them is slow."""
+        """Publish the last value of each changed key. A start replays hundreds of values, and
+        decoding all of them would be slow.
+        """
         changed, self._changed = self._changed, {}
         for key in changed:
             self._publish(key)
@@ -458,7 +464,9 @@ class Replica:
             await self._compact(keep=0)
 
     async def _compact(self, *, keep: int) -> None:
-        """`keep` entries stay, so that a follower that is a little behind needs no image."""
+        """Store an image, and trim the log. `keep` entries stay, so that a follower that is a
+        little behind needs no image.
+        """
         if self._applied < self.status.first_index - 1:
             return  # A snapshot of the leader has replaced the log. The next Ready installs it.
         meta = self._core.snapshot_meta(self._applied)
@@ -474,6 +482,7 @@ class Replica:
         still: list[tuple[Index, _PendingRequest]] = []
         for index, waiting in self._confirmed:
             if index > self._applied:
+                # An answer now could miss a write that was committed before the read.
                 still.append((index, waiting))
             elif not waiting.decided.done():
                 waiting.decided.set_result(None)
@@ -500,6 +509,7 @@ class Replica:
         if waiting.decided.done():
             return
         if waiting.is_write:
+            # The next leader may still commit the entry, so the client must not take it for lost.
             lost = ReplicaUnavailable("this server lost the leadership", maybe_executed=True)
         else:
             lost = NotLeaderError("this server lost the leadership", leader=self.leader)
