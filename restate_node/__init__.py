@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
     def __getattr__(name: str) -> object:
-        """Import these at their first use: nodes and commands do not need them."""
+        """Import the public names at their first use: nodes and commands do not need them."""
         if name in ("Tasks", "current_job"):
             from restate_node import tasks
 
@@ -34,7 +34,9 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
 
 def _number_steps() -> None:
-    """A service over HTTP calls nothing of ours before its first step."""
+    """Patch the SDK to number its steps. This happens at the SDK's import, because a service over
+    HTTP calls nothing of ours before its first step.
+    """
     from restate_node.sdk import patches
 
     patches.number_steps()

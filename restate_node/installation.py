@@ -39,7 +39,9 @@ class Extra(Enum):
 
     @property
     def command(self) -> str:
-        """It names the distribution that is installed, so pip asks no index for it."""
+        """The command that installs the extra. It names the installed distribution, so that pip
+        asks no index for that.
+        """
         if self is Extra.NODE and not installed():  # A clone that was never installed.
             return "pip install ."
         name = SLIM if SLIM in installed() else FULL
@@ -90,7 +92,7 @@ def check_distributions(versions: dict[str, str]) -> None:
 
 
 def _exists(module: str) -> bool:
-    """Imports only the parents of the module."""
+    """Whether the module can be imported. This imports only its parents."""
     try:
         return find_spec(module) is not None
     except ModuleNotFoundError:

@@ -26,7 +26,7 @@ logger = structlog.get_logger(AUDIT_LOGGER)
 
 TEXT_CHARACTERS_MAX: Final = 512
 TARGETS_MAX: Final = 1000
-"""As many as one request may name invocations."""
+"""The targets that one audit record lists: as many as the invocations of one request."""
 
 
 def address_of(scope: Scope) -> str:
@@ -81,7 +81,9 @@ class DenialLog:
     def report(
         self, who: str, address: str, what: str, denial: Denial, *, is_enforced: bool = True
     ) -> None:
-        """`what` is the method and the path, without the query."""
+        """Count a refusal, and log it within a rate limit. `what` is the request's method and path,
+        without the query.
+        """
         result = "refused" if is_enforced else "reported"
         self._meters.counts[metrics.ACCESS_REFUSALS, self._port, result] += 1
         left_out = self._lines.admit((who, address, denial), self._clock.monotonic())

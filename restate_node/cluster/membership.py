@@ -257,7 +257,9 @@ class Membership:
         self.disks.set(NodesByDiskHealth(frozenset(reports) - failing, failing))
 
     def _judge_links(self) -> None:
-        """While some release does not know a kind of probe, all nodes count as answering it."""
+        """Pass the answers to probes to the detector. While some node's release does not know a
+        kind of probe, all nodes count as answering that kind.
+        """
         has, now, everyone = self._cluster_format.has, self._clock.monotonic(), self.states.value
         answered = self._fabric.take_answered() if has(Feature.DETOURS) else everyone
         self._act(self._detector.judge_links(answered, now))

@@ -36,7 +36,7 @@ FILE: Final = "GENERATION"
 
 
 class StoreGenerations:
-    """The numbers of one data directory. A store is named by its directory."""
+    """The generations that the stores of one node have seen. A store is named by its directory."""
 
     def __init__(self, disk: Disk) -> None:
         """Read the generations on the disk. Raises StoreError."""
@@ -50,7 +50,7 @@ class StoreGenerations:
         """Set once `outdate_all` has ended."""
 
     def learn(self, generation: int) -> None:
-        """The cluster knows that all stores of this node have seen this generation."""
+        """Record that, according to the cluster, all stores of this node saw this generation."""
         self._required = max(self._required, generation)
 
     def is_behind(self, store: str) -> bool:
@@ -58,7 +58,7 @@ class StoreGenerations:
         return self._of(store) < self._required
 
     def behind_text(self, store: str) -> str:
-        """The evidence, for operators."""
+        """The text that tells operators why the store counts as an older copy."""
         return (
             f"the directory {store} is an older copy: it has seen generation {self._of(store)} of "
             f"this node, which has run as generation {self._required}"

@@ -36,7 +36,9 @@ TIMEOUT_MS_MAX = 3_600_000
 RESTART_POLL_S: Final = 0.1
 RESTART_POLLS_MAX: Final = 200
 UNLOCKED_POLLS_MAX: Final = 15
-"""By then, a process of the application has begun to start the next node."""
+"""The polls for which a free start lock is tolerated. By then, a running application has begun to
+start its next node.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +122,7 @@ class Credentials:
     secret: ClusterSecret | None = None
     user: str = ""
     command: str = ""
-    """For the audit trail of the nodes."""
+    """The command that is running, for the audit trail of the nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +183,9 @@ def _addresses(given: RawOptions, environment: Mapping[str, str]) -> tuple[Addre
 
 
 def _is_own(path: Path) -> bool:
-    """False for the symbolic link in a copy of a directory: it leads to the original's node."""
+    """Whether the socket belongs to its directory. In a copy of a directory, the symbolic link
+    leads to the original's node instead.
+    """
     return not path.is_symlink() or _is_locked(path.with_name(START_LOCK))
 
 
@@ -207,7 +211,7 @@ def _outlast_restart(home: Path) -> None:
 
 
 def _sockets_in(directory: Path) -> tuple[Address, ...]:
-    """Those of the nodes with this base directory. Raises CtlError if there is none."""
+    """The sockets of the nodes with this base directory. Raises CtlError if there is none."""
     _outlast_restart(directory / NODE_NAME)
     paths = sorted(path.resolve() for path in directory.glob(f"*/{FABRIC_SOCKET}") if _is_own(path))
     if not paths:

@@ -29,7 +29,7 @@ DEFAULTS: Final = {
     "worker.invoker.http2-keep-alive-interval": "0s",
 }
 GRACE_S: Final = 10.0
-"""Longer than a graceful stop of a node takes."""
+"""How long the node may take to stop before it is killed. A graceful stop needs less."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class NodeSetup:
     admin_url: str
     ingress_url: str
     control_url: str
-    """For `restatectl`."""
+    """The node's address for `restatectl`."""
     warnings: tuple[str, ...]
 
 

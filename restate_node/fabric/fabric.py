@@ -183,7 +183,7 @@ class Fabric:
         self._pool.fail_fast(nodes)
 
     def readdress(self, node: PlainNodeId) -> None:
-        """Call it when the directory has another address for that node."""
+        """Connect to the node at its new address. Call this when the directory has changed it."""
         self._pool.readdress(node)
 
     def greet_again(self) -> None:

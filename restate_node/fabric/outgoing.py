@@ -56,7 +56,7 @@ from restate_node.wire.frames import (
 )
 
 OPENING_TIMEOUT_S: Final = 3.0
-"""For connecting and the handshake together."""
+"""The time limit for connecting and the handshake together."""
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
 """A larger request fails with FORBIDDEN: its caller has to split it."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -186,8 +186,8 @@ class LanePool:
                 self._renew(destination, lane)
 
     def readdress(self, node: PlainNodeId) -> None:
-        """Keep only the links on which that node has identified itself. The others have failed at
-        its former address, or may lead to a starting node that has it now.
+        """Renew the links to a node whose address has changed, unless the node has identified
+        itself on them. Such links have failed, or lead to whoever has the former address now.
         """
         for (destination, lane), link in list(self._links.items()):
             if destination == node and not link.is_identified:
@@ -273,7 +273,7 @@ class LanePool:
     async def _open_lane(
         self, destination: Destination, lane: Swimlane, link: _PooledLane
     ) -> OutgoingConnection | RpcFailure:
-        """Return a failure instead of raising it. Cancellation closes the connection."""
+        """Return a new connection, or the failure. Cancellation closes the connection."""
         if destination in self._unusable and lane not in _DETECTOR_LANES:
             return RpcFailure(RpcCode.UNREACHABLE, f"the link to {_text(destination)} is broken")
         try:
@@ -314,7 +314,9 @@ class LanePool:
     async def _connect_through(
         self, through: Destination, address: str, lane: Swimlane, receiver: FrameReceiver
     ) -> FrameConnection:
-        """A refusal of the third node says nothing about the peer: it is just unreachable."""
+        """Connect through a third node. Raises Unreachable for any failure, because a refusal by
+        the third node says nothing about the peer.
+        """
         try:
             third = await self._open(through, lane)
             return await third.relay_to(unpinned(address), lane, receiver)
@@ -327,7 +329,7 @@ class LanePool:
         link.last_failure = failure
 
     def _fail(self, on_reply: OnReply, failure: RpcFailure) -> None:
-        """Each caller gets a copy: a shared exception would collect all their tracebacks."""
+        """Answer with a copy of the failure: a shared one would collect all callers' tracebacks."""
         self._loop.call_soon(on_reply, type(failure)(failure.code, failure.message))
 
 

@@ -75,7 +75,7 @@ class Subscription:
     properties: Mapping[str, str]
     """The configuration properties of librdkafka."""
     routes: Mapping[str, Route]
-    """By topic."""
+    """The route of each topic."""
     skips_bad_records: bool
     new_from: Mapping[Partition, int]
 
@@ -95,7 +95,9 @@ def check_properties(given: Mapping[str, str]) -> None:
 
 
 async def find_topics(given: Mapping[str, str], names: Collection[str]) -> dict[str, Topic]:
-    """The checks at the start of the program. Raises FatalIngestError."""
+    """Check the properties, and describe the topics. Raises FatalIngestError, also for a topic that
+    does not exist.
+    """
     try:
         check_properties(given)
         with closing(BrokerClient(_with_defaults(given))) as brokers:
@@ -342,7 +344,9 @@ class _GroupConsumer:
         return True
 
     def _note_error(self, error: KafkaError) -> None:
-        """A broker that restarts alone may come back with an older log, and no sign of it."""
+        """Remember that all brokers were down. A broker that restarts alone may come back with an
+        older log, and gives no sign of that.
+        """
         if error.code() == _Code._ALL_BROKERS_DOWN and self._feeds:
             self._were_brokers_down = True
 

@@ -82,7 +82,7 @@ def _print(output: str, warnings: Sequence[str]) -> int:
 
 
 def _discard_output() -> None:
-    """The interpreter flushes again at its exit, and would then change the exit code."""
+    """Send stdout to the null device, so that the flush at exit cannot change the exit code."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

@@ -11,7 +11,7 @@ from restate_node.node.running_node import RunningNode
 from restate_node.roles.metadata_server.service import MetadataServer
 
 REPEAT_S: Final = 1.0
-"""An election that was under way may end later."""
+"""How often a demoted node steps down again: it may still win an election that was under way."""
 
 
 async def step_down(running: RunningNode, server: MetadataServer | None) -> None:

@@ -16,13 +16,15 @@ from restate_node.roles.metadata_server import storage
 from restate_node.runtime.ports import Clock
 
 STORES: Final = (log_store.DIRECTORY, storage.DIRECTORY)
-"""Also those of roles that the node does not have now: it may get them again."""
+"""The stores that record generations, even if the node lacks their role: it may get that again."""
 
 
 async def record_generation(
     generations: StoreGenerations, cache: MetadataCache, client: MetadataClient, clock: Clock
 ) -> None:
-    """Waits for disk space and for the metadata store. Raises StoreError, StartupError."""
+    """Record this generation in the stores, and then in the cluster. Waits for disk space and for
+    the metadata store. Raises StoreError, StartupError.
+    """
     assert cache.me is not None, "the node has joined"
     generation = cache.me.generation
     generations.learn(cache.stores_generation_of(cache.me.id))

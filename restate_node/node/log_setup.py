@@ -35,7 +35,7 @@ STDERR_S_MAX: Final = 1.0
 
 
 def configure_log(options: NodeOptions) -> Sequence[str]:
-    """Returns warnings about `log-filter`."""
+    """Set up the log of this process. Returns warnings about `log-filter`."""
     colours = sys.stdout.isatty() and not options.log_disable_ansi_codes
     log_filter, complaints = parse_log_filter(options.log_filter)
     share_heaps()  # The writer is the first thread.
@@ -71,7 +71,7 @@ def print_failure(message: str) -> None:
 
 
 def _to_stderr(text: str) -> None:
-    """It may be the same pipe as the log, and as full."""
+    """Write to standard error, with a time limit: it may be the same full pipe as the log."""
     writer = LogWriter(sys.stderr)
     writer.write(text)
     writer.drain(STDERR_S_MAX)

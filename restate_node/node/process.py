@@ -113,14 +113,14 @@ EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
 POLL_S: Final = 0.25
 POLLS_MAX: Final = 240
-"""One minute. Other log lines report partitions that need more time."""
+"""The polls for active partitions, a minute in all. Other log lines report slower partitions."""
 LATE_IMPORTS_AFTER_S: Final = 0.5
 LATE_MODULES: Final = (
     "restate_node.node.replays",
     "restate_node.roles.admin.releases.blocked_schedules",
     "restate_node.protocol.diagnosis.evaluation",
 )
-"""Code that the simulator runs imports these on the loop, unless a thread has done so before."""
+"""Modules that a thread imports after the start. Their first use would import them on the loop."""
 EXPECTED: Final = (
     BootError,
     StartupError,

@@ -28,7 +28,9 @@ def start_summary(options: NodeOptions) -> str:
 
 
 def _status_command(address: str) -> str:
-    """`make run` does not activate its environment, so the shell may not find `restatectl`."""
+    """The command `restatectl status` for this node. It has the program's path if the shell would
+    not find the program, as under `make run`.
+    """
     beside = os.path.join(os.path.dirname(sys.executable), "restatectl")
     needs_path = shutil.which("restatectl") is None and os.path.exists(beside)
     flags = () if address == "http://127.0.0.1:5122/" else ("--address", address)

@@ -30,7 +30,7 @@ from restate_node.types.messages.gossip import DiskReport
 from restate_node.types.nodes import NodesConfiguration
 
 DELAY_MS_MAX: Final = 60_000
-"""Also the delay of a disk whose writes fail."""
+"""The longest delay that a node reports. A disk whose writes fail has this delay, too."""
 HUNG_MS: Final = 3_000
 SLOW_MS: Final = 300
 SLOW_FACTOR: Final = 4

@@ -34,7 +34,7 @@ RESERVE_PART: Final = 20
 """On a small disk, only a twentieth is reserved."""
 LOW_SHARE: Final = 0.1
 LOW_BYTES: Final = 10 * 1024**3
-"""A tenth of a large disk is much."""
+"""With this much free space, no disk counts as nearly full, however large it is."""
 
 
 def is_low(free_bytes: int, disk_bytes: int) -> bool:

@@ -21,11 +21,13 @@ Readings: TypeAlias = Iterator[tuple[Series, float | Distribution]]
 
 NAMES_MAX: Final = 500
 OTHER: Final = "(other)"
-"""No service or handler can have this name."""
+"""The label for all names beyond the limit. No service or handler can have this name."""
 
 
 class Meters:
-    """A series begins with its first event, unless `node.serving.initial_series` lists it."""
+    """The counters and summaries of a node. A series begins with its first event, unless
+    `node.serving.initial_series` lists it.
+    """
 
     def __init__(self) -> None:
         self.counts = defaultdict[Series, int](int)

@@ -93,11 +93,13 @@ class DispatchInfo(msgspec.Struct, frozen=True):
     is_suspect: bool = False
     """A worker has crashed during an earlier attempt."""
     is_isolated: bool = False
-    """It needs a worker that runs no other suspect."""
+    """The attempt needs a worker that runs no other suspect."""
     has_waited: bool = False
-    """It has had its turn once, so it goes to the front of the queue."""
+    """The attempt has had its turn once, so it goes to the front of the queue."""
     is_cancelled: bool = False
-    """It probably needs no thread, so it does not wait behind its handler's backlog."""
+    """The invocation is cancelled. Its attempt probably needs no thread, and so does not wait
+    behind its handler's backlog.
+    """
     is_resumed: bool = False
     """Its invocation has begun earlier. Such attempts take turns with the oldest ones."""
 

@@ -21,7 +21,7 @@ from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.workers import run as workers
 
 RIGHT_SHARE_MIN: Final = 0.9
-"""Of the seeds, this many must have the right cause first in the diagnosis."""
+"""The share of the seeds whose diagnosis must name the right cause first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ def _workers(options: RunOptions, sink: Sink | None) -> SeedResult:
 
 
 def _diagnosis(options: RunOptions, sink: Sink | None) -> SeedResult:
-    """A wrong cause is no finding, since a few of them are allowed."""
+    """Run one trial of the diagnosis. A wrong cause is only marked, since a few are allowed."""
     outcome = run_trial(options.seed, sink)
     seen = {
         "wrong cause": outcome.wrong_cause,

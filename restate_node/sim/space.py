@@ -43,11 +43,11 @@ from restate_node.types.options.backup import BackupOptions
 HOSTS: Final = ("n1", "n2", "n3")
 DISK_BYTES: Final = 2_000_000
 FILLING_BYTES: Final = 16_000
-"""Each write replaces the former one, so only the log grows."""
+"""The size of one write. Each write replaces the former one, so only the log grows."""
 STEADY_PAUSE_SECONDS: Final = 0.4
 BURST_WRITES_MAX: Final = 600
 LINK_BYTES_PER_SECOND: Final = 100_000
-"""The backup falls behind the burst."""
+"""A bandwidth so low that the backup falls behind the burst."""
 RECOVERY_SECONDS_MAX: Final = 60.0
 HOUR_MS: Final = 3_600_000
 PACE: Final = PollIntervals(flush=5.0, snapshot_check=1.0, repository_poll=30.0, durability=5.0)
@@ -144,7 +144,7 @@ class _SpaceRun(HarnessRun):
                 return
 
     async def _fill(self) -> None:
-        """With two full disks, no log has two log servers with room."""
+        """Write until two disks are full. Then no log has two log servers with room."""
         for _ in range(BURST_WRITES_MAX):
             if len(self._full()) > 1:
                 return

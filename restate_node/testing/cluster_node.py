@@ -144,7 +144,7 @@ class ClusterNode:
         return True
 
     async def schedule(self, *_: object, **__: object) -> None:
-        """A test runs only the schedules that it creates itself, with `restate.schedules`."""
+        """Do nothing: a test runs only the schedules that it creates with `restate.schedules`."""
 
     async def admin(self, method: str, path: str, body: Any = None) -> Any:
         match method, path:

@@ -79,7 +79,7 @@ class Method:
 
     @cached_property
     def request_decoder(self) -> msgspec.msgpack.Decoder[Any]:
-        """Built at its first use: a start needs few of them."""
+        """The decoder of the request. It is built at its first use, because a start needs few."""
         return msgspec.msgpack.Decoder(self.request)
 
     @cached_property

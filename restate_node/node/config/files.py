@@ -35,7 +35,7 @@ _WRITTEN_AS = {
 
 
 class _TomlSchema(GenerateJsonSchema):
-    """TOML has no null, and `json_schema` writes the defaults."""
+    """Generates a schema without nulls, which TOML lacks, and defaults, which come later."""
 
     def nullable_schema(self, schema: Any) -> dict[str, Any]:
         return self.generate_inner(schema["schema"])

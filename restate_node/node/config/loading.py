@@ -148,7 +148,9 @@ def _wrong_keys(sources: Sources) -> Iterator[str]:
 
 
 def _shown(key: str, sources: Sources) -> str:
-    """A wrong value, unless it is secret. A table, or a URL with a user or a query, may be."""
+    """A wrong value as an error shows it. Secrets are hidden, and so are values that may contain
+    one: tables, and URLs with a user or a query.
+    """
     text = repr(sources.written()[key])
     if key in secret_keys() or re.search(r"[@?=]|\{'", text):
         return HIDDEN

@@ -56,7 +56,9 @@ RETIRED: Final = {
     "worker.bootstrap-num-partitions": "default-num-partitions",
 }
 FORMER_TABLES: Final = {"worker.invoker.retry-policy": "default-retry-policy"}
-"""Restate drops them, as their values meant something else: a warning names the successor."""
+"""The successor of each former table, for a warning. As at Restate, the former table is ignored,
+because its values meant something else.
+"""
 
 MISSED: Final = (
     "admin.deployment-routing-headers",

@@ -43,7 +43,7 @@ class Sources:
 def read_sources(
     flags: Flags, environ: Mapping[str, str], read_file: Callable[[str], str]
 ) -> Sources:
-    """Raises ConfigError if the file cannot be read as TOML."""
+    """Read the values of each source. Raises ConfigError if the file cannot be read as TOML."""
     path = flags.config_path or environ.get(CONFIG_VARIABLE) or None
     file = _read_toml(path, read_file) if path else {}
     found = list(variables(environ))

@@ -54,7 +54,7 @@ class LocalFactCollector:
         self.load: Callable[[], LoadFacts] = LoadFacts
         self.paused_share: Callable[[], float] = float
         self.details: Callable[[], Awaitable[BundleDetails]] | None = None
-        """Only a real process has these, and sets them."""
+        """Reads the details for a bundle. Only a real process sets this function."""
         self._node = node
         self._running = running
         self._free = Trend[int](max(DISK_SPANS_S), DISK_STEP_S)

@@ -15,11 +15,13 @@ from restate_node.runtime.real.sockets.unix_socket import is_listening, remove_s
 from restate_node.types.workers.embedding import FABRIC_SOCKET, LINK_SOCKET, START_LOCK
 
 POLL_S: Final = 0.1
-"""Much less than the next node needs to open its stores."""
+"""The interval of `watch_files`: much less than the next node needs to open its stores."""
 
 
 def why_not_embedded(home: Path) -> str | None:
-    """Beside an ordinary node, this one would begin a second, empty cluster."""
+    """The error if the directory has the data of an ordinary node, otherwise None. Beside that
+    data, an embedded node would begin a second, empty cluster.
+    """
     names = sorted(marker.parent.name for marker in home.parent.glob(f"*/{MARKER_FILE}"))
     if not names or home.name in names:
         return None

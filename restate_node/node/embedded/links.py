@@ -68,7 +68,7 @@ class _LocalRegistrar:
         )
         self.stop_timeout_s = 0.0
         self.worker: Worker | None = None
-        """Also after it was withdrawn: its last steps may still run."""
+        """The worker of the process. It stays set after a withdrawal: steps may still run."""
 
     async def register(
         self, process: LinkedProcess, offer: ServeRequest
@@ -97,7 +97,7 @@ class LinkServer:
         self._lock_inode = os.fstat(lock).st_ino
         self._stop = stop
         self._tasks = TaskCenter(tasks_max=1 << 30)
-        """Not those of the node: these begin earlier, and end later."""
+        """The tasks of the links. They begin before the node's own tasks, and end after them."""
         self._links: set[LinkConnection] = set()
         self._users: dict[LinkConnection, LocalJoinRequest] = {}
         """The links whose processes have joined, or wait for that."""
@@ -121,7 +121,7 @@ class LinkServer:
         return link
 
     def serve(self, serving: NodeComponents) -> None:
-        """The node is ready."""
+        """Begin to serve the links with the parts of the node, which is now ready."""
         self._serving.set(serving)
 
     def refuse(self, reason: str | None) -> None:
@@ -191,7 +191,7 @@ class LinkServer:
             stream.abort()
 
     async def _join(self, link: LinkConnection, body: bytes) -> None:
-        """Raises AdmissionError, StreamBroken."""
+        """Admit the process of a link. Raises AdmissionError, StreamBroken."""
         if self._last_answer is not None:
             raise AdmissionError(*self._last_answer)
         if (release := msgspec.json.decode(body, type=JoinRequest).release) != __version__:

@@ -71,7 +71,9 @@ PORT_ARGUMENTS: Final = {"admin": "page", "ingress": "ingress"}
 PROCESS_POLL_S: Final = 0.25
 PORT_POLL_S: Final = 0.05
 PORT_POLLS_MAX: Final = 60
-"""The node of another directory, such as that of the test before, may still be stopping."""
+"""How often the start checks a port that is in use. The node of another directory, such as that of
+the previous test, may still be stopping.
+"""
 
 
 async def run_embedded(home: Path, lock: int) -> None:
@@ -201,7 +203,7 @@ async def _wait_for_ports(config: EmbeddedConfig) -> None:
 
 
 async def _check_former_processes(node: Node, home: Path) -> None:
-    """Those of the node before this one keep their leases for as long as they live."""
+    """Renew the leases of the previous node's processes while these live, and then revoke them."""
     leases = node.workers.leases
     assert leases is not None, "the node has started"
     while missing := leases.table.value.missing():
@@ -211,7 +213,7 @@ async def _check_former_processes(node: Node, home: Path) -> None:
 
 
 async def _refuse_cluster(node: Node) -> None:
-    """Other nodes could not reach this one. Raises BootError."""
+    """Raise BootError once the cluster has a second node, which could not reach an embedded one."""
     nodes = await node.cache.nodes.until(lambda nodes: len(list(nodes.all_nodes())) > 1)
     names = ", ".join(sorted(each.name for each in nodes.all_nodes()))
     raise BootError(

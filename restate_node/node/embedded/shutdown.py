@@ -21,9 +21,11 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 
 LINGER_S: Final = 5.0
-"""A reloader has started the next process by then."""
+"""How long the node outlives its last link. A reloader has started the next process by then."""
 APPLICATION_S_MAX: Final = 20.0
-"""After a signal. An application that stays longer starts another node."""
+"""How long the node waits for its application after a signal. An application that stays longer
+starts another node.
+"""
 
 
 class ShutdownMonitor:

@@ -66,7 +66,9 @@ class _CodeFile(msgspec.Struct):
 
 
 def read_code_file(content: bytes) -> _CodeFile:
-    """Of a file from 0.5.0, the order of the named versions counts. A corrupted one is empty."""
+    """Decode `CODE_FILE`. A corrupted file counts as empty. A file of 0.5.0 gives only its named
+    versions, in their order.
+    """
     try:
         stored = msgspec.json.decode(content, type=_CodeFile)
         former = msgspec.json.decode(content)["history"].get("versions", ())
@@ -79,7 +81,7 @@ def read_code_file(content: bytes) -> _CodeFile:
 
 @dataclass(slots=True)
 class _Process:
-    """One that runs handlers. See `ServeRequest` for `program`, `sources`, `since` and `digest`."""
+    """A process that runs handlers. `ServeRequest` explains the fields that come from there."""
 
     version: str
     program: str
@@ -175,8 +177,11 @@ class VersionManager:
     def _is_other_application(
         self, offer: ServeRequest, origin: WorkerInfo, found: Deployment, served: set[str]
     ) -> bool:
-        """The pools of one application are processes with one source tree. During a deploy they
-        have two, but then their services are registered already.
+        """Whether the offer comes from another application: its services and its source tree are
+        both unknown.
+
+        The pools of one application share a source tree. During a deploy they have two trees, but
+        then their services are registered already.
         """
         known = deployment_at(self._registry.schema, APPLICATION_URI)
         is_new = served.union(known.services if known else ()).isdisjoint(found.services)
@@ -216,8 +221,10 @@ class VersionManager:
         return not running.keys().isdisjoint(sources) and agree(sources, running)
 
     async def _choose(self, *, at_once: bool = False, starting: Worker | None = None) -> bool:
-        """`at_once` expects no absent version back. Returns False if a write has failed, which is
-        retried. If it was for the version of a `starting` process, that is refused.
+        """Run the best version. With `at_once`, no absent version is expected back.
+
+        Returns False if a write has failed, and chooses again later. If that write was for the
+        version of the `starting` process, the process is refused.
         """
         async with self._choosing:
             self._choices += 1
@@ -247,7 +254,9 @@ class VersionManager:
         return choose(history, history.current, statuses, EMBEDDED, inf if at_once else now_s)
 
     def _choose_later(self) -> None:
-        """To retry a write or to let older code run, unless another choice comes first."""
+        """Choose again after a pause, to retry a write or to let older code run. An earlier choice
+        cancels this one.
+        """
 
         async def later(choice: int) -> None:
             await asyncio.sleep(EMBEDDED.left_s)
@@ -291,7 +300,9 @@ class VersionManager:
         }
 
     def _state(self, version: str) -> WorkerState:
-        """A version that lacks served services must have a name, or a program that serves now."""
+        """CONNECTED if the version has processes and may run, otherwise LEFT. A version that lacks
+        served services may run only if it has a name, or a program that serves now.
+        """
         new = self._usable(version)
         serving = self._usable(self._stored.history.current)
         programs = {"", *(one.program for one in serving.values())}
@@ -301,8 +312,10 @@ class VersionManager:
         return WorkerState.CONNECTED if new and may_run else WorkerState.LEFT
 
     async def _run(self, version: str) -> bool:
-        """Attempts on other code suspend after their running steps, and go on in this version.
-        Returns False if its processes have ended or were refused. Raises NOT_REGISTERED.
+        """Make this version the one that runs. Attempts on other code suspend after their running
+        steps, and continue in this version.
+
+        Returns False if the version's processes have ended or were refused. Raises NOT_REGISTERED.
         """
         stored, chosen = self._stored, self._linked(version)
         former = stored.history.current
@@ -336,8 +349,8 @@ class VersionManager:
         return True
 
     async def _register(self, processes: list[_Process]) -> None:
-        """A refused program is tried again after others, which may have the hook that it needs.
-        Raises MetadataError.
+        """Register the programs of the processes. A refused program is tried again after the
+        others, which may have the hook that it needs. Raises MetadataError.
         """
         for process in processes:
             found = self._registry.identified(process.found)
@@ -353,7 +366,7 @@ class VersionManager:
             await self._register(refused)
 
     async def _store(self, history: VersionHistory, *, may_retry: bool = False) -> None:
-        """Raises StoreError, unless a later choice `may_retry` the write."""
+        """Write `CODE_FILE`. Raises StoreError, unless a later choice `may_retry` the write."""
         disk = self._node.ports.disk
         content = msgspec.json.encode(_CodeFile(history, self._stored.manifests))
         try:

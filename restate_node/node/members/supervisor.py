@@ -169,7 +169,7 @@ class MemberSupervisor:
         self._plan = plan
         self._start_member = start_member
         self._members: dict[int, _SupervisedMember] = {}
-        """The newest process of each."""
+        """The newest process of each member, by the member's number."""
         self._starting = Watch(frozenset(plan.further))
         self._turn = 0
         self._demoted = Watch(frozenset[PlainNodeId]())
@@ -220,8 +220,8 @@ class MemberSupervisor:
         return {number: load for number, load in loads.items() if load is not None}
 
     def why_not_ready(self) -> str | None:
-        """The obstacle of the first member that has one. Those that the cluster does not know have
-        no data, so they do not count.
+        """Why a further member is not ready; None if all are. Members that the cluster does not
+        know have no data, so they do not count.
         """
         for number in self._plan.further:
             name, member = (

@@ -109,9 +109,11 @@ class LinkSession:
         self._departure = WorkerState.LEFT
         self.worker: Worker | None = None
         self._holder: Worker | None = None
-        """The worker, if it can hold leases. Also after it was withdrawn."""
+        """The worker of this process, if it can hold leases. It stays set after a withdrawal."""
         self.lease_s = 0.0 if credentials is None else LEASE_S
-        """For the process to reconnect. A unix socket closes only at the end of one side."""
+        """How long the process keeps its leases to reconnect. 0 on a unix socket, which closes only
+        when one side ends.
+        """
         link.at_close.append(self._closed)
 
     def answer(self, stream: LinkStream) -> None:
@@ -217,8 +219,10 @@ class LinkSession:
         respond(stream, 200, msgspec.json.encode(accepted))
 
     async def _register(self, offer: ServeRequest) -> tuple[Worker, ServeResponse]:
-        """A worker gets its slots once it is stored: a restart must wait for its steps. The
-        answer waits only briefly for that, so that a slow disk does not block `connect`.
+        """Register the process as a worker.
+
+        The worker gets its slots only once it is stored, because a restarted node must wait for its
+        steps. The answer waits briefly for that write, so a slow disk does not block `connect`.
         """
         leases = self._apis.node.workers.leases if offer.process else None
         self._process.is_stored = leases is None or offer.is_leaving
@@ -239,7 +243,7 @@ class LinkSession:
         self._apis.node.workers.local.offer(worker)
 
     def _is_on_other_host(self, peer: GenerationalNodeId) -> bool:
-        """The members of one host share its disk, and crash together."""
+        """Whether the peer is on another host. Members of one host crash together."""
         node = self._apis.node
         other = node.cache.nodes.value.node(peer.id)
         return other is not None and other.host != host_of(str(node.options.node_name))
@@ -264,7 +268,7 @@ class LinkSession:
         respond(stream, 200)
 
     async def _store_result(self, stream: LinkStream) -> int:
-        """Returns the status of the answer."""
+        """Pass a step's result to the leader of its partition. Returns the status of the answer."""
         header = dict(stream.head[2]).get(paths.STEP_HEADER, "")
         step = msgspec.json.decode(header, type=paths.FinishedStep)
         value = await stream.receive_all(RESULT_BYTES_MAX)
@@ -285,7 +289,9 @@ class LinkSession:
         return 200 if answer.is_stored else paths.REFUSED
 
     async def _hear_watchdog(self, stream: LinkStream) -> None:
-        """The id of a process is a secret, so knowing it is enough."""
+        """Renew or revoke the leases of the process that a watchdog names. The id of a process is a
+        secret, so the watchdog needs no other proof.
+        """
         process = (await stream.receive_all(PROCESS_BYTES_MAX)).decode(errors="replace")
         if (leases := self._apis.node.workers.leases) is not None:
             (leases.renew if stream.head[1] == paths.HEARTBEAT else leases.revoke)(process)
@@ -300,7 +306,9 @@ class LinkSession:
         respond(stream, 200)
 
     def _at_shutdown(self, worker: Worker) -> PreemptionReason:
-        """An embedded application continues on its next code, so it only ends its steps."""
+        """How soon the attempts of a stopping worker must end. An embedded application continues on
+        its next code, so it only finishes its running steps.
+        """
         if worker.process is None:
             return PreemptionReason.NOW
         return PreemptionReason.SOON if self._credentials else PreemptionReason.UNLESS_JOB

@@ -85,11 +85,11 @@ class Catalog:
 
     claim: OwnershipClaim
     bases: tuple[BaseBackup, ...] = ()
-    """Of all histories, oldest first."""
+    """The usable full backups of all histories, oldest first."""
     heads: Mapping[int, Increment] = field(default_factory=dict[int, Increment])
     """The newest increment of each history that can be read."""
     next_number: int = 1
-    """Of the owner's next increment."""
+    """The number of the owner's next increment."""
     unusable: tuple[UnusableBackup, ...] = ()
     damaged_end: str | None = None
     """Why the newest base does not reach the last increment of its history."""
@@ -123,7 +123,7 @@ class Catalog:
 
     @property
     def newest_ms(self) -> int | None:
-        """The time of a restore without one."""
+        """The newest time that can be restored, which is a restore's default."""
         return self.bases[-1].newest_ms if self.bases else None
 
     def with_increment(self, head: Increment) -> Catalog:
@@ -138,11 +138,11 @@ class Catalog:
     # ------------------------------------------------------------ times
 
     def steps_of(self, base: BaseBackup) -> Sequence[ClockStep]:
-        """The steps of the clock in its history."""
+        """The steps of the clock in the history of the base."""
         return self.heads.get(base.full.fingerprint, base.end).steps
 
     def spans(self, base: BaseBackup) -> list[RestorableSpan]:
-        """The times that it restores, unless another era has them, too."""
+        """The times that the base restores, unless another era has them, too."""
         return list(spans_of(base.full, base.end, self.steps_of(base)))
 
     def ranges(self, now_ms: int = 0) -> list[TimeRange]:
@@ -228,7 +228,9 @@ class Catalog:
         return [base for base in self.bases if base in needless]
 
     def _ages(self, bases: Sequence[BaseBackup], now_ms: int) -> list[tuple[BaseBackup, TimeRange]]:
-        """Each base with its times for the expiry. One in the future counts as that of the next."""
+        """Each base with the times that decide its expiry. A time in the future is replaced by the
+        time at which the next base begins.
+        """
         found: list[tuple[BaseBackup, TimeRange]] = []
         next_ms = now_ms
         for base in reversed(bases):

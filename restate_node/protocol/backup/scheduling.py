@@ -12,7 +12,7 @@ from restate_node.types.messages.backups import VerificationRecord
 from restate_node.types.options.backup import BackupOptions
 
 FIRST_VERIFICATION_MS: Final = 10 * 60_000
-"""After the start of an uploader, if the backup was never verified."""
+"""How long after the start of an uploader a backup that was never verified is verified."""
 
 
 class BackupReason(Enum):
@@ -34,9 +34,10 @@ def full_backup_reason(
     *,
     reads_rows: bool,
 ) -> BackupReason | None:
-    """`reads_rows`: all leaders read the rows of their copies.
+    """Why a full backup is due now; None if it is not.
 
-    For the load, it begins at half of the bound: the replay grows until it is complete.
+    `reads_rows` says that all leaders read the rows of their copies. Load makes a backup due at
+    half of `replay_ms_max`, because the replay keeps growing until that backup is complete.
     """
     if (base := catalog.current) is None:
         return BackupReason.BEGINNING
@@ -76,7 +77,9 @@ def has_lost_history(former: Catalog | None, catalog: Catalog, proof: Verificati
 def is_verification_due(
     catalog: Catalog, proof: VerificationRecord, interval_ms: int, now_ms: int, uploading_ms: int
 ) -> bool:
-    """One that has failed is repeated with the next full backup."""
+    """Whether to verify the backup now. A failed verification is repeated as soon as a new full
+    backup has replaced the corrupted files.
+    """
     if not interval_ms or catalog.current is None or damage_of(catalog, proof) is not None:
         return False
     if (last := proof.verified) is None:

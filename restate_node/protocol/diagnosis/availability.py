@@ -33,7 +33,7 @@ _WITHOUT: Final = {
 
 
 def down(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A node that has lost its data may stop at its start: `stores` reports that."""
+    """Report nodes that refuse connections. `stores` reports those that stopped for lost data."""
     if nodes := _unexplained(cluster, is_refused=True):
         state = f"{by_number(nodes, 'is', 'are')} down"
         start = f"Start {by_number(nodes, 'it', 'them')} again."
@@ -43,7 +43,7 @@ def down(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def unresponsive(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """Timeouts cannot tell a paused process from a lost machine."""
+    """Report nodes that time out. A timeout cannot tell a paused process from a lost machine."""
     if nodes := _unexplained(cluster, is_refused=False):
         state = f"{by_number(nodes, 'does', 'do')} not answer (paused, cut off or gone)"
         check = f"Check process, machine and network, and restart {by_number(nodes, 'it', 'them')}."
@@ -172,7 +172,7 @@ def starting(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def missing_roles(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A lack of log servers or voters stops a quorum, which `redundancy` reports."""
+    """Report roles that no node has. `redundancy` reports a lack of log servers or voters."""
     for role, effect in _WITHOUT.items():
         if not any(node.has_role(role) for node in cluster.nodes.values()):
             stops_calls = cluster.calls_wait and role is not Role.HTTP_INGRESS

@@ -18,7 +18,7 @@ from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 UPLOAD_MS_MAX: Final = 5000
 """How much older than the upload interval the newest restorable time may be."""
 DELAY_MS_MAX: Final = 60_000
-"""For the first full backup."""
+"""How long the first full backup may take, and the least delay that makes a verification late."""
 GRACE_MS_MAX: Final = 3_600_000
 """A node that has just started gets this long for a verification that is due."""
 LIST: Final = "restatectl backup list"

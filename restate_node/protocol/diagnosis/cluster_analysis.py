@@ -57,7 +57,7 @@ class Outage(msgspec.Struct, frozen=True):
 
 
 def worst(outages: Iterable[Outage]) -> Outage | None:
-    """The one that stops the most."""
+    """The outage that stops the most. An outage of the metadata is worse than any other."""
     return max(outages, key=lambda o: (o.metadata, len(o.logs) + len(o.partitions)), default=None)
 
 
@@ -87,7 +87,9 @@ class ClusterAnalysis:
         running = demoted.union(link.to for link in links if link.through is None)
         unreached = running.intersection(self.silent)
         self.cut_off = frozenset(unreached.union(ready) - self.present.keys())
-        """Also silent nodes whose gossip still arrives: a restart would not help them."""
+        """The nodes that run, but are out of reach. They include silent nodes whose gossip still
+        arrives: a restart would not help those.
+        """
         self.absent = frozenset(self.nodes.keys() - self.present.keys())
         self.lost = frozenset(
             entry.id for entry in layout.members if entry.storage_state is StorageState.DATA_LOSS
@@ -137,7 +139,7 @@ class ClusterAnalysis:
         return not self.active(partition) and any(replica.obstacle for replica in replicas)
 
     def is_stalled(self, replica: ReplicaFacts) -> bool:
-        """Whether it has applied nothing since a time at which the log already had more."""
+        """Whether the replica has applied nothing since a time at which its log had more."""
         if replica.obstacle or replica.transfer or replica.earlier is None:
             return False
         siblings = self.replicas[replica.partition].values()
@@ -268,7 +270,7 @@ class ClusterAnalysis:
 
 
 def _largest_side(ready: dict[PlainNodeId, NodeFacts]) -> dict[PlainNodeId, NodeFacts]:
-    """The nodes of the most hosts that one of them reaches in both directions."""
+    """The largest group of nodes that one node reaches in both directions, counted by hosts."""
 
     def side(node: PlainNodeId) -> dict[PlainNodeId, NodeFacts]:
         missing = ready[node].peers.out_of_reach

@@ -120,7 +120,7 @@ def _cleaned(node: NodeFacts) -> NodeFacts:
 
 
 def _without_exceptions(replicas: Iterable[ReplicaFacts]) -> Iterable[ReplicaFacts]:
-    """The problem of a record quotes an exception. The node's log names the record without it."""
+    """The replicas without the exceptions that their problems quote, which may have users' text."""
     for replica in replicas:
         if replica.obstacle is BlockedReason.RECORD and replica.problem:
             lsn = replica.progress.applied_lsn

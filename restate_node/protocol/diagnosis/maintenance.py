@@ -196,7 +196,7 @@ def options(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def releases(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A note, so that `doctor --wait` can pace a rolling upgrade."""
+    """Report mixed releases. It is only a note, so `doctor --wait` can pace a rolling upgrade."""
     known = cluster.nodes.items()
     by_release = _by_value((n, release_of(m.binary_version)) for n, m in known)
     if len(by_release) > 1:

@@ -38,7 +38,9 @@ def metadata_stopped(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def voters_without_vote(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """The repair of lost data also restores the vote."""
+    """Report metadata servers that should vote, but do not. Nodes that have lost their data are
+    left out, because their repair also restores the vote.
+    """
     wanted = {
         node
         for node, entry in cluster.nodes.items()
@@ -65,7 +67,9 @@ def voters_without_vote(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _let_catch_up(node: Node) -> Remediation:
-    """Adding the voter again would hide that its log store has lost records, too."""
+    """The remedy for a voter that stays behind. It does not advise to add the voter again: after a
+    reverted disk, that would hide that its log store has lost records, too.
+    """
     if format_of(node.binary_version) < Format.NINTH:
         action = (
             "If its disk was reverted, start it with release 0.9.0 or newer, which detects that. "
@@ -165,7 +169,9 @@ def _lacks_copies(cluster: ClusterAnalysis, segment: ReplicationGroup) -> bool:
 
 
 def one_more_failure(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A single host is a choice. Findings about impaired nodes state this risk themselves."""
+    """Report hosts whose failure would stop a sound cluster. A cluster of one host is the
+    operator's choice, and findings about impaired nodes state this risk themselves.
+    """
     if len(cluster.hosts) == 1 or cluster.has_impaired_nodes or cluster.outage:
         return
     if not (weak := cluster.weak_points()):

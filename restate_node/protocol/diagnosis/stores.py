@@ -59,7 +59,7 @@ def _repair(cluster: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Rem
 
 
 def log_store_failed(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A full disk and corruption also pause a store, and have findings of their own."""
+    """Report log stores that do not write. A full disk and corruption have their own findings."""
     stores = {
         node: store
         for node in sorted(cluster.failed - cluster.full)
@@ -87,7 +87,7 @@ def _failure(node: PlainNodeId, store: LogStoreFacts) -> str:
 
 
 def disk_slow(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A log server that does not write has a finding of its own."""
+    """Report disks that hang or are slow, except those that `log_store_failed` reports."""
     disks = {
         node: answer.disk
         for node, answer in cluster.present.items()

@@ -29,11 +29,13 @@ from restate_node.types.execution.jobs import NO_WORKER
 from restate_node.types.texts.plurals import counted
 
 GRACE_PERIOD_MS: Final = {FailureSource.DEPLOYMENT: 2_000, FailureSource.HANDLER: 10_000}
-"""Shorter failures are what retries are for."""
+"""How long attempts may fail without a finding. Retries take care of shorter failures."""
 KEY_WAIT_MS_MAX: Final = 3_000
 HOLDER_NOTE_MS: Final = 30_000
 HOLDER_WARNING_MS: Final = 600_000
-"""A holder that neither fails nor is paused may wait on purpose."""
+"""How long a key's holder may block calls if it neither fails nor is paused: it may wait on
+purpose.
+"""
 OUTBOX_MS_MAX: Final = 15_000
 WORKER_WAIT_MS: Final = 3_000
 WORKER_LONG_WAIT_MS: Final = 60_000
@@ -44,7 +46,7 @@ _STALLS: Final = {
 _OF_OUTAGE: Final = Severity.WARNING, Severity.ERROR
 FIX_CAUSE: Final = "Fix the other findings first: this invocation may only wait because of them."
 FINDINGS_MAX: Final = 5
-"""Of one kind. The oldest come first."""
+"""The most findings of one kind. The oldest come first."""
 
 
 def _work(cluster: ClusterAnalysis) -> list[WorkFacts]:
@@ -58,7 +60,9 @@ def _failing(cluster: ClusterAnalysis, blame: FailureSource) -> list[FailureGrou
 def _lasting(
     cluster: ClusterAnalysis, blame: FailureSource, key: Callable[[FailureGroup], str]
 ) -> list[list[FailureGroup]]:
-    """The oldest decides for its group: a new leader counts the time from its own first attempt."""
+    """The groups of failures that have outlasted their grace period. The oldest failure decides for
+    its group, because a new leader counts the time from its own first attempt.
+    """
     groups = _groups(_failing(cluster, blame), key)
     return [group for group in groups if group[0].for_ms >= GRACE_PERIOD_MS[blame]]
 

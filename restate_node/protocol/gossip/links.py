@@ -36,7 +36,9 @@ from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
 
 LARGE_PROBE_INTERVAL_S: Final = 5.0
 ONLY_SMALL_ANSWERS_S_MAX: Final = 12.0
-"""The interval, and the time in which TCP repeats a lost packet five times."""
+"""A link that passes only small packets for this long is broken. The time covers the interval of
+large probes, and five repetitions of a lost packet by TCP.
+"""
 
 Peers = Mapping[PlainNodeId, PeerRecord]
 

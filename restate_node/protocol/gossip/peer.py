@@ -51,7 +51,7 @@ class DetectorTimeouts(msgspec.Struct, frozen=True):
 
     dead_after_s: float
     probation_s: float
-    """Also the time after which a node that is still starting counts as alive."""
+    """How long a node stays suspect after its return, and at most while it starts."""
 
     @property
     def busy_until_s(self) -> float:

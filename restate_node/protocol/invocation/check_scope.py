@@ -47,11 +47,15 @@ class CheckScope:
         return pinned or (None if latest is None else latest.id)
 
     def concerns(self, service: str, pinned: str | None) -> bool:
-        """An invocation that is not pinned needs no move: it goes to the latest deployment."""
+        """Whether the check covers such an invocation. A move covers only pinned invocations,
+        because the others go to the latest deployment anyway.
+        """
         return (pinned if self.is_move else self.home_of(service, pinned)) in self.sources
 
     def stays_session(self, service: str, pinned: str | None) -> bool:
-        """Whether it is a session object of workers, before and after. Those ignore journals."""
+        """Whether the service is a session object of workers in both the old and the new code.
+        Session objects ignore their journals.
+        """
         own = self.schema.deployment(pinned or "")
         if own is None or not own.is_connected or service not in own.services:
             return False

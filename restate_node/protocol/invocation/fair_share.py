@@ -52,7 +52,7 @@ class FairShareLimiter:
         return self._services.get(service, 0)
 
     def may_take(self, holder: SlotOwner, *, is_only_service: bool) -> bool:
-        """A service without a run may take any free slot."""
+        """Whether the holder may take one more slot. A service without a run gets any free slot."""
         free = self.limit - self.taken
         if free > 1 and free > self.taken:  # Below half of the limit, no share is used up.
             return True

@@ -23,9 +23,13 @@ from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.targets import Target
 
 BACKOFF: Final = Backoff(1.0, 60.0)
-"""A registration ends the pause. But a worker with other code may also join without one."""
+"""The pauses of a job that waits for other code. A registration ends a pause early, but a worker
+with other code may also join without a registration.
+"""
 SCOPED_PAUSE_S: Final = 15.0
-"""For a declined job in a scope. Its run ends for the pause, so it cannot count its pauses."""
+"""The pause of a declined job in a scope. It is fixed: the job's run ends for each pause, and so
+cannot count the pauses.
+"""
 NOT_PUBLIC: Final = Failure(400, "the handler of this job was registered as private, or with a key")
 
 

@@ -20,7 +20,9 @@ import msgspec
 from restate_node.types.execution.invocations import RawInvocationId
 
 OLDEST_SEARCHED_MAX: Final = 256
-"""A new leader queues runs by their ids, which are random. This many give a good estimate."""
+"""How many runs of a line are searched for the oldest. A new leader queues runs by their random
+ids, so this sample gives a good estimate.
+"""
 
 HandlerName: TypeAlias = tuple[str, str]
 """Service and handler."""
@@ -48,7 +50,7 @@ class RunQueue:
 
     def __init__(self) -> None:
         self._lines: dict[HandlerName, OrderedDict[RawInvocationId, QueuedRun]] = {}
-        """No line is empty."""
+        """The waiting runs of each handler. No line is empty."""
         self.size = 0
 
     def size_of(self, service: str) -> int:

@@ -193,4 +193,4 @@ Effect: TypeAlias = (
 OF_EACH_CALL: Final = frozenset(
     (InvocationAccepted, RunInvocation, EntriesStored, TimerSet, InvocationEnded)
 )
-"""Only a leader reacts to these."""
+"""The effects that ordinary calls cause. Only a leader reacts to them."""

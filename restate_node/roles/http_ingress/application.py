@@ -221,7 +221,7 @@ class Ingress:
     async def _answer(
         self, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
-        """`memory` is for the body of the request, and then for that of the answer."""
+        """Serve a request. `memory` holds the request's body, and then that of the answer."""
         if request.method == "OPTIONS":
             return _preflight(request)
         if request.auth is None:
@@ -286,7 +286,7 @@ class Ingress:
         return service is not None or not self._authenticator.is_enforcing
 
     def _services_for(self, auth: AuthContext | None) -> Sequence[str]:
-        """The health page is open, but the names of the services are not."""
+        """The services that the health page, which needs no token, may name to this caller."""
         names = self._schema.value.service_names()
         if auth is None or auth.may(AccessRole.READ):
             return names

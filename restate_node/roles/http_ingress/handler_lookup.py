@@ -28,7 +28,7 @@ _TASK: Final = re.compile(r"[A-Za-z0-9._-]{1,256}/[A-Za-z0-9_]{1,256}")
 
 
 class HandlerLookup:
-    """Its methods raise IngressError if the request cannot call that service or handler."""
+    """Finds the service and handler of a request. Raises IngressError if they cannot be called."""
 
     def __init__(
         self, schema: Watch[Schema], defaults: Watch[HandlerDefaults], client: InvocationClient
@@ -53,7 +53,7 @@ class HandlerLookup:
         )
 
     def handler(self, request: IngressRequest, path: CallPath) -> ResolvedHandler:
-        """The handler of an early send has no deployment."""
+        """The public handler that the path names. For an early send, it has no deployment."""
         known = self._schema.value.handler(path.service, path.handler, self._defaults.value)
         handler = known or self._expected(request, path)
         if not handler.public:

@@ -154,7 +154,9 @@ class InvocationClient:
 
     @property
     def has_early_sends(self) -> bool:
-        """Whether all nodes know these. An older leader would let one reach a private handler."""
+        """Whether all nodes know early sends. An older leader would let such a send reach a private
+        handler.
+        """
         return self._cluster_format.has(Feature.EARLY_SENDS)
 
     @property
@@ -186,7 +188,7 @@ class InvocationClient:
     async def _send_value(
         self, invocation: RawInvocationId, beginning: bytes, rest: PieceReader
     ) -> tuple[Reference, int]:
-        """Returns its reference and the number of pieces."""
+        """Send a large value in pieces. Returns its reference and the number of pieces."""
         assert beginning, "a large value has at least one piece"
         reference = new_reference(self._rng, self._clock.monotonic())
         number, read = 0, beginning
@@ -315,7 +317,7 @@ class InvocationClient:
         return await self._attach(invocation, wait=wait)
 
     async def service_of(self, invocation: RawInvocationId) -> str | None:
-        """None for an unknown invocation. Raises LeaderTimeout."""
+        """The service that an invocation calls; None if it is unknown. Raises LeaderTimeout."""
         table = SYS_INVOCATION_STATUS
         found = await self._calls.call(
             partition_key_of_id(invocation),

@@ -296,7 +296,7 @@ class PartitionManager:
         return page
 
     async def _serve_read_bounds(self, _: Peer, request: ReadBounds) -> TimeBounds:
-        """Cancellation-safe: nothing is changed."""
+        """Return the time bounds of the partitions that this node leads. Cancellation-safe."""
         clock, budget = self._context.clock, self._context.turn_budget
         times_ms: dict[PartitionId, int] = {}
         for read in request.reads:
@@ -311,7 +311,9 @@ class PartitionManager:
     # ------------------------------------------------------------ processors
 
     async def _follow_table(self) -> None:
-        """Orders may arrive before the partition table. Cancellation-safe: nothing is consumed."""
+        """Apply the orders again at each change of the partition table, because orders may arrive
+        before the table. Runs until cancelled.
+        """
         while True:
             revision = self._table.revision
             for number in self._orders:
@@ -384,5 +386,7 @@ class PartitionManager:
 
 
 def _lost_to(damage: StoreCorrupted) -> RpcFailure:
-    """Corruption ends the term, and the caller repeats its request at the next leader."""
+    """The failure for a corrupted store. It lets the caller repeat its request at the next
+    leader.
+    """
     return RpcFailure(RpcCode.CONNECTION_LOST, str(damage))

@@ -85,7 +85,7 @@ class SimNetwork:
         self.names: dict[str, Lookup] = {}
         """Names that stand for several nodes, without scheme."""
         self._transports: dict[str, SimTransport] = {}
-        """The latest of each address."""
+        """The latest transport at each address."""
         self._connections: list[SimConnection] = []
         """The side that connected, of each connection with an open side."""
 

@@ -41,9 +41,11 @@ PARTITION_LOGS_MAX = 100
 """The log of a partition has the partition's number. Logs with higher numbers belong to clients."""
 NEED_SNAPSHOTS = ("snapshot-only", "snapshot-and-replica-set", "balanced")
 SPACE_NOTICE_SECONDS = 10.0
-"""Gossip reports the free space, and a round of trims that has begun ends."""
+"""How long a shortage still excuses trims after its end: gossip must report the free space, and a
+round of trims that has begun must end.
+"""
 REPOSITORY_NOTICE_SECONDS = 40.0
-"""A leader reads a failing repository again after 30 s."""
+"""How long a failed repository still excuses trims: a leader reads it again only after 30 s."""
 
 
 class DurableState:

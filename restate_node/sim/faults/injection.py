@@ -140,7 +140,7 @@ async def _strike(fault: Fault, world: World) -> None:
 
 
 def _damage_replica(fault: ReplicaCorruption, world: World) -> None:
-    """Nothing happens unless another replica works."""
+    """Corrupt the store of a replica, but only if another replica works."""
     store = world.volume(fault.host).stores.get(path := store_path(PartitionId(fault.partition)))
     working = working_replicas(world, fault.partition).values()
     if store is not None and any(other is not store for other in working):

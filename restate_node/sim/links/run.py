@@ -35,10 +35,10 @@ from restate_node.types.partitions import Partition
 ROUND_SECONDS: Final = 5
 CALL_SECONDS_MAX: Final = 4.0
 SLOW_CALL_SECONDS_MAX: Final = 10.0
-"""For links that are poor, but work."""
+"""How long a call may take over links that are poor, but work."""
 LARGE_CALL_BYTES: Final = 9_500
 SETTLING_SECONDS: Final = 15.0
-"""Until the nodesets are wide, and the leaders spread."""
+"""How long a new cluster gets to widen its nodesets, and to spread its leaders."""
 RECOVERY_SECONDS_MAX: Final = 45.0
 TRANSFER_PAUSE_SECONDS: Final = 3.0
 

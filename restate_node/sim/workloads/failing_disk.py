@@ -28,7 +28,9 @@ HOSTS_MIN: Final = 3
 FAULT_SECONDS: Final = SECONDS_MAX + 0.5
 WRITE_SECONDS: Final = 2.0
 RECOVERY_SECONDS: Final = 2 * PROBATION_S + 3
-"""The disk may have failed before, among the other faults."""
+"""How long a node may take to serve again. It allows for a relapse, because the disk may have
+failed before, among the other faults.
+"""
 FILLING: Final = bytes(70 * 1024)
 """Two of these fill the buffer of a replica, which then cannot apply the next record."""
 
@@ -60,7 +62,9 @@ async def run(fault: FailingDisk, world: World) -> None:
 
 
 async def _write(life: NodeIncarnation) -> tuple[int, ...]:
-    """Takes `SECONDS_MAX`. Returns the partitions that have not confirmed a write at its end."""
+    """Write to all partitions for `SECONDS_MAX`. Returns those that have not confirmed the last
+    write.
+    """
     partitions = life.node.cache.partition_table.value.partitions.values()
     unanswered = {partition.id for partition in partitions}
 
@@ -78,7 +82,7 @@ async def _write(life: NodeIncarnation) -> tuple[int, ...]:
 
 
 def _duties(life: NodeIncarnation, witness: NodeIncarnation) -> Iterator[str]:
-    """The node's own metadata may be old, so the logs are read at the witness."""
+    """What the node still leads. Its own metadata may be old, so the logs come from the witness."""
     node, server = life.node, life.node.metadata_server
     if node.partitions:
         for status in node.partitions.statuses():

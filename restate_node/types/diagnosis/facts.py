@@ -21,7 +21,9 @@ from restate_node.types.partitions import PARTITIONS_MAX
 
 CERTIFICATE_NOTICE_MS: Final = 14 * 86_400_000
 RENEWED_NOTICE_PART: Final = 4
-"""Programs that renew certificates do so when a third of the lifetime is left, or earlier."""
+"""A certificate that a program renews is reported only in the last quarter of its lifetime. Such
+programs renew when a third is left, or earlier.
+"""
 
 
 class _Facts(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -68,7 +70,9 @@ class ReplicaFacts(_Facts, frozen=True):
     """Why this leader can never trim its log."""
     repository_failure: str | None = None
     epoch: int | None = None
-    """That of the last leader whose announcement it has read. None before format 9."""
+    """The epoch of the last leader whose announcement the replica has read. None before format
+    9.
+    """
 
 
 # ---------------------------------------------------------------- the work of leaders
@@ -122,7 +126,7 @@ class StalledWorker(_Facts, frozen=True):
     address: str
     name: str
     is_blocked: bool
-    """Its loop is. Otherwise ended attempts hold all its slots."""
+    """The worker's event loop is blocked. If not, ended attempts hold all its slots."""
 
 
 class LockedKey(_Facts, frozen=True):
@@ -131,7 +135,7 @@ class LockedKey(_Facts, frozen=True):
     service: str
     holder: str
     status: str
-    """That of the holder, as in SQL."""
+    """The status of the invocation that holds the key, as in SQL."""
     unchanged_ms: int
     """For how long the holder has made no progress."""
     waiting_ms: int
@@ -151,7 +155,7 @@ class MissedRuns(_Facts, frozen=True):
 
     schedule: str
     late_ms: int
-    """Since the first moment that has had no run."""
+    """The time since the first due moment that has had no run."""
     running: str | None = None
     """The earlier run that is in the way."""
     problem: str | None = None
@@ -163,7 +167,9 @@ class WorkFacts(_Facts, frozen=True):
 
     retried: tuple[FailureGroup, ...] = ()
     paused: tuple[FailureGroup, ...] = ()
-    """Without `error_code`, an operator, a release or a check has paused the example."""
+    """The paused invocations. If a group has no `error_code`, then an operator, a release or a
+    check has paused its example.
+    """
     held_keys: tuple[LockedKey, ...] = ()
     outboxes: tuple[UndeliveredMessage, ...] = ()
     schedules: tuple[MissedRuns, ...] = ()
@@ -172,7 +178,7 @@ class WorkFacts(_Facts, frozen=True):
     earlier_backlog: int = 0
     """The same a minute ago, if there has been a backlog since."""
     paused_queues: dict[str, int] = {}
-    """For how many milliseconds calls have waited in each."""
+    """For each paused queue, how many milliseconds calls have waited in it."""
     hook_problems: tuple[str, ...] = ()
     """Why hooks cannot be used, one line for each."""
     awaited_workers: tuple[AwaitedWorkers, ...] = ()
@@ -206,13 +212,13 @@ class BackupFacts(_Facts, frozen=True):
     interval_ms: int
     running_ms: int = 0
     age_ms: int | None = None
-    """Of the newest restorable time."""
+    """The age of the newest restorable time."""
     is_uploader: bool = False
     awaits_upgrade: bool = False
     gap: BackupGap | None = None
     problem: str | None = None
     ends_in_future: bool = False
-    """Then its age is not known."""
+    """The newest restorable time lies in the future, so its age is not known."""
     damage: str | None = None
     """Why the newest time cannot be restored."""
     verified: VerificationFacts | None = None
@@ -220,7 +226,7 @@ class BackupFacts(_Facts, frozen=True):
     restore_ms: int | None = None
     """The estimate for a restore of the newest time."""
     replay_ms: int = 0
-    """The part of it for the records since the full backup."""
+    """The part of `restore_ms` that replays the records since the full backup."""
     replay_ms_max: int = 0
     claim_wait_ms: int | None = None
     """Set if `problem` is only a hold, or this wait for the silence of the former cluster."""
@@ -335,7 +341,7 @@ class JwksFacts(_Facts, frozen=True):
 
     problem: str
     has_keys: bool = False
-    """Those of an earlier request stay in use."""
+    """The node still uses the keys from an earlier request."""
     is_required: bool = False
     """A port refuses calls without a valid token."""
 
@@ -346,7 +352,7 @@ class LoadFacts(_Facts, frozen=True):
     loop_busy: float = 0.0
     """The part of the time in which the event loop ran."""
     idle_cores: float = 0.0
-    """Of those that the node may use."""
+    """How many of the cores that the node may use are idle."""
     paused: float = 0.0
     """The part of the time in which the process was stopped again and again."""
 
@@ -437,7 +443,7 @@ class Topology(_Facts, frozen=True):
 
     cluster_name: str
     versions: tuple[int, ...]
-    """Of the nodes configuration, the logs and the partition table."""
+    """The versions of the nodes configuration, the logs and the partition table."""
     members: tuple[Node, ...]
     partitions: Annotated[int, msgspec.Meta(ge=0, le=PARTITIONS_MAX)]
     replicas: int

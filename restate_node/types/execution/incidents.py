@@ -17,9 +17,11 @@ RECONCILER: Final = "release keeper"
 CHECK: Final = "replay check"
 """The name under which records note that a check has paused an invocation that does not fit."""
 CHECK_OF_WAIT: Final = "replay check of a wait"
-"""A pause drops what the invocation has waited for, so no later check can tell that this fits."""
+"""The same for an invocation whose wait does not fit. A pause drops that wait, so no later check
+can tell that other code fits.
+"""
 CHECKS: Final = (RECONCILER, CHECK, CHECK_OF_WAIT)
-"""What these have paused continues on code that fits."""
+"""An invocation that was paused under one of these names continues on code that fits."""
 
 CLIENT_ERROR: Final = "4xx"
 """The `code_class` in the metric of failures that a handler blames on its caller."""

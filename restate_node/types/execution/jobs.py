@@ -32,7 +32,7 @@ SIGNATURE_HEADER: Final = "job-signature"
 NAME_HEADER: Final = "job-name"
 """The name of the job in lists, if its handler runs several functions."""
 EXPIRY_HEADER: Final = "job-expires-at"
-"""Seconds since 1970."""
+"""The time at which the job expires, in seconds since 1970."""
 
 # ---------------------------------------------------------------- headers of a retry
 

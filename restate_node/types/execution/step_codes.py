@@ -29,7 +29,7 @@ class StepError(NamedTuple):
 
 
 def is_own_file(path: str) -> bool:
-    """Whether its frames only lead to the user's code."""
+    """Whether the file belongs to the libraries whose frames only lead to the user's code."""
     return _OWN_FILE.search(path) is not None
 
 
@@ -45,7 +45,9 @@ def from_users_code(traceback: str) -> str:
 
 
 def both_ends(traceback: str, characters_max: int) -> str:
-    """Python prints the causes of an exception first, and so the user's frames last."""
+    """Shorten a traceback in its middle. Most of the room goes to the end, because Python prints
+    the causes of an exception first, and the user's frames last.
+    """
     if len(traceback) <= characters_max:
         return traceback
     start = traceback[: characters_max // 4] + "\n…\n"

@@ -40,9 +40,11 @@ class Swimlane(IntEnum):
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """`node` is None before the node has joined. `fingerprint` is 0 while it does not know the
-    cluster's. `protocol_version` is the oldest version that the node speaks: release 0.1.0 knows
-    one only.
+    """The first message of a connection.
+
+    `node` is None before the node has joined, and `fingerprint` is 0 while the node does not know
+    the cluster's. `protocol_version` is the oldest version that the node speaks, because release
+    0.1.0 knows only one.
     """
 
     protocol_version: int
@@ -56,7 +58,7 @@ class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Welcome(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """`protocol_version` is the newest that both speak."""
+    """The answer to an accepted `Hello`. `protocol_version` is the newest that both nodes speak."""
 
     protocol_version: int
     fingerprint: int

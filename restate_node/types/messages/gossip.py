@@ -53,7 +53,7 @@ class Heartbeat(Message, frozen=True):
     beat: int
     phase: LifecyclePhase
     broken_links: tuple[BrokenLink, ...] = ()
-    """Those that begin at the node. They travel with its beat, so they reach the other end, too."""
+    """The broken links that begin at the node. With its beat, they reach their other end, too."""
     is_demoted: bool = False
     """Broken links separate the node from the majority. Since format 9."""
 

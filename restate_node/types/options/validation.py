@@ -161,8 +161,8 @@ def _tls(options: NodeOptions) -> list[str]:
 
 
 def _workers(options: NodeOptions) -> list[str]:
-    """Without tokens, the port must neither be reachable from outside, nor lead around an
-    authenticator.
+    """Check the port for workers. Without tokens, it must neither be reachable from outside, nor
+    lead around the authentication of the other ports.
     """
     workers = options.workers
     if workers.bind_port is None or options.auth.has_tokens:

@@ -21,7 +21,7 @@ from typing import Any, Final
 from restate_node.types.workers.link import JoinRequest
 
 NODE_NAME: Final = "embedded"
-"""Not the name of the host, which changes with each container."""
+"""The name of every embedded node. The host's name would change with each container."""
 LINK_SOCKET: Final = "link.sock"
 FABRIC_SOCKET: Final = "fabric.sock"
 START_LOCK: Final = "start.lock"
@@ -46,8 +46,8 @@ class LocalJoinRequest(JoinRequest):
     """How a process introduces itself to an embedded node."""
 
     options: EmbeddedOptions | None = None
-    """None leaves them as they are, or as they were in the last run."""
+    """The node's options. None keeps those of the running node, or of its last run."""
     lock_inode: int = 0
-    """Of the start lock, which tells a directory from its copy."""
+    """The inode of the start lock, which tells a directory from its copy."""
     installation: tuple[str, ...] = ()
     """The `installation_paths` of the process."""

@@ -219,7 +219,9 @@ def _stop(
 
 
 def _last_wait(context: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
-    """A check of other code needs it if the invocation's own code no longer answers."""
+    """What the invocation has last waited for, if the cluster's format keeps that. A check of other
+    code needs the wait if the invocation's own code no longer answers.
+    """
     is_kept = record.awaiting is not None and context.has(Feature.LAST_WAITS)
     return record.awaiting if is_kept else None
 
@@ -401,7 +403,9 @@ def respond(
 
 
 def expire(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
-    """The retention is over. If an ingress may still ask again, the record is only hidden."""
+    """Delete an invocation whose retention is over. While an ingress may still repeat its request,
+    the record stays, hidden.
+    """
     until_ms = (record.completed_at_ms or 0) + ANSWER_KEPT_MS
     may_be_asked = record.origin is Origin.INGRESS and context.now_ms < until_ms
     if record.is_hidden or not may_be_asked or not context.has(Feature.SHORT_RETENTION):

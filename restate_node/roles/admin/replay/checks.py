@@ -90,15 +90,15 @@ PAGE_INVOCATIONS_MAX: Final = 2000
 BATCH_INVOCATIONS: Final = 128
 """A page of a move stops listing when it has this many."""
 REPLAYS_MAX: Final = 8
-"""At once. The service may also be serving calls."""
+"""The most replays at once. The service may also be serving calls."""
 REASON_CHARACTERS_MAX: Final = 1000
 MOVE_PAUSES_S: Final = (0.05, 0.25)
-"""Before an invocation that has changed is checked again."""
+"""The pauses before each new check of an invocation that has changed during its move."""
 _SCHEDULED: Final = STAGES[Stage.SCHEDULED].text
 _SUBJECTS: Final[dict[str, Subject]] = {_SCHEDULED: "delayed", COMPLETED: "completed"}
 _BUSY: Final = Mismatch(MismatchCause.BUSY, "its handler is working: move it later")
 _ENDED: Final = ReplaySkipped("it has ended")
-"""Reports omit these."""
+"""The verdict for an invocation that has ended meanwhile. Reports omit such invocations."""
 
 Act: TypeAlias = Callable[[Journal, Verdict], Awaitable[Verdict]]
 """Gets each open invocation whose journal was read, and returns its final verdict."""
@@ -111,7 +111,7 @@ class MigrationCallbacks(Protocol):
     def wants(self, one: InvocationSummary) -> bool: ...
 
     async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
-        """None: it has moved. Raises LeaderTimeout."""
+        """Act on an invocation's verdict, which is None if it has moved. Raises LeaderTimeout."""
         ...
 
 
@@ -282,13 +282,17 @@ class ReplayChecker:
         return found
 
     async def _code_at(self, address: DeploymentAddress) -> Deployment:
-        """Workers of a version may serve different services, so only the registry has all."""
+        """The deployment at an address. For workers it comes from the registry, because each worker
+        of a version may serve only some of the services.
+        """
         if address.uri.startswith(CONNECTED):
             return self.deployment(address.uri)
         return await discover(self.transport, address)
 
     async def _require_names(self, skip: Iterable[str], code: Iterable[Deployment]) -> None:
-        """Invocations and schedules may need a handler that no deployment has."""
+        """Raise ReplayCheckError if `skip` names an unknown service or handler. A name that only
+        open invocations or schedules still use counts as known.
+        """
         unknown = set(skip) - names_in([*code, *self.schema.value.deployments.values()])
         if unknown:
             needed = [(service, handler) for service, handler, _ in await self.stored.count_open()]

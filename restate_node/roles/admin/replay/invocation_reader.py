@@ -184,7 +184,9 @@ class InvocationReader:
             yield await self._read(invocation, JOURNAL_BYTES_MAX)
 
     async def _read(self, invocation: RawInvocationId, bytes_max: int) -> Journal | None:
-        """Entries that arrive meanwhile are included. Stored ones never change."""
+        """Read a journal page by page, with the entries that arrive meanwhile. None if the journal
+        is deleted or replaced. Raises JournalTooLarge.
+        """
         entries: list[Entry] = []
         seed, size_bytes = None, 0
         while True:

@@ -46,7 +46,7 @@ LOST_RACES_MAX: Final = 2
 """A condition that fails more often in a row is no race: the service refuses the write."""
 
 Step: TypeAlias = Literal["upload", "full backup", "check", "verification", "expiry"]
-"""The status names the problem of the first one that fails."""
+"""The steps of a backup. The status names the problem of the first step that fails."""
 
 
 class Uploader:
@@ -118,8 +118,8 @@ class Uploader:
             await self._wait_for_interval(began_s)
 
     async def _wait_for_interval(self, began_s: float) -> None:
-        """A reload that changes the interval also moves the end of this wait. Logs that are about
-        to fill a disk end it early, because their trims wait for the upload.
+        """Wait until the next upload is due, also by a reloaded interval. Logs that are about to
+        fill a disk end the wait early, because their trims wait for the upload.
         """
         options, worker = self._context.live_options, self._context.worker
         while True:

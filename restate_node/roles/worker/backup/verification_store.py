@@ -30,7 +30,9 @@ ANSWER_S_MAX: Final = 3.0
 
 
 class VerificationStore:
-    """A worker node's view. What it cannot store, it keeps in memory until its next read."""
+    """One node's view of the stored verifications. A result that it cannot store stays in memory
+    until the next read.
+    """
 
     def __init__(self, client: MetadataClient, destination: str) -> None:
         self._client = client
@@ -60,7 +62,7 @@ class VerificationStore:
         await self._change(lambda proof: replace(proof, verified=verified))
 
     async def note_verification(self, found: VerificationReport, at_ms: int) -> None:
-        """Store its result."""
+        """Store the result of a verification."""
         problem = found.damage or next(iter(found.problems), None)
         verified = VerificationResult(at_ms, problem, is_restorable=found.damage is None)
         damage = None
@@ -86,7 +88,7 @@ class VerificationStore:
             logger.warning("result of a backup check not stored", reason=str(error))
 
     def _decoded(self, blob: bytes | None) -> VerificationRecord:
-        """What is known of a former destination does not count."""
+        """Decode the stored record. It counts as empty if it is about a former destination."""
         proof = self._empty
         with suppress(CodecError):
             proof = proof if blob is None else decode_shape(blob, VerificationRecord)

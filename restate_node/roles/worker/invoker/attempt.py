@@ -87,7 +87,7 @@ from restate_node.workers.worker import SlottedExchange
 NEAR_CALLS_MAX: Final = 128
 """Further calls of an attempt are a `FanOut`."""
 UNSERVED_PAUSE_MS: Final = 10_000
-"""Between attempts while a deployment that was embedded has no address yet."""
+"""The pause between attempts while a deployment that was embedded has no address yet."""
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
@@ -103,7 +103,9 @@ class Reported(msgspec.Struct, frozen=True):
 
 
 AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure | ServiceError
-"""An error is one of `_UNDECIDED`: the `Dispatcher` finds out what it means."""
+"""How an attempt has ended. A `ServiceError` is one of `_UNDECIDED`, and the `Dispatcher` finds out
+what it means.
+"""
 _UNDECIDED: Final = (
     FailureCause.DECLINED,
     FailureCause.DISCONNECTED,
@@ -130,7 +132,7 @@ class Attempt:
     """One attempt of one run."""
 
     worker: ProcessId | None = None
-    """Its worker, if that keeps steps beyond the attempt."""
+    """The worker of this attempt, if that worker keeps steps beyond the attempt."""
     server: str | None = None
     """Name and version of the SDK."""
     is_answered = False
@@ -252,7 +254,7 @@ class Attempt:
         return destination.address, destination.adopt(head)
 
     def note_activity(self) -> None:
-        """The handler is at work, although its SDK is silent."""
+        """Record that the handler is at work, although its SDK is silent."""
         self._last_activity = self._loop.time()
 
     def stored(self, effect: EntriesStored) -> None:
@@ -461,7 +463,9 @@ class Attempt:
     # ------------------------------------------------------------ silence
 
     def _needs_wakeups(self) -> bool:
-        """A session reads its input in a task of its own."""
+        """Whether the SDK needs wakeups. Python's does, except in a session, which reads its input
+        in a task of its own.
+        """
         is_python = (self.server or "").startswith(PYTHON_SDK)
         return is_python and not self._destination.handler.is_session
 

@@ -46,11 +46,13 @@ from restate_node.workers.wait_queue import Redirect
 
 POLL_S: Final = 1.0
 DECLINED_PAUSE_S: Final = 0.01
-"""The worker's new limit, or the end of its lease, reaches this node meanwhile."""
+"""The pause after a declined attempt. Meanwhile the worker's new limit, or the end of its lease,
+reaches this node.
+"""
 
 
 class Dispatcher:
-    """That of one run. A run without faults has none."""
+    """Decides when and on which worker a run makes its attempts. A run without faults has none."""
 
     def __init__(
         self,
@@ -69,9 +71,11 @@ class Dispatcher:
         self._was_declined = False
         """A worker has handed the last attempt back."""
         self.follows_unseen_crash = False
-        """If so, the log must show that an attempt has begun, before that can end this node."""
+        """A worker has crashed, and no leader saw it. The log must then show that the next attempt
+        has begun, before that attempt can end this node.
+        """
         self.dispatch: DispatchInfo = leases.dispatch
-        """That of the next attempt."""
+        """What the pool of workers must know of the next attempt."""
 
     async def choose(
         self, record: InvocationRecord, usual: Destination, suspicion: int
@@ -127,7 +131,7 @@ class Dispatcher:
         await self._leases.results_stored(self._invocation)
 
     async def declined(self) -> None:
-        """The worker has handed the attempt back."""
+        """Record that the worker has handed the attempt back, and pause before the next one."""
         self._leases.unreleased.pop(self._invocation, None)
         self._was_declined = True
         await asyncio.sleep(DECLINED_PAUSE_S)
@@ -148,7 +152,9 @@ class Dispatcher:
         return Interrupted(replace(crash.failure, suspicion=suspicion)) if is_back else crash
 
     async def _has_lost_worker(self, record: InvocationRecord) -> bool:
-        """A paused or retried invocation may also have a lease from an earlier term."""
+        """Learn the leases of earlier terms, and return whether an inherited run has lost its
+        worker in a crash. A paused or retried invocation may have such a lease, too.
+        """
         if not (self._is_inherited or record.events):
             return False
         has_crashed = await self._leases.learn(self._invocation, record.target.service)

@@ -23,12 +23,12 @@ logger = structlog.get_logger(__name__)
 
 WINDOW_S: Final = 10.0
 LINES_MAX: Final = 10
-"""In one window."""
+"""The most incidents that get a line of their own in one window."""
 REASON_CHARACTERS_MAX: Final = 500
 
 
 class FailureLog:
-    """One for all partitions of a worker."""
+    """Logs the incidents of all partitions of a node, at a limited rate."""
 
     def __init__(self) -> None:
         self._lines = 0
@@ -38,7 +38,7 @@ class FailureLog:
         self._examples: dict[tuple[str, IncidentStatus], Incident] = {}
 
     def add(self, incident: Incident, now_ms: int) -> None:
-        """Log it, or count it for the end of the window."""
+        """Log an incident, or count it for the end of the window."""
         if now_ms - self._began_ms >= WINDOW_S * 1000:  # In users' tests, only this clock jumps.
             self.end_window()
         if self._timer is None:
@@ -107,5 +107,7 @@ def internal_failure(invocation: RawInvocationId, error: Exception) -> AttemptFa
 
 
 def _reason(incident: Incident) -> str:
-    """The worker has logged the traceback that the message of a Django task contains."""
+    """The incident's message without the traceback of a Django task, which the worker has
+    logged.
+    """
     return incident.message[:REASON_CHARACTERS_MAX].partition("\nTraceback (")[0]

@@ -123,7 +123,7 @@ class Invoker:
         return run is not None and run.attempt is not None and run.attempt.has_proposed
 
     def may_run_step(self, invocation: RawInvocationId) -> bool:
-        """Whether a worker may have a step of it outside of any attempt."""
+        """Whether a worker may run a step of the invocation outside of any attempt."""
         leases, run = self._context.leases, self._runs.get(invocation)
         record = read_invocation(self._context.store, invocation)
         if leases is None or record is None or (run is not None and run.is_in_flight):
@@ -138,8 +138,8 @@ class Invoker:
         return leases.storing_result(invocation) if leases else lambda: None
 
     def prepare_pause(self, invocation: RawInvocationId) -> None:
-        """A pause follows in the log. The journal needs the running steps before that, so that it
-        can take their results.
+        """Report the running steps, and suspend the attempt, before a pause goes into the log. The
+        journal needs those steps, so that it can take their results later.
         """
         run = self._runs.get(invocation)
         if run is not None and run.attempt is not None and run.attempt.worker is not None:
@@ -173,7 +173,7 @@ class Invoker:
             self._slots.queued_count -= 1
 
     def stored(self, effect: EntriesStored) -> None:
-        """Entries of a run are in the journal."""
+        """Tell a run that its journal has new entries."""
         run = self._runs.get(effect.invocation)
         if run is not None and run.number == effect.run:
             run.stored(effect)
@@ -183,7 +183,7 @@ class Invoker:
                 run.go_on()
 
     def go_on(self, invocation: RawInvocationId, number: int) -> None:
-        """Try again now."""
+        """Begin the next attempt of a run now."""
         run = self._runs.get(invocation)
         if run is not None and run.number == number:
             run.go_on()

@@ -29,7 +29,7 @@ class ReleaseWait(NamedTuple):
     reason: AttemptFailure
     pause_ms: int
     frees_slots: bool
-    """Other jobs of its scope may fit the present code, so it must not keep them waiting."""
+    """Whether the job gives up its slots, because other jobs of its scope may fit the code."""
 
 
 def refusal(
@@ -73,7 +73,9 @@ def headers_of(store: TableReader, invocation: RawInvocationId) -> dict[str, str
 
 
 def _lacks_task(invocation: RawInvocationId, record: InvocationRecord, context: RunContext) -> bool:
-    """A rollback may remove the whole service. Then only its headers show that this is a job."""
+    """Whether the invocation is a job that has not begun, and whose task is not registered. After a
+    rollback has removed the whole service, only the headers show that it is a job.
+    """
     schema, target = context.services.schema.value, record.target
     defaults = context.services.defaults.value
     if record.pinned or schema.accepted_handler(target.service, target.handler, defaults):

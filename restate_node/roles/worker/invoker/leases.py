@@ -63,7 +63,7 @@ class TermLeases:
         self.dispatch = DispatchInfo(partition.id, epoch)
         self.resumed_dispatch = DispatchInfo(partition.id, epoch, is_resumed=True)
         self.unreleased: dict[RawInvocationId, tuple[str, float]] = {}
-        """The process of each such attempt, and the time of its end."""
+        """For each attempt that ended without a release: its process, and the time of its end."""
         self._fenced: set[GenerationalNodeId] = set()
         self._fencing = asyncio.Lock()
         self._known: dict[str, bool] = {}
@@ -72,20 +72,22 @@ class TermLeases:
         """The results that workers have sent without an attempt, on their way through the log."""
 
     def storing_result(self, invocation: RawInvocationId) -> Callable[[], None]:
-        """Hold back its next attempt, until the returned function is called."""
+        """Hold back the invocation's next attempt, until the returned function is called."""
         one = Counter([invocation])
         self._storing.set(self._storing.value + one)
         return lambda: self._storing.set(self._storing.value - one)
 
     async def results_stored(self, invocation: RawInvocationId) -> None:
-        """An SDK takes a step's result only in its replay. Later, it would also run the step."""
+        """Wait until the journal has the results that workers sent without an attempt. An SDK takes
+        such a result only in its replay, and would otherwise run the step again.
+        """
         await self._storing.until(lambda storing: invocation not in storing)
 
     def note_unreleased(self, invocation: RawInvocationId, process: str) -> None:
         self.unreleased[invocation] = process, self._now_s()
 
     def may_have(self, invocation: RawInvocationId) -> bool:
-        """False if `holder_of` certainly finds none."""
+        """Whether the invocation may have a lease. If not, `holder_of` finds no worker."""
         leases = self.table.value.leases
         return invocation in self.unreleased or (bool(leases) and id_text(invocation) in leases)
 
@@ -104,7 +106,7 @@ class TermLeases:
         return read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None
 
     def is_held(self, invocation: RawInvocationId, service: str) -> bool:
-        """Whether a worker has reported a lease on it."""
+        """Whether a worker has reported a lease on the invocation."""
         return self.table.value.holder_of(id_text(invocation), self._uris(service)) is not None
 
     async def learn(self, invocation: RawInvocationId, service: str) -> bool:
@@ -178,7 +180,7 @@ class TermLeases:
 
 @lru_cache(maxsize=PARSED_MAX)
 def _parsed(text: str) -> RawInvocationId | None:
-    """The leaders of all partitions ask for each lease, at each sweep."""
+    """The id in a lease; None if it is invalid. Cached, because each leader's sweep reads all."""
     try:
         return parse_id_text(text)
     except ValueError:

@@ -13,7 +13,7 @@ from restate_node.runtime.timeouts import Timeouts
 from restate_node.workers.worker import PreemptionReason, SlottedExchange
 
 POLL_S: Final = 0.05
-"""A handler keeps its slot through a shorter wait: a suspension costs a replay."""
+"""How long a handler must have waited before it loses its slot: a suspension costs a replay."""
 
 
 class Preemption:

@@ -113,10 +113,10 @@ _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
 
 
 class InvocationRun:
-    """`drive` is its task; the properties are for introspection."""
+    """The attempts of one run. `drive` is its task, and the properties are for introspection."""
 
     attempt: Attempt | None = None
-    """While its machine is ATTEMPTING."""
+    """The running attempt. None unless the run's machine is ATTEMPTING."""
     deployment: str | None = None
     server: str | None = None
     _target: Target | None = None
@@ -124,12 +124,12 @@ class InvocationRun:
     _failures: FailureTracker | None = None
     _go_on: asyncio.Event | None = None
     _secret = ""
-    """In the address at which the newest attempt writes to the stream."""
+    """The secret in the address at which the newest attempt writes to the stream."""
     _stream: AttemptStream | None = None
-    """That of this attempt, once it writes."""
+    """The stream of the newest attempt, once that attempt writes."""
     _dispatcher: Dispatcher | None = None
     _worker: ProcessId | None = None
-    """That of the last attempt, if it can hold leases."""
+    """The worker of the last attempt, if that worker can hold leases."""
     _was_answered = False
     """Whether that worker has begun the attempt."""
     _was_interrupted = False
@@ -138,9 +138,9 @@ class InvocationRun:
     """Without a tracer: the caller's span, which the handler's callees get, too."""
     _job_waits = 0
     waits_for_release = False
-    """It is a job that no worker can run yet."""
+    """The invocation is a job that no worker can run yet."""
     is_inherited = False
-    """An earlier leader may have made attempts of it."""
+    """An earlier leader may have made attempts of this run."""
 
     def __init__(
         self,
@@ -255,7 +255,7 @@ class InvocationRun:
         self.memory.reuse(len(piece.content))
 
     def stored(self, effect: EntriesStored) -> None:
-        """Entries are in the journal."""
+        """Tell the reports and the running attempt that the journal has new entries."""
         self._journal.has_grown()
         if effect.is_report:
             self.reports.stored()
@@ -270,8 +270,8 @@ class InvocationRun:
     # ------------------------------------------------------------ the stream
 
     def write_stream(self, request: SubmitWrite, answer: Callable[[WriteStatus], None]) -> None:
-        """Write it in order with the reports, if it is of the running attempt. Raises
-        RecordTooLarge.
+        """Write to the stream, in order with the reports, if the write comes from the running
+        attempt. Raises RecordTooLarge.
         """
         is_known = compare_digest(request.secret.encode(), self._secret.encode())
         if self.attempt is None or not is_known:
@@ -294,7 +294,7 @@ class InvocationRun:
         return self._stream
 
     def _drop_drafts(self) -> None:
-        """The writes of this run's last attempt may not be applied yet."""
+        """Discard the stream's uncommitted text, including writes that are not applied yet."""
         if self._stream is not None or stream_table.drafts(self._context.store, self.invocation):
             self._stream = None
             self._context.log.report(DiscardUncommitted(self.invocation, self.number), lambda: None)
@@ -522,7 +522,7 @@ class InvocationRun:
             await self._wait_after_failure(*decision)
 
     async def _wait_for_release(self, failure: AttemptFailure) -> bool:
-        """False unless this is a job that needs other code. Such a failure is not counted."""
+        """Pause a job that needs other code, without counting the failure. False for others."""
         context, record = self._context, self._journal.read_record()
         wait = job_gate.release_wait(self.invocation, record, failure, self._job_waits, context)
         if isinstance(wait, Failure):
@@ -572,7 +572,7 @@ class InvocationRun:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
 
     def _policy(self, record: InvocationRecord) -> RetryPolicy:
-        """`testing.timer_tracker` observes this method."""
+        """The retry policy of the invocation. `testing.timer_tracker` observes this method."""
         return retry_policy(record, self._context.services)
 
     async def _back_off(

@@ -56,7 +56,7 @@ class SlotPool:
         return self.queued_count >= self._queued_max
 
     def resize(self, running_max: int) -> None:
-        """Runs above a lower limit continue."""
+        """Set the number of slots. Runs above a lowered limit continue."""
         self.shares.limit = running_max
         self.release(())
 

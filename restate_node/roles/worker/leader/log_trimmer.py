@@ -188,7 +188,7 @@ class LogTrimmer:
             )
 
     async def _propose(self) -> dict[PartitionId, _Bounds]:
-        """Returns how far each log may be trimmed now."""
+        """Append new durable points, and return how far each log may be trimmed now."""
         led = self._led()
         for one, epoch in led:
             if one.note_needs_snapshots is not None:

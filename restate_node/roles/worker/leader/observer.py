@@ -14,7 +14,7 @@ from restate_node.types.monitoring import metrics
 
 
 class InvocationObserver:
-    """The leader and its runs call it."""
+    """Turns the events of a leader and its runs into metrics and log lines."""
 
     def __init__(self, partition: PartitionId, store: TableReader, context: WorkerContext) -> None:
         services, clock = context.services, context.clock
@@ -39,18 +39,18 @@ class InvocationObserver:
             self._counts[metrics.ATTEMPTS, "failed", partition, transient] += 0
 
     def attempt_began(self) -> float:
-        """Returns the time for `attempt_ended`."""
+        """Count a new attempt. Returns the time to pass to `attempt_ended`."""
         self._counts[self._started] += 1
         return self._clock.monotonic()
 
     def attempt_ended(self, began_s: float, end: RunEnd | None) -> None:
-        """Without an end, the attempt has failed or was stopped."""
+        """Record an attempt's duration and end. `end` is None if it has failed or was stopped."""
         self._durations.observe(self._clock.monotonic() - began_s)
         if end is not None:
             self._counts[self._suspended if type(end) is Suspended else self._completed] += 1
 
     def attempt_failed(self, *, is_retried: bool) -> None:
-        """The retry policy has decided."""
+        """Count a failed attempt, once the retry policy has decided about it."""
         self._counts[metrics.ATTEMPTS, "failed", self._partition, str(is_retried).lower()] += 1
 
     def message_sent(self) -> None:

@@ -74,7 +74,9 @@ from restate_node.types.messages.invocations import (
 from restate_node.types.partitions import KeyRange, Partition
 
 UNAPPLIED_RECORDS_MAX: Final = 64
-"""Only records that are in the log count, so a distant log server does not slow attempts down."""
+"""With more unapplied records, attempts wait. Only records that are in the log count, so a distant
+log server does not slow attempts down.
+"""
 
 
 class LeaderServices:

@@ -66,7 +66,7 @@ Wanted = frozenset[str]
 """The columns that the query reads; others may be left out."""
 _Column = Callable[[RawInvocationId, InvocationRecord], Any]
 _OF_HANDLERS: Final = (Origin.SERVICE, Origin.HOOK)
-"""The caller of an event is the invocation that has failed."""
+"""The origins that have a calling invocation. For a hook, that is the invocation that failed."""
 
 
 class QueryTables(IndexReader, Protocol):
@@ -117,7 +117,7 @@ def invocation_values(view: PartitionView, key: bytes, raw: bytes, wanted: Wante
 
 
 def _may_be_job(view: PartitionView, record: InvocationRecord) -> bool:
-    """This spares the lists of all other handlers a read of each input."""
+    """Whether the handler is a task, or unknown. Lists read the input only of such invocations."""
     target, services = record.target, view.services
     handler = services.schema.value.handler(target.service, target.handler, services.defaults.value)
     return handler is None or handler.is_task
@@ -203,7 +203,7 @@ def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
 
 
 def _invoked_as(caller: Caller) -> str:
-    """The event for a hook comes from no command, so it lacks the seed that each send has."""
+    """`call`, `send` or `event`. The event for a hook lacks the seed that each send has."""
     if caller.completion is not None:
         return "call"
     return "event" if caller.waiter_seed is None else "send"

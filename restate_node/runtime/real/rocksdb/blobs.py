@@ -45,7 +45,9 @@ FILE_WASTE_BYTES: Final = 1024 * 1024
 """Each file counts as so much waste: it needs a handle, and a request in each snapshot."""
 WASTE_BYTES_MIN: Final = 32 * 1024 * 1024
 STEP_BYTES: Final = 128 * 1024 * 1024
-"""Of the oldest files. This bounds the space of a step, and how long other compactions wait."""
+"""How much of the oldest files one step moves. This bounds the space that the step needs, and how
+long other compactions wait.
+"""
 
 _IS_ENABLED: Final = "enable_blob_garbage_collection"
 _OLDEST_SHARE: Final = "blob_garbage_collection_age_cutoff"
@@ -210,7 +212,7 @@ def _free_bytes(rows: Rdict) -> int:
 
 
 def _blob_sizes(rows: Rdict) -> list[int]:
-    """The oldest first."""
+    """The sizes of the blob files, oldest first."""
     sizes: list[int] = []
     for file in sorted(Path(rows.path()).glob("*.blob"), key=lambda file: int(file.stem)):
         with suppress(FileNotFoundError):

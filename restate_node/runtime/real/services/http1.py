@@ -42,7 +42,9 @@ LAST_CHUNK: Final = b"0\r\n\r\n"
 FRAMING: Final = frozenset({"connection", "content-length", "host", "transfer-encoding"})
 """Headers that are decided here."""
 CLOSED_WHILE_IDLE_S: Final = 0.25
-"""Longer than a close takes to arrive. A service that closes later has seen the request."""
+"""A reused connection that closes within this time was closed before the request arrived. A service
+that closes later has seen the request.
+"""
 KEEP_ALIVE: Final = re.compile(r"timeout=([0-9]{1,9})")
 KEEP_ALIVE_MARGIN_S: Final = 1.0
 
@@ -114,10 +116,10 @@ class Http1Connection(asyncio.Protocol):
         self._fields: list[tuple[bytes, bytes]] = []
         self._last_fields: list[tuple[bytes, bytes]] = []
         self._last_head = ResponseHead(0, (), HttpVersion.HTTP_1_1)
-        """Made of `_last_fields`. Most responses of a service have the same head."""
+        """The head that `_last_fields` gave. Most responses of a service have the same head."""
         self._head_bytes = 0
         self._interim = self._reading_paused = False
-        """`_interim`: a 1xx head, another follows."""
+        """The last head had a status of 1xx, so another head follows."""
         self._idle_timeout_s = options.idle_timeout_ms / 1000
 
     # ------------------------------------------------------------ ServiceConnection

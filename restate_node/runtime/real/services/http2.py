@@ -89,7 +89,7 @@ class Http2Stream(ServiceStream):
         super().__init__(connection.loop)
         self._connection = connection
         self.number = 0
-        """0 until the request begins."""
+        """The id of the stream. 0 until the request begins."""
         self.out = SendBuffer()
         self.finished = False
         """Nothing follows what is in `out`."""
@@ -154,11 +154,11 @@ class Http2Connection(asyncio.Protocol):
         self._client = Http2Client(options.stream_window_bytes, options.response_head_bytes_max)
         self._streams: dict[int, Http2Stream] = {}
         self.capacity = 0
-        """Known once the peer has sent its settings."""
+        """The most streams at a time. It is known once the peer has sent its settings."""
         self._origin = (":scheme", peer.uri.scheme), (":authority", peer.uri.authority)
         self._last_fields: list[RawField] = []
         self._last_head: ResponseHead | None = None
-        """Made of `_last_fields`. Most responses of a service have the same head."""
+        """The head that `_last_fields` gave. Most responses of a service have the same head."""
         self._opened_count = 0
         self._reset_count = 0
         self._sending: deque[Http2Stream] = deque()
@@ -563,7 +563,7 @@ class Http2Connection(asyncio.Protocol):
 
 
 def _response_head(raw_fields: list[RawField]) -> ResponseHead | None:
-    """None if the fields have no valid status."""
+    """The head of a response. None if the fields have no valid status."""
     status, fields = 0, list[tuple[str, str]]()
     for name, value, _ in raw_fields:
         if name == b":status" and value.isdigit():

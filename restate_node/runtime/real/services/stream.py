@@ -50,27 +50,29 @@ class ServiceTransportOptions:
     idle_timeout_ms: int = 300_000
     """A connection without exchanges is closed after this."""
     connections_max: int = 512
-    """Per address."""
+    """The most connections to one address."""
     waiting_exchanges_max: int = 32_000
     """Per address: those that wait for a slot on a connection. It exceeds the number of
     invocations that a node runs at a time, so no attempt fails because others wait."""
     streams_max: int = 128
     """Exchanges at a time on one HTTP/2 connection, unless the peer wants fewer."""
     exchanges_per_connection_max: int = 900
-    """Then a new connection takes over. Python SDKs run on hypercorn, which ends a connection after
-    1000 requests, and whatever runs on it."""
+    """After this many exchanges, a new connection takes over. Python SDKs run on hypercorn, which
+    ends a connection after 1000 requests, with all exchanges on it.
+    """
     resets_per_connection_max: int = 64
-    """Then a new connection takes over, too. The SDK for Java runs on Netty, which ends a
-    connection after 200 resets in 30 seconds. Each stream that is still open may add one."""
+    """After this many resets, a new connection takes over. The SDK for Java runs on Netty, which
+    ends a connection after 200 resets in 30 seconds. Each open stream may add a reset.
+    """
     stream_window_bytes: int = 2 * MEBIBYTE
     """What a service may send ahead of `receive`, per exchange, until its window grows."""
     memory: MemoryBudget | None = None
-    """Lends to the windows of HTTP/2. Without it, they do not grow."""
+    """The budget from which the windows of HTTP/2 grow. Without a budget, they do not grow."""
     connection_window_bytes: int = 5 * MEBIBYTE
     unsent_high_bytes: int = MEBIBYTE
-    """Above it `drained` waits..."""
+    """Above this backlog, `drained` waits."""
     unsent_low_bytes: int = MEBIBYTE // 4
-    """...until the backlog is below this."""
+    """Below this backlog, a waiting `drained` returns."""
     write_bytes_max: int = MEBIBYTE // 4
     """Handed to the socket in one turn of the loop."""
     release_timeout_ms: int = 5_000
@@ -83,9 +85,9 @@ class ServiceTransportOptions:
     additional_headers: Headers = ()
     """Sent with every request."""
     proxy: ServiceUri | None = None
-    """Gets the requests to all `http://` addresses..."""
+    """The proxy for the requests to `http://` addresses."""
     not_proxied: tuple[str, ...] = ()
-    """...but to these hosts, networks and domains."""
+    """The hosts, networks and domains that are called without the proxy."""
 
     def validate(self) -> None:
         """Check how the limits relate."""
@@ -147,7 +149,7 @@ class ServiceStream(ABC):
         self._head: ResponseHead | None = None
         self._chunks: list[bytes] = []
         self._chunks_bytes = 0
-        """As the peer's flow control counts them."""
+        """The size of the unread chunks, as the peer's flow control counts it."""
         self.ended = False
         """Whether the whole response has arrived."""
         self.is_over = False
