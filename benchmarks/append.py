@@ -41,7 +41,9 @@ from restate_node.runtime.telemetry import LineFormat, configure
 from restate_node.types.ids import LogId
 from restate_node.types.messages.fabric import RpcFailure
 
-IDLE_S_MIN = 5.0
+IDLE_S_MIN = 20.0
+"""The pause before idle nodes are measured, and the length of that measurement. The work of a
+start goes on for about ten seconds after a node is ready."""
 PEERS = {"etcd": etcd_world, "nats": nats_world}
 
 

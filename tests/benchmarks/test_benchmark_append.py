@@ -7,16 +7,25 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+from rich.console import Console
 
+from benchmarks import append
+from benchmarks.appending.arguments import parse
 from benchmarks.appending.cases import CASES, find
+from benchmarks.appending.cluster import ClusterWorld
 from benchmarks.appending.cluster_files import CLUSTER_NAME, places, write_configuration
 from benchmarks.appending.load import FixedRate, make_batches
+from benchmarks.appending.report import as_json
 from benchmarks.appending.runner import Effort, run_append_case
 from benchmarks.appending.world import WorldFailed
+from benchmarks.calling import idle
 from benchmarks.common import processes
 from restate_node.bifrost.errors import AppendFailed
 from tests.process.node_processes import eventually
@@ -78,6 +87,27 @@ async def test_the_sustained_case_trims_and_reads_the_rest() -> None:
     [one] = figures.rounds
     assert one.records_read_back == len(log.bodies) - log.trims[-1] + 1 < one.records
     assert sum(shares) == pytest.approx(1)
+
+
+async def test_the_start_of_a_node_does_not_count_as_idle(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: the idle case reports the steady cost, also with short rounds. How: on a fake clock,
+    a node takes 2 % of a core, and 5 % more in its first 15 s.
+    """
+    now = 0.0
+
+    async def sleep(seconds: float) -> None:
+        nonlocal now
+        now += seconds
+
+    world = Mock(ClusterWorld, description="one node", idle_process_ids=[os.getpid()])
+    monkeypatch.setattr(append, "cluster_world", lambda *_: nullcontext(world))
+    monkeypatch.setattr(idle, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(idle, "processor_seconds", lambda _: 0.02 * now + 0.05 * min(now, 15))
+    result = await append.measure(parse(["--case", "idle", *BRIEFLY]), tmp_path, Console())
+    [row] = json.loads(as_json(result))["cases"]
+    assert row["processor_percent"] == pytest.approx(2)
 
 
 async def test_at_a_fixed_rate_the_wait_for_a_slot_counts() -> None:
