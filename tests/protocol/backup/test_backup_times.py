@@ -15,6 +15,7 @@ from restate_node.protocol.backup.restore_time import restore_time
 from restate_node.protocol.backup.scheduling import (
     BackupReason,
     full_backup_reason,
+    has_lost_history,
     is_verification_due,
 )
 from restate_node.types.archives.backups import (
@@ -26,6 +27,7 @@ from restate_node.types.archives.backups import (
     MetadataVersion,
     OwnershipClaim,
     StoreCheckpoint,
+    history_name,
 )
 from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.messages.backups import (
@@ -263,3 +265,77 @@ def test_when_a_verification_is_due(
         uploading * 1000,
     )
     assert is_verification_due(catalog_of(busy(10)), *arguments) is is_due
+
+
+EMPTY = Catalog(OwnershipClaim("shop", 7))
+FIRST, SECOND, BOTH = (catalog_of(busy(10), *lasts) for lasts in ((1,), (2,), (1, 2)))
+
+
+@pytest.mark.parametrize(
+    ("catalog", "damage"), [(EMPTY, None), (FIRST, BackupCorruption("1", "lost"))]
+)
+def test_a_verification_waits_for_a_sound_full_backup(
+    catalog: Catalog, damage: BackupCorruption | None
+) -> None:
+    """Goal: one that must fail is not repeated without end. How: it is overdue."""
+    assert not is_verification_due(catalog, VerificationRecord(damage=damage), 1, YEAR, YEAR)
+
+
+@pytest.mark.parametrize(("is_extra", "reason"), [(True, BackupReason.AGE), (False, None)])
+def test_an_extra_full_backup_postpones_no_regular_one(
+    is_extra: bool, reason: BackupReason | None
+) -> None:
+    """Goal: the interval holds, because extra ones expire early. How: a day after the first."""
+    second = catalog_of(busy(10), 2, is_extra=is_extra)
+    catalog, now_ms = replace_options(BOTH, bases=FIRST.bases + second.bases), (DAY + 100) * 1000
+    found = full_backup_reason(catalog, VerificationRecord(), OPTIONS, now_ms, reads_rows=True)
+    assert found is reason
+
+
+@pytest.mark.parametrize(
+    ("former", "catalog", "verified", "is_lost"),
+    [
+        pytest.param(FIRST, EMPTY, None, True, id="emptied"),
+        pytest.param(FIRST, SECOND, None, True, id="emptied and begun again"),
+        pytest.param(BOTH, SECOND, None, False, id="expired"),
+        pytest.param(EMPTY, FIRST, None, False, id="the first full backup"),
+        pytest.param(None, EMPTY, None, False, id="a new destination"),
+        pytest.param(None, EMPTY, VerificationResult(1), True, id="emptied during a restart"),
+        pytest.param(None, EMPTY, VerificationResult(1, "lost"), False, id="reported before"),
+        pytest.param(None, FIRST, VerificationResult(1), False, id="a restart"),
+    ],
+)
+def test_when_the_history_is_lost(
+    former: Catalog | None, catalog: Catalog, verified: VerificationResult | None, is_lost: bool
+) -> None:
+    """Goal: deleted backups are noticed, and nothing else looks like that. How: a table."""
+    assert has_lost_history(former, catalog, VerificationRecord(verified=verified)) is is_lost
+
+
+@pytest.mark.parametrize(
+    ("times", "last", "at", "newest"),
+    [
+        pytest.param((100, 105), 2, 107, 107, id="the full backup is newer"),
+        pytest.param(AHEAD, 5, 3720, 135, id="the clock was set back since"),
+        pytest.param(AHEAD[:6], 6, 127, 127, id="the clock was set back before"),
+    ],
+)
+def test_the_newest_time(times: tuple[int, ...], last: int, at: int, newest: int) -> None:
+    """Goal: a full backup's time counts, unless a wrong clock gave it. How: a table."""
+    assert catalog_of(history(times), last, at_ms=at * 1000).newest_ms == newest * 1000
+
+
+@pytest.mark.parametrize(("start_bytes", "expected"), [(300, 700), (None, 0), (2000, 0)])
+def test_the_bytes_to_replay(start_bytes: int | None, expected: int) -> None:
+    """Goal: only records since the full backup count for the time of a restore. How: a table."""
+    base = FIRST.current
+    start = start_bytes and replace(base.start, record_bytes=start_bytes)
+    end = replace(base.end, record_bytes=1000)
+    assert BaseBackup(base.full, end, start).record_bytes == expected
+
+
+@pytest.mark.parametrize(("at", "later"), [(100, {history_name(8): 200_000}), (200, {})])
+def test_a_restore_names_later_histories(at: int, later: dict[str, int]) -> None:
+    """Goal: an operator hears of another cluster's newer data. How: it has written until 200."""
+    catalog = replace_options(FIRST, heads={**FIRST.heads, 8: history([200])[0]})
+    assert catalog.later_histories(FIRST.current, at * 1000) == later

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,6 +18,7 @@ from restate_node.protocol.log.chain import (
     ExtendLog,
     LogMissing,
     MemoryParams,
+    MoveSegment,
     PermanentlySealed,
     SealLog,
     SegmentMismatch,
@@ -168,3 +171,17 @@ def test_any_edits_keep_the_invariants(steps: list[tuple[str, int, int]]) -> Non
         indices = [s.index for s in chain.replicated]
         assert indices == sorted(set(indices))
         assert not before.replicated or name != "trim" or chain.replicated
+
+
+@pytest.mark.parametrize("index", [0, 1, 2])
+def test_a_move_changes_only_its_segment(index: int) -> None:
+    """Goal: no other segment is lost or repeated. How: move each ended segment of a chain."""
+    chain = None
+    assert next_index(chain) == 0
+    for edit in (ADD, extend(0, 4), extend(1, 6), extend(2, 9)):
+        chain = edit_chain(chain, edit).chain
+    moved = replace(params(index), nodeset=(PlainNodeId(2),))
+    expected = list(chain.segments)
+    expected[index] = replace(expected[index], params=moved)
+    outcome = edit_chain(chain, MoveSegment(LOG, params(index), moved))
+    assert list(outcome.chain.segments) == expected

@@ -93,3 +93,22 @@ def test_an_open_segment_stays_while_it_cannot_be_sealed() -> None:
     logs = logs_of("13", 1, 2, ended=False)
     decision = judge_log(LOG, logs.chains[LOG], logs.configuration, cluster("www"), ME, dead=[3])
     assert decision == KeepSegment("the segment cannot be sealed without [N3]")
+
+
+@pytest.mark.parametrize(("before", "base"), [(None, 20), (20, 10), (10, None)])
+def test_newer_segments_hide_no_older_one(before: int | None, base: int | None) -> None:
+    """Goal: all old records get their copies, newest first. How: two segments with one copy lie
+    before a sound segment and the open one.
+    """
+    segments = tuple(
+        replace(segment("123", copies), base_lsn=Lsn(10 * index), index=SegmentIndex(index))
+        for index, copies in enumerate((1, 1, 2, 2), start=1)
+    )
+    logs = replace(logs_of("1", 1, 2), chains={LOG: Chain(segments)})
+    move = next_move(LOG, logs, upgraded("www"), before=before)
+    assert (move and move.work.base_lsn) == base
+
+
+def test_a_log_without_a_chain_has_no_move() -> None:
+    """Goal: its leader may ask before the log exists. How: no chains."""
+    assert next_move(LOG, replace(logs_of("1", 1, 2), chains={}), upgraded("www")) is None

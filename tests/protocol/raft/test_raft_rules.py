@@ -11,7 +11,14 @@ import pytest
 from restate_node.protocol.raft.core import IllegalState, RaftCore
 from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.options import RaftOptions
-from restate_node.protocol.raft.ready import Busy, ProposalId, ProposalRefused, RestoredState
+from restate_node.protocol.raft.ready import (
+    Busy,
+    ProposalId,
+    ProposalRefused,
+    ReadQueued,
+    RemoveVoter,
+    RestoredState,
+)
 from restate_node.protocol.raft.voters import VoteResult, majority_value, tally
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.raft import (
@@ -452,3 +459,43 @@ def test_a_leader_names_the_follower_that_stays_behind(answers: bool, stalled: t
     assert core.stalled_followers() == stalled
     core.receive(AppendEntriesReply(OTHER, ME, 6, accepted=True, index=2))
     assert core.stalled_followers() == ()
+
+
+def leader_of_three(options: RaftOptions | None = None) -> RaftCore:
+    """The leader of term 6. It has committed entry 2, which only PEER has confirmed."""
+    core = replica(1, options=options)
+    core.campaign()
+    for reply in (PreVoteReply(PEER, ME, 6, True), VoteReply(PEER, ME, 6, True)):
+        core.receive(reply)
+    work(core)
+    core.receive(AppendEntriesReply(PEER, ME, 6, accepted=True, index=2))
+    work(core)
+    return core
+
+
+def test_heartbeats_keep_their_interval() -> None:
+    """Goal: neither a flood nor a gap. How: the ticks after which a leader sends."""
+    core, beats = leader_of_three(RaftOptions(heartbeat_ticks=3)), []
+    for tick in range(1, 10):
+        core.tick()
+        if any(isinstance(message, Heartbeat) for message in work(core)):
+            beats.append(tick)
+    assert beats == [3, 6, 9]
+
+
+@pytest.mark.parametrize("target", [ME, OTHER, STRANGER])
+def test_only_another_voter_can_take_over(target: PlainNodeId) -> None:
+    """Goal: no hopeless transfer blocks proposals. How: while OTHER is being removed."""
+    core = leader_of_three()
+    core.propose_voters(RemoveVoter(OTHER))
+    assert isinstance(core.transfer_leadership(target), ProposalRefused)
+    assert isinstance(core.propose(b"x"), ProposalId)
+
+
+def test_confirmed_reads_free_their_places() -> None:
+    """Goal: a leader does not become busy for good. How: three rounds at a limit of one read."""
+    core = leader_of_three(RaftOptions(reads_max=1))
+    for number in (1, 2, 3):
+        assert [type(core.read_index(b"")) for _ in range(2)] == [ReadQueued, Busy]
+        work(core)
+        core.receive(HeartbeatReply(PEER, ME, 6, number))
