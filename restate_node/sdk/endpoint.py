@@ -20,7 +20,9 @@ OBJECTS_MAX: Final = 50_000
 
 
 def endpoint_of(application: object) -> Any:
-    """None if there is none, or if several are equally near."""
+    """The SDK's endpoint that the application refers to, also through wrappers. None if there is
+    none, or if several are equally near.
+    """
     wanted = getattr(sys.modules.get("restate.endpoint"), "Endpoint", None)
     level = [application]
     seen: dict[int, object] = {}
@@ -67,7 +69,9 @@ def is_codec_defined() -> bool:
 
 
 def _references(value: object) -> list[object]:
-    """Of a module, only what a function names counts, and of a class only `__call__`."""
+    """The objects that a value refers to. Of a module, only the names that a function uses count,
+    and of a class only `__call__`.
+    """
     if type(value) is FunctionType:
         names = value.__code__.co_names
         named = [value.__globals__.get(name) for name in names]

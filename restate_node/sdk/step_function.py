@@ -63,7 +63,9 @@ async def step_result(step: RunningStep, action: Function, serde: Any) -> bytes:
 
 
 async def report_last_attempt(step: RunningStep, error: Any) -> None:
-    """The SDK has turned the error into the step's result, which has no traceback."""
+    """Report the error of a step's last attempt, with its traceback. The SDK turns the error into
+    the step's result, which has no traceback.
+    """
     for report in on_last_attempt:
         report(error)
     if step.attempt.host is not None:
@@ -115,7 +117,7 @@ def _serialized(step: RunningStep, result: object, serde: Any) -> bytes:
 
 
 def _log_failure(step: RunningStep, error: Exception) -> None:
-    """A terminal error is an answer that the handler has chosen, and no bug."""
+    """Log a failed step. A terminal error is the handler's own answer, so its level is INFO."""
     is_meant = isinstance(error, _errors().TerminalError) or should_stop()
     if is_meant and is_task(step.context.handler):
         return  # A job logs its own end.

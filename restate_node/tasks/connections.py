@@ -19,7 +19,7 @@ _async_jobs: Final = set[object]()
 
 @contextmanager
 def closing_connections() -> Generator[None]:
-    """For a job that runs in the calling thread."""
+    """Close Django's old database connections after a job that runs in the calling thread."""
     try:
         yield
     finally:
@@ -29,7 +29,9 @@ def closing_connections() -> Generator[None]:
 
 @asynccontextmanager
 async def closing_shared_connections() -> AsyncGenerator[None]:
-    """For an async job. All such jobs query in one thread of Django, so the last one closes."""
+    """Close Django's old database connections after the last running async job. All async jobs
+    query in one thread of Django, and so share their connections.
+    """
     _async_jobs.add(job := object())
     try:
         yield

@@ -40,7 +40,7 @@ _SCALARS: Final[dict[type, tuple[Converter, Converter]]] = {
     time: (time.isoformat, time.fromisoformat),
     timedelta: (timedelta.total_seconds, lambda given: timedelta(seconds=given)),
 }
-"""To JSON, and back."""
+"""For each scalar type, its converters to JSON and back."""
 TAG: Final = "$job-type"
 _TAGGED: Final[dict[type, tuple[Converter, Converter]]] = {
     **_SCALARS,
@@ -177,7 +177,7 @@ def _atom(kind: type[object], encodes: bool) -> Converter:
 
 
 def _instance(kind: type[object], encodes: bool) -> Converter:
-    """Turns the errors of the class's own code into mismatches."""
+    """The converter for a class. It turns the errors of the class's own code into mismatches."""
     convert = _converter_of_class(kind, encodes)
     if convert is None:
         return partial(_refuse, kind)
@@ -227,7 +227,9 @@ def _enum_member(kind: type[Enum], encodes: bool, value: object) -> object:
 
 
 def _is_pydantic_type(kind: type[object]) -> bool:
-    """Such as `EmailStr`, whose values need not be its instances."""
+    """Whether this is a Pydantic type such as `EmailStr`, whose values need not be its
+    instances.
+    """
     is_pydantic = kind.__module__.startswith(("pydantic.", "pydantic_extra_types."))
     is_model = hasattr(kind, "model_validate_json")
     return is_pydantic and hasattr(kind, "__get_pydantic_core_schema__") and not is_model
@@ -249,7 +251,9 @@ def _pydantic_type(kind: type[object], encodes: bool) -> Converter:
 
 
 def _is_instance(value: object, kind: type[object]) -> bool:
-    """A subclass would arrive without its further fields, and a datetime without its time."""
+    """Whether the value can travel as this class. Most classes must match exactly: a subclass would
+    arrive without its further fields, and a datetime without its time.
+    """
     is_exact = kind is date or kind not in _SCALARS
     return type(value) is kind if is_exact else isinstance(value, kind)
 
@@ -287,7 +291,9 @@ def _fields(values: Mapping[str, object], kind: type[object], encodes: bool) -> 
 
 @cache
 def _field_converters(kind: type[object], encodes: bool) -> dict[str, Converter]:
-    """Built for the first value of a record, because its fields may refer to its own class."""
+    """The converter of each field of a record. Call it only for the first value, because the fields
+    may refer to the record's own class.
+    """
     try:
         hints = typing.get_type_hints(kind)
     except NameError:
@@ -381,7 +387,7 @@ def _text_key(convert: Converter, key: object) -> str:
 
 
 def _number_key(convert: Converter, encodes: bool, key: object) -> object:
-    """The keys of JSON are text."""
+    """Convert a number that is the key of a dictionary. In JSON, each key is text."""
     if encodes:
         return json.dumps(convert(key))
     with suppress(ValueError):
@@ -474,7 +480,7 @@ def _is_mapping(value: object) -> TypeGuard[Mapping[object, object]]:
 
 
 def _is_lazy_text(value: object) -> bool:
-    """Such as the result of Django's `gettext_lazy`."""
+    """Whether the value is lazy text, such as the result of Django's `gettext_lazy`."""
     return isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ()))
 
 

@@ -61,11 +61,13 @@ def adopt_orphans() -> None:
 
 
 def _ignore(_number: int, _frame: object) -> None:
-    """Unlike SIG_IGN, a handler does not pass to the programs that the job starts."""
+    """Ignore a signal. Unlike SIG_IGN, a handler does not pass to programs that the job starts."""
 
 
 def _let_sigterm_end_forks() -> None:
-    """`multiprocessing` ends its processes with SIGTERM, which may come right after the fork."""
+    """Give the job's forks the default action for SIGTERM. `multiprocessing` ends its processes
+    with that signal, which may come right after the fork.
+    """
     forking = threading.local()
 
     def block() -> None:
@@ -83,7 +85,9 @@ def _let_sigterm_end_forks() -> None:
 
 
 def _kill_when_asked(job: int, lifeline: int, worker: int) -> None:
-    """A fork of the worker may keep the socket open, so the parent's id counts, too."""
+    """Kill the job when the worker closes the lifeline, or ends. The socket alone would not show
+    that end, because a fork of the worker may keep the socket open.
+    """
     poll = select.poll()
     poll.register(lifeline, select.POLLIN)
     while os.getppid() == worker and not poll.poll(POLL_S * 1000):
@@ -93,7 +97,7 @@ def _kill_when_asked(job: int, lifeline: int, worker: int) -> None:
 
 
 def _children() -> list[int]:
-    """Not every kernel has `/proc/PID/task/TID/children`."""
+    """The ids of this process's children, by a scan: not every kernel lists them in `/proc`."""
     found: list[int] = []
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):

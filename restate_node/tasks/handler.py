@@ -131,7 +131,7 @@ class TaskHandler:
 
     @property
     def _time_limit_s(self) -> float | None:
-        """No process can follow virtual time, so a job has no limit there."""
+        """The task's time limit. None in virtual time, which no other process can follow."""
         limit_s = self._options.time_limit_s
         return None if limit_s is None or is_virtual() else limit_s
 

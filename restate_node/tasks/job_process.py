@@ -35,7 +35,7 @@ from restate_node.tasks.records import JobAttempt
 POLL_S: Final = 0.05
 START_S_MAX: Final = 300
 LAST_MESSAGE_S_MAX: Final = 1.0
-"""After the end of a process, for reading what it has written."""
+"""How long to wait for the last messages of a process that has ended."""
 
 _idle: Final[dict[int, list[_JobProcess]]] = {}
 """The processes that wait for a further job, by their worker's id: a fork must not use them."""
@@ -120,7 +120,7 @@ class _JobProcess:
 
 
 def _start_guard(lifeline: int, channel: int) -> subprocess.Popen[bytes]:
-    """SIGTERM stays blocked until the guard handles it."""
+    """Start a guard. SIGTERM stays blocked in the guard until it has set its handler."""
     program = [sys.executable, "-P", str(Path(__file__).with_name("guard.py"))]
     former = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     try:
@@ -140,7 +140,7 @@ class _Conversation:
     def __init__(self, channel: socket.socket, order: Order) -> None:
         self.started_s: float | None = None
         self.ended: Ended | None = None
-        """It stays None if the process dies."""
+        """The last message of the job. It stays None if the process dies."""
         self.is_over = threading.Event()
         work = self._talk, channel.makefile("rwb"), order
         threading.Thread(target=copy_context().run, args=work, daemon=True).start()

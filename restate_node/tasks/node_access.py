@@ -80,7 +80,7 @@ def open_once(start: Callable[[], object]) -> None:
 
 
 def _lacks_node() -> bool:
-    """`current_node` also finds a node whose opening may still fail."""
+    """Whether this process has neither a relay nor a node whose opening has succeeded."""
     return ACCESS.relay is None and (opened_node() is None or os.getpid() in ACCESS.openings)
 
 

@@ -34,7 +34,7 @@ from restate_node.types.execution.jobs import (
 )
 
 _NO_SUCH_JOB: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST)
-"""The second is for a text that is no id, such as that of another queue's job."""
+"""The statuses for an unknown job. 400 is for a text that is no id, as from another queue."""
 
 _checked_scopes: Final = set[str]()
 
@@ -76,7 +76,9 @@ def _ms_text(duration: timedelta | None) -> str:
 
 
 async def _create_missing_rule(limits: Limits, node: EmbeddedNode) -> None:
-    """A caller may be deployed before its workers. Without the rule, its jobs would all start."""
+    """Create the rule for a task's limits, unless it exists. A caller may be deployed before its
+    workers, and without the rule all its jobs would start at once.
+    """
     if limits.scope not in _checked_scopes:
         with suppress(restate.HttpError):  # The rule exists, or only workers may create it.
             new = limits.as_rule() | {"precondition": {"type": "does_not_exist"}}
@@ -97,7 +99,9 @@ async def result(job_id: str, timeout_s: float | None, node: EmbeddedNode) -> Js
 async def _error_class(
     job_id: str, error: restate.HttpError, node: EmbeddedNode
 ) -> type[restate.HttpError] | None:
-    """None if the request has failed, and not the job. A job may fail with any status code."""
+    """The class of the job's error. None if the request has failed, and not the job. The status
+    code alone cannot tell, because a job may fail with any code.
+    """
     code, source = error.status_code, None
     with suppress(ValueError):
         source = json.loads(error.body or "{}").get("source")

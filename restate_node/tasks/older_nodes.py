@@ -51,7 +51,7 @@ async def arguments(service: str, job_id: str, node: EmbeddedNode) -> bytes | No
 
 
 async def _has_only_input(job_id: str, node: EmbeddedNode) -> bool:
-    """The journal gets its second entry soon after the job begins."""
+    """Whether the journal has only the input. It gets a second entry soon after the job begins."""
     with suppress(restate.HttpError):  # The caller lacks the role `read`.
         return len((await node.admin("GET", _journal_path(job_id)))["entries"]) == 1
     return False

@@ -44,7 +44,7 @@ class TaskOptions:
             raise ValueError("rerun_after_crash=False allows one attempt: leave out retries=")
 
     def limits_of(self, task: TaskName) -> Limits | None:
-        """None for a task without limits. Raises ValueError if the SDK has no scopes."""
+        """The limits of a task; None if it has none. Raises ValueError if the SDK has no scopes."""
         if self.concurrency is None and self.rate is None:
             return None
         if "scope" not in inspect.signature(restate.RestateClient.generic_send).parameters:

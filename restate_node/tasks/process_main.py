@@ -42,7 +42,9 @@ from restate_node.tasks.records import TaskName
 
 IDLE_S_MAX: Final = 60
 GROWTH_MAX: Final = 3
-"""The peak of its memory, relative to that after its imports."""
+"""A process takes no further job once its peak memory has grown by this factor since its
+imports.
+"""
 FUNCTIONS: Final[dict[TaskName, TaskFunction]] = {}
 """The tasks with a time limit that this process has defined."""
 
@@ -68,7 +70,7 @@ class _JobRunner:
         """None while no job runs."""
         self._threads: set[threading.Thread] = set()
         self._memory_max = 0
-        """Both as the last import has left them."""
+        """The limit for the peak memory. Each import sets it and `_threads` again."""
 
     def run(self, order: Order) -> bool:
         """Run one job, and report its end. Returns whether the process takes a further job."""

@@ -62,7 +62,7 @@ class Order:
     attempt: JobAttempt
     module: str | None
     file: str | None
-    """That of a script, which cannot be imported by a name."""
+    """The file of the function's module. A script cannot be imported by a name."""
     argv: list[str]
     has_django: bool
     may_stay: bool
@@ -89,7 +89,7 @@ class Ended:
 def write(
     stream: BufferedIOBase, message: Order | Started | Call | Outcome[object] | Ended
 ) -> None:
-    """Raises OSError if the other process has ended."""
+    """Send a message to the other process. Raises OSError if that has ended."""
     stream.write(pickle.dumps(message))
     stream.flush()
 

@@ -63,7 +63,7 @@ class JobRequest:
     retention: Retention = field(default_factory=Retention)
     arguments: EncodedArguments = field(default_factory=EncodedArguments)
     name: str | None = None
-    """For lists, if the handler runs several functions."""
+    """The job's name in lists, if its handler runs several functions."""
     key: str | None = None
     after_s: float = 0
     at_s: float | None = None
@@ -88,7 +88,7 @@ class JobAttempt:
 
     job: CurrentJob
     name: str
-    """That of its task, for the log."""
+    """The name of the job's task, for the log."""
     unique_id: str
     """The same in all attempts. Unlike the job's id, it differs for a later job with its key."""
     arguments: EncodedArguments

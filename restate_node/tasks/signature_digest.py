@@ -18,11 +18,13 @@ from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
 _OF_PROCESS: Final = re.compile(r" at 0x[0-9a-f]+")
 _UNORDERED: Final = list[object]((Union, UnionType, Literal))
-"""The order of their arguments depends on the caches of `typing`."""
+"""The annotations whose arguments have no stable order: it depends on the caches of `typing`."""
 
 
 def signature_digest(signature: inspect.Signature, hints: Mapping[str, object]) -> str:
-    """`hints` has the resolved annotations, by the names of their parameters."""
+    """A digest of the parameters and their annotations. `hints` has the resolved annotations, by
+    the names of their parameters.
+    """
     definitions: dict[int, str] = {}
     parameters = [
         (

@@ -37,7 +37,7 @@ SHAPES_REMEMBERED_MAX: Final = 16
 _REST: Final = inspect.Parameter.VAR_POSITIONAL
 _NAMED_REST: Final = inspect.Parameter.VAR_KEYWORD
 _RESULT: Final = "return"
-"""No parameter can have this name."""
+"""The key of the result among the converters. No parameter can have this name."""
 _POSITIONAL: Final = "*"
 _OTHER_KEYWORDS: Final = "**"
 _UNTYPED: Final = ""
@@ -80,11 +80,13 @@ class Signature:
 
     @cached_property
     def digest(self) -> str:
-        """The same in each process whose function has these parameters and annotations."""
+        """The signature's digest. It is equal wherever parameters and annotations are equal."""
         return signature_digest(self._signature, self._hints)
 
     def encode(self, args: Sequence[object], kwargs: Mapping[str, object]) -> EncodedArguments:
-        """Raises TypeError if the arguments do not fit, and ValueError if they are too large."""
+        """Encode the arguments of a call. Raises TypeError if they do not fit, and ValueError if
+        they are too large.
+        """
         try:
             named = self._by_name(args, kwargs)
         except TypeError as error:
@@ -138,7 +140,9 @@ class Signature:
                     )
 
     def encode_result(self, result: object) -> str:
-        """The job's work is done, so a result that does not fit fails only `decode_result`."""
+        """The JSON of a result. The job's work is done, so a result that does not fit raises
+        nothing here: it fails only `decode_result`.
+        """
         try:
             return json.dumps(self._convert("the result", self._encoders[_RESULT], result))
         except TypeError as error:
@@ -146,7 +150,7 @@ class Signature:
             return json.dumps({TAG: [_UNFIT, str(error)]})
 
     def decode_result(self, given: Json) -> object:
-        """Raises TypeError if the result does not fit."""
+        """Restore a result from its JSON. Raises TypeError if the result does not fit."""
         return self._convert("the result", self._decoders[_RESULT], _stored_result(given))
 
     def _by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
@@ -157,7 +161,9 @@ class Signature:
         return self._converted(given | rest, self._encoders)
 
     def _take_positional(self, named: dict[str, object], count: int | None) -> list[object]:
-        """A decorator can tell keywords from positions, so the caller's `count` of those holds."""
+        """Remove the positional arguments from `named`, and return them. A decorator can tell
+        keywords from positions, so a decorated function gets only the caller's `count` of them.
+        """
         args: list[object] = []
         for name, parameter in self._parameters.items():
             if self._is_decorated and len(args) == count:
@@ -186,7 +192,9 @@ class Signature:
         return False
 
     def _encoded_position(self, index: int, value: object) -> tuple[str, object]:
-        """Only the decorator knows the parameter. Any annotation that restores the value serves."""
+        """Encode a positional argument whose parameter only a decorator knows. Returns the first
+        parameter whose annotation restores the value, and the encoded value.
+        """
         for name in list(self._parameters)[index:]:
             with suppress(MismatchError):
                 encoded = self._encoders[name](value)
@@ -202,7 +210,9 @@ class Signature:
                 raise TypeError(f"{self._name}() has no parameter for a positional argument")
 
     def _bind_shape(self, positions: int, keywords: tuple[str, ...], may_lack: bool) -> None:
-        """Whether a call binds does not depend on its values, so most jobs need no new check."""
+        """Check that a call of this shape binds. Values play no part, so most jobs need no new
+        check.
+        """
         self._bind(range(positions), dict.fromkeys(keywords), may_lack=may_lack)
 
     def _bind(
@@ -242,7 +252,7 @@ class Signature:
 
     @cached_property
     def _hints(self) -> dict[str, object]:
-        """Resolved at the first use, when the module has defined all its classes."""
+        """The annotations. They are resolved at first use, when the module has all its classes."""
         names = getattr(inspect.unwrap(self._function), "__globals__", {})
         hints = {_UNTYPED: object, _RESULT: _resolved(self._signature.return_annotation, names)}
         for name, parameter in self._parameters.items():
@@ -270,7 +280,7 @@ def _stored_result(given: Json) -> Json:
 
 
 def _resolved(hint: object, names: dict[str, object]) -> object:
-    """A name that only a type checker imports counts as no annotation."""
+    """Resolve an annotation. A name that only a type checker imports counts as no annotation."""
     with suppress(NameError, AttributeError, TypeError):
         if hint is not inspect.Parameter.empty:
             return typing.get_type_hints(SimpleNamespace(__annotations__={"": hint}), names)[""]

@@ -42,7 +42,7 @@ from restate_node.workers.wait_queue import Redirect, WaitQueue
 INVOKE: Final = "/invoke/"
 OVERFLOW_TICK_S: Final = 0.1
 RELAY_PAUSE_S: Final = 0.25
-"""After a relay has ended, before the next one to the same node."""
+"""The pause between the end of a relay and the next relay to the same node."""
 NO_WORKER: Final = "no worker is connected: start one"
 
 
@@ -167,7 +167,7 @@ class WorkerPool:
             yield WaitingAttempts(uri, service, sum(map(len, queues)), longest_s, has_workers)
 
     def waiting_handlers(self, uri: str, service: str) -> set[str]:
-        """Those of the attempts that `waiting` counts, as `Order/run`."""
+        """The handlers of the attempts that `waiting` counts, as `Order/run`."""
         return {
             wanted.path.removeprefix(INVOKE)
             for wanted, queue in self._queues.items()
@@ -299,8 +299,8 @@ class WorkerPool:
                 queue.fail_all(cause, NO_WORKER)
 
     async def _follow_schema(self, before: Schema) -> None:
-        """An attempt that has not begun belongs to the latest deployment. So when that changes, the
-        waiting ones choose again.
+        """Reroute the waiting attempts whenever their service gets another latest deployment, until
+        cancelled. An attempt that has not begun belongs to the latest deployment.
         """
         while True:
             now = await self._schema.until(lambda schema, known=before: schema is not known)

@@ -117,7 +117,7 @@ class WaitQueue:
         return bool(self._unshared or self._overflow)
 
     def waiting_since(self) -> dict[str, float]:
-        """By invocation, for the requests that may overflow."""
+        """Since when each request that may overflow has waited, by its invocation."""
         waiters = self._waiters.values()
         return {invocation_of(one.head): one.since_s for one in waiters if one.redirect}
 

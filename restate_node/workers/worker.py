@@ -22,9 +22,9 @@ class SlotRequest(NamedTuple):
     service: str | None
     """None: any worker of the deployment can answer."""
     needs_slot: bool
-    """Only attempts do. Discoveries and the replays of a check run no step."""
+    """Only attempts need a slot. Discoveries and the replays of a check run no step."""
     path: str = ""
-    """That of an attempt's handler. Cancelled invocations have none, and so their own limit."""
+    """The path of an attempt's handler. Cancelled invocations have none, and so their own limit."""
     holder: str = ""
     is_isolated: bool = False
     """See `DispatchInfo` for both."""

@@ -56,7 +56,9 @@ class ClientConfig:
         return cast("tuple[object, ...]", to)[0] if isinstance(to, tuple) else to
 
     def new_link(self) -> ReconnectingClient:
-        """To the cluster, each opening is a process of its own, also after a fork."""
+        """Create the link of one opening. To the cluster, each opening is a process of its own,
+        also after a fork.
+        """
         if is_child_of_step(self.destination):
             return ReconnectingClient(self.new_dialer(), None, self.request_timeout_s)
         handlers = self.handlers
@@ -112,8 +114,10 @@ class ClientConfig:
         link: ReconnectingClient,
         keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
     ) -> None:
-        """The code after a block may close what its steps use, so it waits longer than a signal
-        allows. A program with its own handler of SIGTERM may have got that signal.
+        """Leave the node, and wait for the steps that still run in threads.
+
+        The code after a block may close what its steps use, so this waits longer than a signal
+        allows. It does not if the program handles SIGTERM itself, and so may have got that signal.
         """
         wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
         end_s = link.loop.time() + wait_s

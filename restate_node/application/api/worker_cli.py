@@ -56,7 +56,9 @@ LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 JOB_TIMEOUT_S: Final = 25.0
-"""With the time to store the last results, it fits into the 30 s that Kubernetes gives."""
+"""The default stop timeout of jobs. With the time to store the last results, it fits into the 30 s
+that Kubernetes gives.
+"""
 POLL_S: Final = 0.1
 _ARGUMENTS: Final = {
     "token=": TOKEN_VARIABLE,
@@ -86,15 +88,17 @@ def main(arguments: Sequence[str]) -> int:
 
 
 class _EscapingFormatter(logging.Formatter):
-    """An error may quote a caller's text. That must not act on a terminal, or forge a line."""
+    """Escapes log lines: a caller's text in an error must not act on a terminal, or forge a
+    line.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         return "\n  ".join(map(visible, super().format(record).split("\n")))
 
 
 def _configure_log(*, logs_jobs: bool) -> None:
-    """An application that has set up its logging keeps that. But by default, `dictConfig` disables
-    all loggers that exist already.
+    """Log to standard error, unless the application has set up its logging. Enable our loggers in
+    any case, because `dictConfig` by default disables all loggers that exist.
     """
     jobs = logger.getChild("jobs")
     if not logs_jobs:
@@ -181,7 +185,7 @@ def _stop_at_signals(timeout_s: float) -> None:
 
 
 def _exit_after(timeout_s: float) -> NoReturn:
-    """It reads only `LongSteps`, because a step may block the loop."""
+    """End the process after the stop timeouts. This needs no loop, which a step may block."""
     began_s = time.monotonic()
     time.sleep(timeout_s)
     while time.monotonic() < began_s + LongSteps.job_timeout_s:
@@ -272,7 +276,7 @@ def _count(text: str) -> int:
 
 
 def _seconds(text: str) -> float:
-    """A number without a unit counts seconds."""
+    """Parse a duration into seconds. A number without a unit counts seconds."""
     try:
         return parse_duration_ms(f"{text}s" if text[-1:].isdecimal() else text) / 1000
     except ValueError:

@@ -100,7 +100,9 @@ class LocalDialer:
         return link, self._node_pid
 
     async def watch(self, link: LinkConnection) -> None:
-        """The kernel reports the end of the node, and one at a breakpoint must keep its links."""
+        """Do nothing: the kernel reports the node's end, and a node at a breakpoint must keep its
+        links.
+        """
 
     def report_loss(self, reason: str | None) -> None:
         """See `Dialer`."""
@@ -124,7 +126,9 @@ class LocalDialer:
         return NotSentError(f"the node has ended during its start: see {log}")
 
     def _reap_former_node(self) -> None:
-        """The first process of a container inherits the nodes, which would stay as zombies."""
+        """Reap the former node if this is the first process of a container. That process inherits
+        the nodes, which would otherwise stay as zombies.
+        """
         if self._node_pid and os.getpid() == 1:
             with suppress(ChildProcessError):
                 os.waitpid(self._node_pid, os.WNOHANG)

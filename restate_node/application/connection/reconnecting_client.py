@@ -60,16 +60,16 @@ from restate_node.types.workers.link import (
 
 FAILED_PAUSE_S: Final = 2.0
 STORED_S_MAX: Final = 3.0
-"""After the last attempt, for the node to store its result and to answer the leave."""
+"""How long the node gets, after the last attempt, to store its result and to answer the leave."""
 CANCELLED_S_MAX: Final = 1.0
 REPEAT_S_MAX: Final = 55.0
-"""After the last sign of a node. The cluster keeps the outcome of a call without retention for a
-minute. Later, the call would run again.
+"""How long after the last sign of a node a call may be repeated. The cluster keeps the outcome of a
+call without retention for a minute. Later, the call would run again.
 """
 UNANSWERED: Final = "the link was lost before the answer: check whether the request was done"
 NO_ANSWER: Final = "no node answers: check the cluster and the network"
 SILENT_S_MIN: Final = PING_S + 2
-"""A shorter silence may be the gap between two pings."""
+"""The shortest silence that counts as an outage. Less may be the gap between two pings."""
 CLOSED: Final = "the node is closed: use it only within its `with` block"
 OTHER_LOOP: Final = (
     "the node was opened on another event loop, or before a fork: open it where it is used, or use "
@@ -77,7 +77,7 @@ OTHER_LOOP: Final = (
 )
 _GRACEFUL_EXITS: Final = (None, 0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
 _NO_CALL: Final = (TICKET_HEADER, "00" * TICKET_BYTES)
-"""Each request to the ingress needs a ticket."""
+"""The ticket of a request that starts no call. Each request to the ingress needs a ticket."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,7 @@ class ReconnectingClient:
         self._problem = NO_ANSWER
         """Why the last join has failed."""
         self._links: dict[LinkConnection, StaleAttemptFilter | None] = {}
-        """The open ones. A link from which the process has moved stays while its attempts run."""
+        """The open links. A link from which the process has moved stays while its attempts run."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._attempts = handlers and AttemptRunner(handlers, self, self._report_slots)
         self._since = handlers and handlers.offer.since
@@ -122,7 +122,7 @@ class ReconnectingClient:
         self._reported_slots: int | None = None
         self._is_serving = handlers is not None and not handlers.offer.is_leaving
         self._leaves: list[LinkStream] = []
-        """A node answers each when it has stored the last result."""
+        """The open requests to leave. A node answers when it has stored the last result."""
         self.process = handlers.offer.process if handlers else ""
         self._has_failed = handlers is not None and handlers.offer.has_failed
         self.is_interrupted = False
@@ -269,7 +269,7 @@ class ReconnectingClient:
 
     @property
     def has_running_steps(self) -> bool:
-        """For any thread."""
+        """Whether a step is at work. Any thread may ask."""
         executions = list(self._attempts.runner.executions.values()) if self._attempts else []
         return any(one.is_working for one in executions)
 
@@ -419,7 +419,9 @@ class ReconnectingClient:
             raise
 
     async def _offer(self, link: LinkConnection) -> None:
-        """Raises StreamBroken, TransientConnectError, EmbeddingError."""
+        """Offer the handlers, and report the leases, on a new link. Raises StreamBroken,
+        TransientConnectError, EmbeddingError.
+        """
         if self._handlers is None or self._attempts is None:
             return
         leases = tuple(self._attempts.runner.executions)

@@ -12,7 +12,7 @@ LONG_S: Final = 5.0
 
 
 class Conflict(StrEnum):
-    """What has happened."""
+    """How a long step conflicts with the end of its process. The value is the warning."""
 
     DELAYS_END = "a step delays the end of this process"
     OUTLASTS = "a step outlasts stop_timeout_s, and runs again if this process ends before it"
@@ -23,7 +23,7 @@ class Conflict(StrEnum):
 
 
 class LongSteps:
-    """Those of this process."""
+    """Warns when a long step conflicts with the end of this process."""
 
     remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
     job_timeout_s: ClassVar[float] = 0.0

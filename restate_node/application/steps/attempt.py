@@ -73,7 +73,7 @@ class Attempt:
         self.loop = asyncio.get_running_loop()
         self._now_s = self.loop.time
         self._started: dict[StepTask, None] = {}
-        """They may use what its handler has opened."""
+        """The steps that this attempt has started. They may use what its handler has opened."""
 
     @property
     def is_process_ending(self) -> bool:
@@ -203,7 +203,9 @@ class Attempt:
     # ------------------------------------------------------------ inside
 
     async def _outlast(self, steps: list[StepTask]) -> None:
-        """After a kill the handler goes on at once: its `finally` may be what ends a thread."""
+        """Wait until the steps have ended, or the invocation is released. After a kill the handler
+        goes on at once, because its `finally` may be what ends a thread.
+        """
         released = self.loop.create_future()
         self.execution.at_release.append(released.cancel)
         for step in steps:

@@ -56,9 +56,11 @@ from restate_node.types.workers.link import (
 
 END_POLL_S: Final = 0.05
 SIGNAL_S: Final = 1.0
-"""A subprocess that has got the signal of its whole group has usually ended by then."""
+"""For this long after a stop began, the stop may explain a step's error. A subprocess that got the
+signal of its whole group has usually ended by then.
+"""
 CANCELLED_S_MAX: Final = 1.0
-"""For a cancelled step to end."""
+"""How long a cancelled step gets to end."""
 ENDED_IN_CALL: Final = "the process ends, and the call goes on without this step: call through ctx"
 NO_ROOM: Final = (
     "a handler cannot wait for node.client here, because the callee might get no {}: call "
@@ -90,7 +92,7 @@ class TaskOwner(ResultClient, Protocol):
 
 
 class AttemptRunner:
-    """Those of one process, on all its links."""
+    """Runs the attempts of one process, on all its links."""
 
     def __init__(
         self, handlers: HandlerConfig, tasks: TaskOwner, on_slots: Callable[[], None]
@@ -112,7 +114,9 @@ class AttemptRunner:
         self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}
         self._calls: dict[asyncio.Timeout, Execution] = {}
-        """The open ones of `api.node.client`, by what can end their wait."""
+        """The open calls that attempts make with `node.client`, by the timeout that can end
+        each.
+        """
         self._other_calls = 0
         """Those from outside of attempts."""
         self._changes = Waiters()
@@ -124,7 +128,7 @@ class AttemptRunner:
         self._began_s = 0.0
         self._is_past_timeout = self.is_ending
         self._without_callee: set[Execution] = set()
-        """The stop has ended a call for which their threads have waited."""
+        """The executions whose threads waited for a call that the stop has ended."""
 
     @property
     def limits(self) -> dict[str, int]:
@@ -298,7 +302,9 @@ class AttemptRunner:
                 await wait_at_most(CANCELLED_S_MAX, self._until_empty())
 
     def _has_busy_job(self) -> bool:
-        """A parent that waits for its child does not count: that may need the next worker."""
+        """Whether a job is at work. A parent that waits for its child does not count, because the
+        child may need the next worker.
+        """
         return not set(self._calls.values()).issuperset(self._running_jobs())
 
     def _running_jobs(self) -> list[Execution]:
@@ -343,7 +349,9 @@ class AttemptRunner:
             await asyncio.sleep(END_POLL_S)
 
     def _end_calls_of_threads(self) -> None:
-        """Their callees may need this process, which takes no further attempt."""
+        """End the calls for which threads wait. Their callees may need this process, which takes no
+        further attempt.
+        """
         for wait, execution in self._calls.items():
             if execution.has_thread and not wait.expired():
                 wait.reschedule(0)
@@ -418,7 +426,9 @@ class AttemptRunner:
         return False
 
     def _has_hidden_work(self, execution: Execution) -> bool:
-        """Whether the node may have sent its attempt before it heard of that work."""
+        """Whether slots are taken by work that the node may not have known of when it sent this
+        attempt.
+        """
         return execution.link is not None and self.slots_for(execution.link) != self._limit
 
     def _follow(self, execution: Execution) -> None:

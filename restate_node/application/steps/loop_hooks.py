@@ -46,7 +46,7 @@ def fail_unless_signalled(attempt: Attempt, error: SystemExit) -> None:
 
 
 class LoopHooks:
-    """Those of one loop, for as long as a block on it runs handlers."""
+    """The hooks of one event loop, for as long as a block on that loop runs handlers."""
 
     def __init__(self, loop: Any) -> None:
         self._loop = loop
@@ -73,7 +73,7 @@ class LoopHooks:
                 hooks._remove()
 
     def _remove(self) -> None:
-        """A hook that a library has wrapped since stays, and passes everything through."""
+        """Remove the hooks. One that a library has wrapped stays, and passes everything through."""
         if self._loop.run_in_executor == self._run_counted:
             self._loop.run_in_executor = self._run_in_executor
         if self._loop.get_task_factory() == self._new_guarded_task:
@@ -179,7 +179,9 @@ def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 def _mark_context(function: object) -> None:
-    """A step and `asyncio.to_thread` both run as `Context.run`. Without a context, what the thread
+    """Set `IS_FROM_THREAD` in the context in which a thread will run the function.
+
+    A step and `asyncio.to_thread` both run as `Context.run`. Without a context, what the thread
     hands to the loop belongs to no attempt, and does not use the threads of steps.
     """
     context = getattr(getattr(function, "func", function), "__self__", None)
@@ -189,7 +191,9 @@ def _mark_context(function: object) -> None:
 
 
 def _is_from_signal(error: SystemExit) -> bool:
-    """A handler of a signal runs in the middle of any code, and means the whole program."""
+    """Whether a signal's handler has raised the exit. Such a handler runs in the middle of any
+    code, and means to end the whole program.
+    """
     handlers = map(signal.getsignal, signal.valid_signals())
     codes = {getattr(handler, "__code__", None) for handler in handlers}
     return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))

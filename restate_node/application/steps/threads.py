@@ -29,7 +29,7 @@ from typing import Any, Final
 from restate_node.protocol.workers.backpressure import free_threads
 
 THREADS_MIN: Final = min(32, (os.cpu_count() or 1) + 4)
-"""As in the pool of a loop."""
+"""The least size of the pool: that of an event loop's default executor."""
 CALLS_MAX: Final = 256
 """The most calls for which the attempts of a process wait in threads."""
 NAME: Final = "restate_node step"
@@ -58,7 +58,7 @@ class Job:
         self.result: asyncio.Future[Any] = self._loop.create_future()
 
     def run_in(self, executor: Executor) -> None:
-        """Raises RuntimeError if the executor is closed."""
+        """Start the job in the executor. Raises RuntimeError if the executor is closed."""
         self.follow(executor.submit(self._work))
 
     def follow(self, thread: Future[Any]) -> None:
@@ -99,17 +99,17 @@ class StepThreadPool:
         self._has_concurrency = concurrency is not None
         self._size = max(THREADS_MIN, concurrency or 0)
         self._extra = 0
-        """One for each step that waits for a call."""
+        """The number of further threads: one for each step that waits for a call."""
         self._executor: Executor | None = None
-        """The program's. It cannot grow."""
+        """The program's own executor, if it has set one. That executor cannot grow."""
         self._in_executor: set[Job] = set()
         self._pool = _ShutdownSafePool(sys.maxsize, NAME)
         self.busy = Counter[str]()
         self._running: dict[Job, str] = {}
         self._queues: dict[str, OrderedDict[Job, None]] = {}
-        """All by handler. No queue is empty."""
+        """The waiting jobs of each handler. No queue is empty."""
         self._for_threads = deque[tuple[str, Job]]()
-        """They wait only for others of their kind, of which `CALLS_MAX` may run."""
+        """The waiting jobs of `submit_for_thread`. They wait only while `CALLS_MAX` of them run."""
         self._running_for_threads = 0
         self.on_free: Callable[[], None] = lambda: None
         """Runs when a thread may have become free, or a queue empty."""
@@ -236,7 +236,7 @@ def _has_options(pool: Any) -> bool:
 
 
 class _ShutdownSafePool(ThreadPoolExecutor):
-    """It goes on after Python has closed all pools at the end of a program."""
+    """A thread pool that still works after Python has closed all pools at the end of a program."""
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         try:

@@ -204,7 +204,9 @@ def _serve(service: str, handlers: frozenset[str], retention_s: float | None) ->
 
 
 def _stored(value: object) -> Any:
-    """Django accepts numbers as keys. They become text, as in a backend with a database."""
+    """The value as JSON returns it. Numbers as keys become text, as in a backend with a
+    database.
+    """
     return json.loads(json.dumps(normalize_json(value), allow_nan=False))
 
 

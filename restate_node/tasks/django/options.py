@@ -32,7 +32,7 @@ class BackendOptions:
 
     @staticmethod
     def of(alias: str, given: Mapping[str, Any]) -> BackendOptions:
-        """Raises ImproperlyConfigured."""
+        """Read the options of a backend. Raises ImproperlyConfigured."""
         nodes = {"data_dir", "connect"}
         others = [field.name for field in fields(BackendOptions) if field.name not in nodes]
         if len(given.keys() & nodes) != 1 or given.keys() - nodes - set(others):

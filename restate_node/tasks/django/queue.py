@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 
 class QueueFunction(TaskFunction):
-    """Its argument is a `TaskCall`, which may be of a task that only a later release has."""
+    """The function of a queue. Its argument is a `TaskCall`, whose task may exist only in a later
+    release.
+    """
 
     async def why_unfit(self, attempt: JobAttempt) -> str | None:
         """See `TaskFunction`."""
@@ -55,7 +57,7 @@ def checked_arguments(task: DjangoTask, call: TaskCall, text: str) -> EncodedArg
 
 @cache
 def _digest(function: Callable[..., object]) -> str:
-    """Django ignores annotations."""
+    """The digest of the function's parameters, without the annotations, which Django ignores."""
     return signature_digest(signature_of(function), {})
 
 
