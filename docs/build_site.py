@@ -86,10 +86,11 @@ def _docstrings(comment: re.Match[str]) -> str:
 def _navigation() -> list[dict[str, list[str]]]:
     """Each section of the index, with the pages that it links to."""
     sections = []
-    for section in INDEX.read_text("utf-8").split("\n## ")[1:]:
+    for section in re.split(r"\n###? ", INDEX.read_text("utf-8"))[1:]:
         links = re.findall(r"\]\(([\w./-]+\.md)\)", section)
         paths = [(INDEX.parent / link).resolve().relative_to(ROOT).as_posix() for link in links]
-        sections.append({section.partition("\n")[0]: paths})
+        if paths:
+            sections.append({section.partition("\n")[0]: paths})
     return sections
 
 

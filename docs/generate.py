@@ -4,7 +4,7 @@
     types/monitoring/metrics.py ─▶ metrics.md       every metric
     types/introspection.py, types/cluster_tables.py ─▶ sql-tables.md   every column
     restatectl       ─▶ restatectl.md    every command
-    protocol/diagnosis/catalog.py ─▶ troubleshooting.md   every finding
+    protocol/diagnosis/catalog.py ─▶ findings.md   every finding
     sim/checkers     ─▶ contributing/simulation.md   the table of invariants, between two marks
 
 A test compares the pages with what this makes.
@@ -78,32 +78,11 @@ TABLES_HEAD: Final = f"""# SQL tables
 [Operations](operations.md#sql) says how to send a query. A column is null where it does not apply.
 `u32` and `u64` are unsigned integers, and `texts` and `u32s` are lists. Times and durations have
 milliseconds. Some columns exist only because Restate's clients select them, and are always null."""
-FINDINGS_HEAD: Final = f"""# Troubleshooting
+FINDINGS_HEAD: Final = f"""# Findings
 
 {GENERATED}
 
-`restatectl doctor` says what is wrong. Its first line has the cause, the effect on callers, and the
-next command:
-
-```text
-$ restatectl doctor
-error: N2 (node-2) and N3 (node-3) are down: no call succeeds. Start them again. If they are gone …
-  - N2 at http://node-2:5122/: connection refused; last heard 4 min ago
-```
-
-| verdict | exit code | means |
-|---|---|---|
-| `healthy` | 0 | all nodes answer, and there are at most notes, which are advice |
-| `warning` | 1 | redundancy is reduced, or something will fail if left alone |
-| `error` | 2 | calls fail, or data is at risk now |
-| `unknown` | 3 | no node of a cluster has answered |
-
-| command | does |
-|---|---|
-| `restatectl doctor --json` | prints `verdict` and `findings`, for scripts |
-| `restatectl doctor --wait 5m` | waits until the cluster is healthy, as between two restarts |
-| `restatectl doctor --bundle cluster.json` | also writes a file for others to examine |
-| `restatectl doctor --from cluster.json` | judges such a file, without a cluster |
+This page explains each finding of [`restatectl doctor`](troubleshooting.md).
 
 - The command needs one node that answers, and neither a leader nor a metadata majority. That node
   asks the others. `restatectl` then asks the silent ones itself. All this takes less than 5 s.
@@ -130,7 +109,7 @@ def pages() -> dict[str, str]:
         "metrics.md": "\n".join(_metrics()) + "\n",
         "sql-tables.md": "\n".join(_tables()) + "\n",
         "restatectl.md": "\n".join(_commands()) + "\n",
-        "troubleshooting.md": "\n".join(_findings()) + "\n",
+        "findings.md": "\n".join(_findings()) + "\n",
         "contributing/simulation.md": INVARIANTS.sub(lambda _: invariants, simulation),
     }
 

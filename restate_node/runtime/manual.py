@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from difflib import get_close_matches
 from pathlib import Path
+from posixpath import normpath
 from typing import Final, NamedTuple
 
 MANUAL: Final = Path(__file__).parent.with_name("manual")
@@ -21,11 +22,27 @@ MERGED: Final = {
     "start-errors": "errors",
 }
 """Former pages, and the page that has each as a section of the same name."""
+SPLIT: Final = {
+    "background-jobs": ("job-reference",),
+    "backup": ("backup-reference",),
+    "cluster": ("addresses", "growing", "reliability"),
+    "embedded": ("hosting",),
+    "install": ("packages", "production"),
+    "monitoring": ("traces",),
+    "steps": ("rare-cases",),
+    "testing": ("fixture",),
+    "troubleshooting": ("findings",),
+    "versioning": ("deploys", "rare-cases"),
+    "ways-to-run": ("cluster",),
+}
+"""Released pages, and the pages that now have some of their sections, under the same headings."""
 MOVED: Final = {
+    "README/start": "README/guide",
     "access/changing-tokens": "access/rotating-tokens",
     "access/tokens-of-an-identity-provider": "access/jwt-and-oidc",
+    "background-jobs/testing": "testing/testing-jobs",
     "background-jobs/what-to-expect": "background-jobs/failures",
-    "backup/how-the-cluster-proves-its-backup": "backup/backup-verification",
+    "backup/how-the-cluster-proves-its-backup": "backup-reference/backup-verification",
     "benchmarks/a-backlog-of-def-steps": "benchmarks/further-measurements",
     "benchmarks/backup-and-restore": "benchmarks/further-measurements",
     "benchmarks/calls": "benchmarks/further-measurements",
@@ -44,16 +61,24 @@ MOVED: Final = {
     "changing-code/go-back": "changing-code/roll-back",
     "embedded/what-it-cannot-do": "embedded/limitations",
     "embedded/what-the-block-gets": "embedded/methods-of-the-node",
+    "install/from-a-clone": "install",
+    "install/in-containers": "install/other-installations",
     "invocations/act-on-many": "invocations/bulk-operations",
+    "invocations/why-it-does-not-move": "troubleshooting/a-call-that-does-not-end",
     "limits/calls-at-a-time": "limits/concurrency",
     "limits/times": "limits/timeouts-and-retention",
+    "monitoring/traces": "traces",
     "operations/health": "operations/health-and-readiness-checks",
     "operations/overload": "operations/overload-and-backpressure",
     "operations/stopping-a-node": "operations/graceful-shutdown",
+    "production/configuration": "cluster/three-machines",
     "repair/a-damaged-log-store": "repair/a-corrupted-log-store",
     "repair/a-damaged-partition-store": "repair/a-corrupted-partition-store",
     "security/private-authorities": "security/private-cas",
     "security/tls": "security/tls-and-mtls",
+    "streams/other-languages": "stream-protocol",
+    "tutorial/deploy-it": "deploys",
+    "tutorial/test-it": "testing",
     "upgrading/a-cluster": "upgrading/a-rolling-upgrade",
     "upgrading/from-020": "changelog/changes-to-check-after-020",
     "upgrading/from-030": "changelog/changes-to-check-after-030",
@@ -62,14 +87,19 @@ MOVED: Final = {
     "upgrading/from-060": "changelog/changes-to-check-after-060",
     "upgrading/from-070": "changelog/changes-to-check-after-070",
     "upgrading/going-back": "upgrading/downgrading",
+    "workers/proxies": "proxies",
+    "workers/releases": "deploys/releasing-new-code",
     "workers/seeing-them": "workers/monitoring-workers",
     "workers/sharing-the-work": "workers/load-balancing-and-failover",
+    "workers/the-tunnels-of-the-sdks": "tunnels",
     "workers/who-may-serve": "workers/authentication-of-workers",
 }
 """Released topics whose heading has changed, or whose short form is no longer unique."""
 _HEADING_OR_CODE: Final = re.compile(r"^ *```.*?^ *```$|^(#+) ([^\n]+)", re.MULTILINE | re.DOTALL)
-_PAGE_LINK: Final = re.compile(r"\]\(([a-z-]+)\.md(?:#([\w-]+))?\)")
-_COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)
+_LINK_OR_CODE: Final = re.compile(
+    r"```.*?```|`[^`]+`|\[((?:`[^`]+`|[^\[\]`])+)\]\(([\w./-]*)(?:#([\w-]+))?\)", re.DOTALL
+)
+_COMMENT_OR_PICTURE: Final = re.compile(r"^(?:<!--(?s:.*?)-->\n+|(?:!\[|<img ).*\n*)", re.MULTILINE)
 
 
 class UnknownTopic(Exception):
@@ -121,7 +151,9 @@ def find(wanted: str) -> tuple[str, str]:
     if page in MERGED:
         name = f"{MERGED[page]}/{section or page}"
     targets = {one: one for one in known} | MOVED
-    names = [name] if name in targets else [one for one in targets if one.endswith(f"/{name}")]
+    places = (name, *(f"{other}/{section}" for other in SPLIT.get(page, ())))
+    exact = [one for one in places if one in targets]
+    names = exact[:1] or [one for one in targets if one.endswith(f"/{name}")]
     matches = sorted({targets[one] for one in names})
     if len(matches) != 1:
         similar = matches or [one for one in known if name in one] or get_close_matches(name, known)
@@ -130,5 +162,19 @@ def find(wanted: str) -> tuple[str, str]:
             f"try {', '.join(similar[:SUGGESTIONS_MAX])}" if similar else "name none for a list"
         )
         raise UnknownTopic(f"{problem} {wanted!r}: {remedy}")
-    text = _COMMENT.sub("", known[matches[0]].text)
-    return matches[0], _PAGE_LINK.sub(lambda to: f"]({'/'.join(filter(None, to.groups()))})", text)
+    topic = matches[0]
+    text = _COMMENT_OR_PICTURE.sub("", known[topic].text)
+    return topic, _LINK_OR_CODE.sub(lambda link: _printed(link, topic.partition("/")[0]), text)
+
+
+def _printed(link: re.Match[str], page: str) -> str:
+    """A link of `page` with a topic as its target. A link to a file that is not installed becomes
+    text, with the file's path in the repository. Code stays as it is.
+    """
+    label, path, anchor = link.groups()
+    if label is None:
+        return link[0]
+    if "/" in path:
+        return f"{label} (`{normpath(f'docs/{path}')}` in the repository)"
+    target = path.removesuffix(".md") or page
+    return f"[{label}]({target}/{anchor})" if anchor else f"[{label}]({target})"

@@ -12,7 +12,7 @@ import pytest
 
 from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.roles.admin.ui.static_files import STATIC
-from restate_node.runtime.manual import MERGED, MOVED, find, page_files, sections, topics
+from restate_node.runtime.manual import MERGED, MOVED, SPLIT, find, page_files, sections, topics
 from tests.ctl.ctl_operable import Ctl, ctl
 from tests.process.released import unpack_release
 from tests.tidy.sources import ROOT, of_package
@@ -29,8 +29,8 @@ def test_each_named_topic_exists() -> None:
     scripts = "\n".join(path.read_text("utf-8") for path in STATIC.rglob("*.js"))
     links = re.findall(r'(?:toManual|manualView)\("([\w-]+)"(?:, "([\w-]+)")?', scripts)
     named |= {"/".join(filter(None, link)) for link in links}
-    assert {"README", "troubleshooting", "troubleshooting/no-answer"} <= named
-    named |= {f"troubleshooting/{code.text}" for code in FindingCode}
+    assert {"README", "findings", "findings/no-answer"} <= named
+    named |= {f"findings/{code.text}" for code in FindingCode}
     assert sorted(named - topics().keys()) == []
 
 
@@ -56,7 +56,13 @@ def test_a_section_ends_at_the_next_of_its_level() -> None:
 
 
 @pytest.mark.parametrize(
-    "topic", ["troubleshooting/not-joined", "not-joined", "docs/troubleshooting.md#not-joined"]
+    "topic",
+    [
+        "findings/not-joined",
+        "troubleshooting/not-joined",
+        "not-joined",
+        "docs/troubleshooting.md#not-joined",
+    ],
 )
 def test_a_section_is_printed(ctl: Ctl, topic: str) -> None:
     """Goal: each spelling prints that section alone, with topics for links. How: no cluster."""
@@ -64,6 +70,19 @@ def test_a_section_is_printed(ctl: Ctl, topic: str) -> None:
     assert re.findall(r"(?m)^#.*", printed) == ["## not-joined"]
     linked = re.findall(r"\]\((.+?)\)", printed)
     assert linked and set(linked) <= topics().keys()
+
+
+def test_printed_links_need_no_clone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: each link of the installed manual leads to a topic or to the web, and other files are
+    named by their paths. How: print all pages.
+    """
+    known = topics()
+    monkeypatch.setattr("restate_node.runtime.manual.topics", lambda: known)
+    printed = "\n".join(find(page)[1] for page in page_files())
+    assert sorted(set(re.findall(r"\]\((?!https?:)(.+?)\)", printed)) - known.keys()) == []
+    paths = re.findall(r"\(`(\S+)` in the repository\)", printed)
+    assert "config/prometheus/alerts.yml" in paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
 def test_a_former_page_leads_to_its_section() -> None:
@@ -90,7 +109,9 @@ def test_released_topics_are_found(
     uses["tls"] += 1  # Since 0.6.0, it also means a former heading.
     for topic in released:
         section = topic.rpartition("/")[2]
-        assert find(topic)[0] == MOVED.get(topic, topic)
+        page = topic.partition("/")[0]
+        moved = [] if topic in current else [f"{one}/{section}" for one in SPLIT.get(page, ())]
+        assert find(topic)[0] in (MOVED.get(topic, topic), *moved)
         if uses[section] == 1:
             assert find(section) == find(topic)
 

@@ -1,4 +1,4 @@
-"""The configuration of docs/production.md runs as it is written."""
+"""The configuration for three machines in docs/cluster.md runs as it is written."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from tests.access.guarded_node import WITHIN_S, write_tokens
 from tests.deploying.test_kubernetes import SECRET, start
 from tests.ports import free_ports
 from tests.process.node_processes import HOST, Outcome, eventually, http, run
-from tests.tidy.sources import ROOT
+from tests.promises.pages import manual_page, section
 from tests.waiting import whole_lines
 
-PAGE = (ROOT / "docs/production.md").read_text(encoding="utf-8")
+PAGE = section(manual_page("cluster"), "Three machines")
 
 
 def block(language: str) -> str:
@@ -50,6 +50,7 @@ def test_the_configuration_for_production(tmp_path: Path) -> None:
             own += (
                 f"RESTATE_BIND_IP={HOST}\nRESTATE_BIND_PORT={fabric}\nRESTATE_BASE_DIR={tmp_path}\n"
             )
+            own += f"RESTATE_WORKERS__BIND_PORT={free_ports(1)[0]}\n"
             own += f"RESTATE_ADMIN__BIND_PORT={admin}\nRESTATE_INGRESS__BIND_PORT={ingress}"
             variables = dict(line.split("=", 1) for line in own.splitlines())
             command = ["restate-node", "--config", str(tmp_path / "node.toml")]

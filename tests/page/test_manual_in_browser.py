@@ -15,9 +15,10 @@ pytestmark = [pytest.mark.process, pytest.mark.medium]
 def test_a_link_leads_to_its_section(page: Page, node: NodeProcess) -> None:
     """Goal: the index, a page, and the address of a finding work. How: follow them."""
     auth(page, node, "manual")
+    expect(page.locator("article")).to_contain_text("(examples/README.md in the repository)")
     page.locator("article a[href='#/manual/troubleshooting']").first.click()
     expect(page.get_by_role("heading", name="Troubleshooting")).to_be_visible()
-    auth(page, node, "manual/troubleshooting?section=awaits-restore")
+    auth(page, node, "manual/findings?section=awaits-restore")
     expect(page.get_by_role("heading", name="awaits-restore")).to_be_in_viewport()
 
 

@@ -26,7 +26,7 @@ from tests.tidy.sources import ROOT
 
 SHOWN_WITHIN_S: Final = 60.0
 BLOCK: Final = re.compile(r"^```(sh|text)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-LOOKING: Final = re.compile(r"restatectl (status|\S+ (list|servers|list-servers))\b.*")
+LOOKING: Final = re.compile(r"restatectl (status|doctor$|\S+ (list|servers|list-servers))\b.*")
 LITERAL: Final = r"(\{node: \d+\}|\bN\d+\b(?!:)|node-\d+|(?<!\S)0(?!\S))"
 DONE: Final = "@done"
 OWN_VARIABLES: Final = {

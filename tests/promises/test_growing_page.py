@@ -1,6 +1,4 @@
-"""The walk of the cluster page, from one node to three and without the first, pasted as a reader
-would.
-"""
+"""The walk of the guide from one node to three, and the replacement of two, under load."""
 
 from __future__ import annotations
 
@@ -16,15 +14,19 @@ from tests.promises.pages import (
     Paste,
     Shell,
     clone,
+    manual_page,
     pastes,
     perform,
-    section,
     with_ports,
 )
-from tests.tidy.sources import ROOT
 
 NODES = 5
-BASES = (11000, 12000, 13000)
+BASES = (11000, 12000, 13000, 14000)
+TO_TWO_NODES = Paste(
+    "restatectl nodes retire N4 --yes",
+    "…\nWarning: the cluster stops while one of the remaining voters or log servers is down…\n"
+    "…\n✅ N4 has been retired",
+)
 
 
 def test_expected_lines_are_compared_where_it_matters() -> None:
@@ -44,14 +46,11 @@ def test_only_blocks_that_look_are_repeated() -> None:
     assert not Paste("restatectl logs list\nrestatectl nodes remove --nodes N5 --yes\n").only_reads
 
 
-def walk_on_free_ports() -> tuple[list[Paste], dict[int, int]]:
-    """The blocks of both sections, and the free port for each base port of the page."""
-    page = (ROOT / "docs" / "cluster.md").read_text("utf-8")
-    walk = section(page, "Growing a cluster") + section(page, "Shrinking a cluster")
+def cluster_ports() -> dict[str, int]:
+    """A free port for each port of the guide's cluster, and for the bases that it adds to."""
     first = free_ports(len(BASES) * NODES + 1)[0]
     free = {base: first + index * NODES for index, base in enumerate(BASES)}
-    ports = {str(base + n): free[base] + n for base in BASES for n in range(NODES + 1)}
-    return pastes(with_ports(walk, ports)), free
+    return {str(base + n): free[base] + n for base in BASES for n in range(NODES + 1)}
 
 
 def is_trimmed(shell: Shell) -> bool:
@@ -63,24 +62,27 @@ def is_trimmed(shell: Shell) -> bool:
 def test_growing_and_shrinking(tmp_path: Path) -> None:
     """Goal: a new user can do what the page shows, and no call is lost or doubled. How: paste every
     block in one shell, and compare the output. Clients call all nodes meanwhile, and the first node
-    has trimmed its logs before the others start.
+    has trimmed its logs before the others start. At the end, only two nodes remain.
     """
-    (first, *others), free = walk_on_free_ports()
+    ports = cluster_ports()
+    walk = manual_page("cluster").partition("\n## Losing a node\n")[0] + manual_page("growing")
+    first, *others = pastes(with_ports(walk, ports))
     nodes = [
         SimpleNamespace(
-            admin=f"http://{HOST}:{free[12000] + number}",
-            ingress=f"http://{HOST}:{free[13000] + number}",
+            admin=f"http://{HOST}:{ports['12000'] + number}",
+            ingress=f"http://{HOST}:{ports['13000'] + number}",
         )
         for number in range(1, NODES + 1)
     ]
     load = CountingLoad(nodes[:1], clients=4)
     with clone(tmp_path, {"RESTATE_WORKER__TRIM_DELAY_INTERVAL": "1s"}) as shell:
+        shell.paste(". .venv/bin/activate")
         perform(shell, first)
         load.start()
         try:
             eventually(lambda: is_trimmed(shell), 120, "all logs are trimmed")
             load.nodes = nodes
-            for paste in others:
+            for paste in (*others, TO_TWO_NODES):
                 perform(shell, paste)
                 load.wait_for_calls(10)
         finally:

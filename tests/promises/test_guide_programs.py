@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -11,32 +13,60 @@ import pytest
 from restate_node.runtime.manual import topics
 from tests.embedding.embedded_nodes import end_node
 from tests.ports import free_ports
-from tests.promises.pages import FILE, pastes, perform, terminal, with_ports
+from tests.promises.pages import FILE, manual_page, pastes, perform, section, terminal, with_ports
+from tests.promises.test_growing_page import cluster_ports
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+GUIDE = re.findall(r"\]\((.+?)\.md\)", section(manual_page("README"), "Guide"))
 
 
-@pytest.mark.parametrize(
-    "topic", ["tutorial", "background-jobs", "embedded/in-fastapi", "workers/a-first-worker"]
-)
+def test_each_page_leads_to_the_next() -> None:
+    """Goal: the links at the ends of the pages follow the index. How: read the last lines."""
+    assert GUIDE[0] == "install"
+    for page, following in pairwise(GUIDE):
+        assert manual_page(page).endswith(f"]({following}.md).\n")
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_the_whole_guide(tmp_path: Path) -> None:
+    """Goal: a reader gets from the first step to a restored cluster, and the purchase before the
+    restore is charged once. How: follow all pages after the installation, in one shell.
+    """
+    text = "".join(map(manual_page, GUIDE[1:]))
+    text = text.replace(section(manual_page("cluster"), "Three machines"), "")
+    printed = follow(with_ports(text, cluster_ports()), tmp_path)
+    (released,) = (output for output in printed if "The cluster is released" in output)
+    assert released.endswith('"done"\n7 at 300 dpi\n1\n')
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize("topic", ["embedded/in-fastapi", "workers/a-first-worker"])
 def test_a_reader_sees_what_the_page_shows(tmp_path: Path, topic: str) -> None:
-    """Goal: the page works as written. How: save each file, and paste the commands after it."""
+    """Goal: the section works as written. How: follow it."""
+    assert follow(topics()[topic].text, tmp_path)
+
+
+def follow(text: str, directory: Path) -> list[str]:
+    """Save each file of the text, and paste the commands between them. Returns their outputs."""
     node, admin, ingress, workers, web = free_ports(5)
-    ports = {"9070": admin, "8080": ingress, "9072": workers, "8000": web}
-    text = with_ports(topics()[topic].text, ports)
+    text = with_ports(text, {"9070": admin, "8080": ingress, "9072": workers, "8000": web})
     variables = {
         "RESTATE_BIND_PORT": str(node),
         "RESTATE_ADMIN__BIND_PORT": str(admin),
         "RESTATE_INGRESS__BIND_PORT": str(ingress),
+        "RESTATECTL_ADDRESS": f"http://127.0.0.1:{node}",
     }
-    _, *parts = FILE.split(text)
-    assert parts
+    introduction, *parts = FILE.split(text)
     try:
-        with terminal(tmp_path, variables) as shell:
+        with terminal(directory, variables) as shell:
             shell.paste(f"PATH={Path(sys.executable).parent}:$PATH")
+            printed = [perform(shell, paste) for paste in pastes(introduction)]
+            directory = Path(shell.paste("pwd").strip())
             for name, code, after in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
-                (tmp_path / name).write_text(code, "utf-8")
-                for paste in pastes(after):
-                    perform(shell, paste)
+                (directory / name).write_text(code, "utf-8")
+                printed += [perform(shell, paste) for paste in pastes(after)]
+            return printed
     finally:
-        asyncio.run(end_node(tmp_path / "restate-data"))
+        for name in ("restate-data", "jobs-data"):
+            asyncio.run(end_node(directory / name))

@@ -20,5 +20,5 @@ async def test_the_first_task(tmp_path: Path) -> None:
     try:
         assert await output_of("convert.py", cwd=tmp_path) == (0, "7 at 150 dpi\n")
     finally:
-        await end_node(tmp_path / "restate-data")
+        await end_node(tmp_path / "jobs-data")
     assert len(list(filter(None, FIRST_TASK.splitlines()))) <= 10

@@ -1,4 +1,4 @@
-"""The testing page shows how users test their services: its files run as a new user runs them."""
+"""The page of the fixture shows how users test services: its files run as a new user runs them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from tests.embedding.embedded_nodes import end_node
 from tests.tidy.sources import ROOT
 
-PAGE = ROOT / "docs" / "testing.md"
+PAGE = ROOT / "docs" / "fixture.md"
 FILE = re.compile(r"```python\n# ([a-z_]+\.py)\n(.*?)```", re.DOTALL)
 WITHIN_S = 120
 ALONE = ("-p", "no:hypothesispytest", "-p", "no:asyncio", "-p", "no:cacheprovider")

@@ -26,7 +26,7 @@ async def docs(
 
     Examples:
       restatectl docs backup
-      restatectl docs troubleshooting/no-answer
+      restatectl docs findings/no-answer
 
     JSON:
       {"topic", "text"}; without a topic, [{"topic", "title"}]

@@ -46,7 +46,7 @@ def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:
         yield from (f"  - {one_line(line)}" for line in finding.evidence)
         if finding.remedy.risk != NO_RISK:
             yield f"  Risk: {finding.remedy.risk}"
-        yield f"  See `restatectl docs troubleshooting/{finding.code}`"
+        yield f"  See `restatectl docs findings/{finding.code}`"
     if (backup := backup_of(facts.nodes)) is not None:
         yield from ("", one_line(proof_text(backup)))
 

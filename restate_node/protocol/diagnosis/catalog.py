@@ -1,4 +1,4 @@
-"""Every kind of finding. `docs/troubleshooting.md` is generated from this.
+"""Every kind of finding. `docs/findings.md` is generated from this.
 
 Codes are permanent, because alerts and scripts match them. Among findings of one severity, the
 order here decides: a kind comes before those that it can cause.
@@ -26,8 +26,8 @@ class FindingCode(Enum):
     )
     NOT_JOINED = (
         "The nodes that answer have not joined a cluster since their start.",
-        "New nodes wait until they are [provisioned](cluster.md). A restarted node waits "
-        "for a majority of the metadata servers: start these, or "
+        "New nodes wait until they are [provisioned](cluster.md#three-machines). A restarted "
+        "node waits for a majority of the metadata servers: start these, or "
         "[continue without them](repair.md#metadata-without-a-majority).",
     )
     AWAITS_RESTORE = (
@@ -48,19 +48,20 @@ class FindingCode(Enum):
     )
     REPLICATION_TOO_HIGH = (
         "Logs need more copies than the working log servers can store, so they take no records.",
-        "Start or add log servers, or [lower the replication](cluster.md#changing-the-replication)."
+        "Start or add log servers, or "
+        "[lower the replication](reliability.md#changing-the-replication)."
         " When you raise it again, old records get their copies.",
     )
     LOG_DATA_LOST = (
         "A log server has lost its records, or has returned with an older copy of them.",
         "[Repair it](repair.md#a-log-server-that-lost-its-data) from the other log servers, or "
-        "[retire it](cluster.md#replacing-a-node-that-is-gone).",
+        "[retire it](growing.md#replacing-a-node-that-is-gone).",
     )
     NODE_DOWN = (
         "No process listens at the address of a node.",
         "Start the node. If it stops again, its last line says why; see "
         "[Start errors](errors.md#start-errors). "
-        "[Retire](cluster.md#replacing-a-node-that-is-gone) a node that will not return: its "
+        "[Retire](growing.md#replacing-a-node-that-is-gone) a node that will not return: its "
         "replicas then move at once, and otherwise "
         "[after five minutes](reliability.md#a-node-that-is-down).",
     )
@@ -232,8 +233,8 @@ class FindingCode(Enum):
     INVOCATIONS_STRANDED = (
         "Invocations are paused, because their version has no worker, and the current version is "
         "not proven to fit them.",
-        "They [continue by themselves](workers.md#releases) when their version returns, or a later "
-        "one fits. Otherwise [restart or kill](invocations.md) them.",
+        "They [continue by themselves](versioning.md#open-invocations) when their version "
+        "returns, or a later one fits. Otherwise [restart or kill](invocations.md) them.",
     )
     JOURNAL_MISMATCH = (
         "The code of a handler no longer matches the journals of invocations that have begun.",
@@ -288,7 +289,7 @@ class FindingCode(Enum):
         "An upload, a full backup, a check or an expiry fails. Usually the destination is out of "
         "reach, refuses the credentials, or belongs to another cluster.",
         "Fix it within `backup.max-trim-wait`, and the backup "
-        "[catches up without a gap](backup.md#gaps).",
+        "[catches up without a gap](backup-reference.md#gaps).",
     )
     BACKUP_DAMAGED = (
         "A file that a restore of the newest time needs is missing, changed or archived.",
@@ -300,10 +301,10 @@ class FindingCode(Enum):
         "although nothing fails.",
         "Usually the first full backup is under way, or the uploader catches up after an outage. "
         "If it lasts, the way to the destination is too slow, or the uploader works alone: its "
-        "log then says why it [takes over the logs of a leader](backup.md#uploads).",
+        "log then says why it [takes over the logs of a leader](backup-reference.md#uploads).",
     )
     BACKUP_UNVERIFIED = (
-        "The last [verification](backup.md#backup-verification) has found a problem, "
+        "The last [verification](backup-reference.md#backup-verification) has found a problem, "
         "or none has ended for one and a half times `backup.verify-interval`.",
         "After damage, the cluster takes a full backup and verifies again. Damage that concerns "
         "only earlier times is a note, and its files expire with the retention.",
@@ -313,7 +314,7 @@ class FindingCode(Enum):
         "`backup.max-replay-time`.",
         "The cluster keeps writing records during a full backup. So the backup must take less "
         "than half of the time in which the cluster writes as many records as a restore may "
-        "replay. See [the time to restore](backup.md#the-time-to-restore).",
+        "replay. See [the time to restore](backup-reference.md#the-time-to-restore).",
     )
     BACKUP_GAP = (
         "Some past times cannot be restored, because the backup lacks their records, or because "
@@ -343,7 +344,7 @@ class FindingCode(Enum):
     )
     TRACES_LOST = (
         "The receiver of traces is out of reach, or refuses the spans.",
-        "Check the receiver, and the options for [traces](monitoring.md#traces). The finding ends "
+        "Check the receiver, and the options for [traces](traces.md). The finding ends "
         "with the next export, or after ten minutes without one.",
     )
     CLOCK_WRONG = (

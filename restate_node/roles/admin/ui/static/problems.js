@@ -29,6 +29,6 @@ export const findingNotice = ({ code, severity, summary, evidence, remedy }) =>
         evidence.map((line) => h("li", line)),
       ),
       remedy.risk !== NO_RISK && h("p", h("strong", "Risk of the command: "), remedy.risk),
-      h("p", link(toManual("troubleshooting", code), `${code} in the manual`)),
+      h("p", link(toManual("findings", code), `${code} in the manual`)),
     ),
   );

@@ -17,11 +17,13 @@ const anchorOf = (title) =>
 
 const plain = (text) => text.replace(INLINE, (_, ...parts) => parts.find(Boolean));
 
-/** A link to a file of the repository stays text: the node does not have that file. */
+/** A link to a file of the repository becomes text with its path: the node lacks that file. */
 function linked(target, content, page) {
   if (/^https?:/.test(target)) return link(target, content);
   const found = target.match(/^(?:([\w-]+)\.md)?(?:#(.+))?$/);
-  return found ? link(toManual(found[1] ?? page, found[2]), content) : content;
+  if (found) return link(toManual(found[1] ?? page, found[2]), content);
+  const path = new URL(target, "file:///docs/").pathname.slice(1);
+  return h("span", content, " (", h("code", path), " in the repository)");
 }
 
 function inline(text, page) {
