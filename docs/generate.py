@@ -51,9 +51,8 @@ COMMANDS_HEAD: Final = f"""# restatectl
 
 {GENERATED}
 
-`restatectl` looks at a cluster and changes it. [Operations](operations.md#restatectl) has the
-frequent commands, and says how it finds the nodes. You may shorten commands while they stay
-unique."""
+`restatectl` looks at a cluster and changes it. [Operations](operations.md#restatectl) says how
+it finds the nodes. You may shorten commands while they stay unique."""
 METRICS_HEAD: Final = f"""# Metrics
 
 {GENERATED}

@@ -1,17 +1,18 @@
-"""The TypeScript service of the services page, pasted as a reader would."""
+"""The TypeScript service of the page "Other languages", with the newest SDK."""
 
 from __future__ import annotations
 
+import json
 import os
+import re
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 from tests.ports import free_ports
-from tests.process.node_processes import NodeProcess
-from tests.promises.pages import clone, pastes, perform, section, with_ports
-from tests.tidy.sources import ROOT
+from tests.process.node_processes import HOST, NodeProcess, eventually, http
+from tests.promises.pages import SHOWN_WITHIN_S, manual_page, terminal
 
 
 def node_js(directory: Path) -> str:
@@ -30,16 +31,24 @@ def node_js(directory: Path) -> str:
 @pytest.mark.process
 @pytest.mark.slow
 def test_a_typescript_service(tmp_path: Path) -> None:
-    """Goal: users of TypeScript get their first answer, too. How: paste the section beside a
-    running node; npm installs the SDK."""
+    """Goal: users of TypeScript get their first answer, too. How: register the page's file
+    at a running node; npm installs the SDK, without the page's pin."""
     node = NodeProcess(tmp_path, "node-1", ("default-num-partitions = 4",))
     (own,) = free_ports(1)
-    ports = {"9070": node.admin_port, "8080": node.ingress_port, "9081": own}
-    page = (ROOT / "docs" / "services.md").read_text("utf-8")
+    (code,) = re.findall(r"```ts\n(.*?)```", manual_page("languages"), re.DOTALL)
+    (tmp_path / "greeter.mts").write_text(code, "utf-8")
+    deployment = json.dumps({"uri": f"http://{HOST}:{own}"}).encode()
+
+    def is_registered() -> bool:
+        return http(f"http://{HOST}:{node.admin_port}/deployments", deployment)[0] in (200, 201)
+
     node.start().wait_ready()
     try:
-        with clone(tmp_path, {"PATH": node_js(tmp_path / "programs")}) as shell:
-            for paste in pastes(with_ports(section(page, "A TypeScript service"), ports)):
-                perform(shell, paste)
+        with terminal(tmp_path, {"PATH": node_js(tmp_path / "programs")}) as shell:
+            shell.paste("npm install --silent @restatedev/restate-sdk")
+            shell.paste(f"PORT={own} node greeter.mts > greeter.log 2>&1 &")
+            eventually(is_registered, SHOWN_WITHIN_S, "the service is registered", [node])
+            greet = f"http://{HOST}:{node.ingress_port}/Greeter/Greet"
+            assert http(greet, b'"Ada"', SHOWN_WITHIN_S) == (200, b'"Hello Ada"')
     finally:
         node.kill()

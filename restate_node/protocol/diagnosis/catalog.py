@@ -181,7 +181,7 @@ class FindingCode(Enum):
         "The loss of one node would stop a log, a partition or the metadata store. If the "
         "configured replication or the number of nodes allows nothing better, this finding is "
         "only a note. It is a warning while logs have yet to move to further log servers.",
-        "To survive [the loss of any node](reliability.md#what-each-replication-survives), run "
+        "To survive [the loss of any node](growing.md#what-each-replication-survives), run "
         "three nodes with all roles and a replication of 2.",
     )
     PROVIDER_KEYS_MISSING = (
