@@ -129,6 +129,14 @@ def cases_of(*arguments: str) -> list[dict]:
     return json.loads(done.stdout)["cases"]
 
 
+@pytest.mark.medium
+@pytest.mark.process
+def test_the_case_of_the_readme_runs() -> None:
+    """Goal: the first benchmark that a newcomer starts works. How: briefly, on its three nodes."""
+    [case] = cases_of("--case", "64")
+    assert case["records_read_back"] > 0
+
+
 @pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize(("arguments", "count"), [((), len(CASES)), (("--bare",), 5)])

@@ -33,6 +33,22 @@ def test_up_works_on_a_new_machine() -> None:
     assert f"- run: {command}\n" in (ROOT / ".github/workflows/tests.yml").read_text()
 
 
+def test_the_nodes_form_one_cluster() -> None:
+    """Goal: they find each other and the store, and any one may fail. How: load their variables."""
+    *named, (store, _) = services("compose.yml").items()
+    variables = [{key: str(one) for key, one in node["environment"].items()} for _, node in named]
+    nodes = [load_config([], one, str).options for one in variables]
+    addresses = [f"http://{name}:5122/" for name, _ in named]
+    assert [node.advertised_address for node in nodes] == addresses
+    assert [node.node_name for node in nodes] == [name for name, _ in named]
+    assert [node.force_node_id for node in nodes] == [1, 2, 3]
+    assert [node.auto_provision for node in nodes] == [True, False, False]
+    for node in nodes:
+        assert list(node.metadata_client.addresses) == addresses
+        assert (node.cluster_name, node.default_replication.copies) == ("restate-cluster", 2)
+        assert node.worker.snapshots.aws_endpoint_url.startswith(f"http://{store}:9000")
+
+
 def test_data_outlives_the_containers() -> None:
     """Goal: also that of 0.5.0's file. How: the names of project and volumes, and the policies."""
     file = yaml.safe_load((ROOT / "docker/compose.yml").read_text())

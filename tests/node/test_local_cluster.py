@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from restate_node.node.config.loading import ConfigError
@@ -18,6 +21,8 @@ from restate_node.node.local_cluster import (
     stop,
     watch,
 )
+from tests.ports import HOST, free_ports
+from tests.process.node_processes import ctl, eventually, guarded
 
 CONFIG = Path(__file__).parents[2] / "config" / "three-nodes"
 PAUSES = "import signal; signal.pause()"
@@ -90,3 +95,27 @@ def test_what_they_print_is_kept(tmp_path: Path) -> None:
     for _ in range(2):
         watch(start([member(tmp_path, "a", "print('here')")]), lambda child: None)
     assert (tmp_path / "a.log").read_text() == "here\nhere\n"
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_the_shipped_files_form_a_cluster(tmp_path: Path) -> None:
+    """Goal: `make cluster` starts three voters, prints their process ids, and leaves none behind.
+    How: its command, with the shipped files on free ports.
+    """
+    texts = {file.name: file.read_text() for file in CONFIG.glob("*.toml")}
+    fixed = set(re.findall(r"\d{4,5}", "".join(texts.values())))
+    ports = dict(zip(fixed, map(str, free_ports(len(fixed))), strict=True))
+    for name, text in texts.items():
+        (tmp_path / name).write_text(re.sub(r"\d{4,5}", lambda port: ports[port[0]], text))
+    flags = "--config", str(tmp_path), "--base-dir", str(tmp_path)
+    command = guarded([sys.executable, "-m", "restate_node.node.local_cluster", *flags])
+    status = "--address", f"{HOST}:{ports['5122']}", "status"
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as launcher:
+        try:
+            nodes = [psutil.Process(int(launcher.stdout.readline().split()[2])) for _ in texts]
+            eventually(lambda: ctl(status).out.count("Member") == 3, 180, "three voters")
+        finally:
+            launcher.terminate()
+            launcher.communicate()
+    assert launcher.returncode == 0 and not any(node.is_running() for node in nodes)

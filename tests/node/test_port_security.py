@@ -54,6 +54,33 @@ def test_ports_that_are_open(tmp_path: Path, before: str, mode: str, found: list
     assert PortSecurity(options).open_ports(PORTS, options) == found
 
 
+@pytest.mark.parametrize(
+    ("before", "mode", "required"),
+    [
+        ("", "off", [None, None, None]),
+        ("", "allow", [False, False, False]),
+        ("", "prefer", [False, False, False]),
+        ("", "require", [True, True, True]),
+        ('ingress.tls-mode = "off"\n', "require", [True, True, None]),
+        ('admin.tls-mode = "require"\n', "off", [None, True, None]),
+    ],
+)
+def test_which_ports_refuse_plaintext(
+    tmp_path: Path, before: str, mode: str, required: list[bool | None]
+) -> None:
+    """Goal: each port gets its mode. How: nodes, admin and ingress; None has no TLS at all."""
+    security = PortSecurity(load(before + section(tmp_path, f'mode = "{mode}"')))
+    ports = security.nodes_port(), *map(security.clients_port, ("admin", "ingress"))
+    assert [tls and tls.is_required for tls in ports] == required
+
+
+def test_only_allowed_names_reach_the_port_for_nodes(tmp_path: Path) -> None:
+    """Goal: a certificate of the same CA is not enough. How: a name of the pattern, and another."""
+    lines = 'mode = "require"', "require-client-auth = true", 'allowed-subject-names = ["n*"]'
+    tls = PortSecurity(load(section(tmp_path, *lines))).nodes_port()
+    assert tls.are_allowed(("n2",)) and not tls.are_allowed(("shop",))
+
+
 def caller(authorization: str = "", path: str = "/a/B", **more: bool) -> RequestSender:
     return RequestSender(
         path, authorization, more.get("is_local", False), more.get("has_tls", False)

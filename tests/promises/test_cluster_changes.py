@@ -128,6 +128,15 @@ def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     assert calm.shown("restatectl config get") == before
 
 
+def test_provision_refuses_other_values(calm: OperatedCluster) -> None:
+    """Goal: a script does not take an existing cluster for the one that it asks for. How: the
+    cluster's own number of partitions, and another."""
+    command = "restatectl provision --yes --num-partitions"
+    assert "already been provisioned" in calm.shown(f"{command} {calm.partitions}")
+    refused = calm.page(f"{command} 99")
+    assert refused.code == 1 and f"{calm.partitions} instead of 99" in refused.err, refused
+
+
 def test_growing_from_one_node(single: OperatedCluster) -> None:
     """Goal: the page's three steps. How: one node with data; two more that know its address join
     under ids of their own; raising the replication spreads logs and partitions, and the first node

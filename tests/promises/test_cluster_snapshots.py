@@ -29,7 +29,7 @@ from tests.promises.two_workers import (
 )
 from tests.runtime.contracts.s3_service import create_bucket, s3_service
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 CREATED = re.compile(r"Snapshot created for partition (\d+): (snap_\w+) \(log \d+ @ LSN >= (\d+)\)")
 PUBLISHED_WITHIN_S = 45.0
@@ -94,6 +94,7 @@ def archived(cluster: OperatedCluster) -> dict[str, int]:
     return {row["ID"]: int(row["ARCHIVED"]) for row in rows if row["ARCHIVED"] != "-"}
 
 
+@pytest.mark.slow
 def test_snapshots_in_a_bucket(empty: OperatedCluster, bucket: Bucket) -> None:
     """Goal: snapshots on request, by id, range, option and all, in the tree of the page; and by
     themselves after a number of records. How: look into the bucket; ARCHIVED follows."""
@@ -121,6 +122,7 @@ def test_snapshots_in_a_bucket(empty: OperatedCluster, bucket: Bucket) -> None:
     eventually(by_itself, PUBLISHED_WITHIN_S, "ARCHIVED moves", empty.nodes)
 
 
+@pytest.mark.medium
 def test_directories_that_are_merged(empty: OperatedCluster, tmp_path: Path) -> None:
     """Goal: step 2b, without an object store. How: two nodes lead a partition each and publish it
     to directories of their own; the contents of both are copied to a third, which starts from
@@ -155,6 +157,7 @@ def test_directories_that_are_merged(empty: OperatedCluster, tmp_path: Path) -> 
     assert said.count("Downloaded partition snapshot") == 2, said
 
 
+@pytest.mark.slow
 def test_starting_from_a_snapshot(empty: OperatedCluster, bucket: Bucket) -> None:
     """Goal: step 3: with the repository configured the affected node starts and joins. How: a
     worker lost its store, its log is trimmed up to a snapshot; afterwards both replicas are

@@ -177,7 +177,9 @@ async def test_a_deploy_repeats_no_job_that_forbids_it(directory: Path, tmp_path
 
 @pytest.mark.medium
 async def test_a_process_takes_further_jobs(directory: Path) -> None:
-    """Goal: only a sound one does, and the time limit still ends it. How: compare process ids."""
+    """Goal: only a sound one does, and the time limit or the death of its guard still ends it.
+    How: compare process ids.
+    """
 
     def pid(command: str = "") -> int:
         return sample.pid_of_process.delay(command).result()
@@ -190,6 +192,10 @@ async def test_a_process_takes_further_jobs(directory: Path) -> None:
         with pytest.raises(JobFailedError, match=r"time limit of 0\.1 s"):
             sample.outlast_limit.delay().result()
         assert not is_alive(last)
+        guard = psutil.Process(orphan := pid()).ppid()
+        with pytest.raises(JobFailedError, match="ended by the signal 9"):
+            pid(f"kill -9 {guard}; sleep 60")
+        await until(lambda: not is_alive(orphan))
 
 
 @pytest.mark.slow

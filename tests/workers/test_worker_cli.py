@@ -106,7 +106,7 @@ def test_a_worker_imports_only_the_standard_library() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
+@pytest.mark.medium
 def test_a_worker_from_its_start_to_its_end(tmp_path: Path) -> None:
     """Goal: it waits for its node, is listed, lets a step end its child, and ends its step at
     SIGTERM; a wrong token ends it. How: a slim worker starts before the node.

@@ -36,6 +36,7 @@ def receiving(transfer: StoreTransfer) -> Change:
         (filled(1, 90, state=60, results=30), "disk-filling", "purge --service Cart"),
         (filled(1, 90, journals=90), "disk-filling", "restatectl storage compact"),
         (filled(1, 90, state=85, results=5), "disk-filling", "To see the largest objects"),
+        (filled(40, 50), "disk-filling", "delete other files"),  # No rows are measured yet.
         (filled(0, 0), "disk-filling", "delete other files"),
         (
             receiving(StoreTransfer(REPOSITORY, 5, 2 * GIB, GIB)),

@@ -112,3 +112,11 @@ def test_newer_segments_hide_no_older_one(before: int | None, base: int | None) 
 def test_a_log_without_a_chain_has_no_move() -> None:
     """Goal: its leader may ask before the log exists. How: no chains."""
     assert next_move(LOG, replace(logs_of("1", 1, 2), chains={}), upgraded("www")) is None
+
+
+@pytest.mark.parametrize(("known", "moves"), [(2, False), (3, True)])
+def test_the_first_format_with_moves(known: int, moves: bool) -> None:
+    """Goal: a node of 0.3.0 holds up no move, and one of 0.2.0 does. How: one such node."""
+    version = f"0.{known}.0+format.{known}"
+    nodes = upgraded("www").edited([3], lambda node: replace(node, binary_version=version))
+    assert (next_move(LOG, logs_of("1", 1, 2), nodes) is not None) is moves
