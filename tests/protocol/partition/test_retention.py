@@ -11,6 +11,7 @@ from restate_node.types import wal
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.invocations import (
     ANSWER_KEPT_MS,
+    CANCELLED,
     RawInvocationId,
     Retention,
     raw_id,
@@ -113,3 +114,12 @@ def test_the_state_of_a_workflow_has_its_retention(
     book.report(call, sdk.set_state("paid", b"1"))
     book.finish(call)
     assert book.state("Flow", "k") == state
+
+
+def test_a_repeated_request_revives_no_cancelled_call(book: Ledger) -> None:
+    """Goal: also if the call has never begun. How: its ingress asks again at the last moment."""
+    call = book.call(sdk.service(), seed=1, start_at_ms=book.now_ms + HOUR_MS)
+    operate(book, call, ControlAction.CANCEL)
+    wait(book, ANSWER_KEPT_MS - 1)
+    book.call(sdk.service(), seed=1, invocation=call)
+    assert book.outcome(call) == CANCELLED
