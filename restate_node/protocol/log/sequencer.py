@@ -140,9 +140,7 @@ class Sequencer(Generic[Token]):
         self._groups: deque[StoreGroup[Token]] = deque()
         """Groups that were sent and not released, in the order of their offsets."""
         self._committed: set[LogletOffset] = set()
-        """The first offsets of the groups that have a write quorum, but wait for an earlier
-        group.
-        """
+        """The first offsets of groups that have a write quorum, but wait for an earlier group."""
         self._window_bytes = 0
         """The bytes of all waiting batches, and of all groups in flight."""
         self.known_global_tail = tail

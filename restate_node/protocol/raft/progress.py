@@ -58,9 +58,7 @@ class Progress:
         self.read_round = 0
         """The newest round of reads for which the follower has confirmed this leader."""
         self.recently_active = True
-        """The follower has answered since the last check of the quorum, so it may get a
-        snapshot.
-        """
+        """The follower has answered since the last quorum check, so it may get a snapshot."""
         self.probe_sent = False
         """In PROBE: an append is unanswered, so no other is sent until an answer or a heartbeat."""
         self.nudged = False

@@ -53,7 +53,7 @@ DATA: Final = "data"
 METADATA: Final = "metadata"
 DIRECTORY: Final = "log-store"
 COMPLETE_COPY: Final = f"{DIRECTORY}-complete"
-"""It is about to replace the store (`rewrite`)."""
+"""The directory of a finished copy that is about to replace the store (`rewrite`)."""
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
 STORE_OPTIONS: Final = StoreOptions(
     (DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES, blob_files=True, direct_io=True
@@ -164,6 +164,7 @@ class LogStore:
     def open(disk: Disk) -> LogStore:
         """Open or create the database. Raises StoreError."""
         if disk.exists(COMPLETE_COPY) and not disk.exists(DIRECTORY):
+            # A crash has interrupted the replacement, and this copy has the only usable records.
             disk.rename(COMPLETE_COPY, DIRECTORY)
         disk.remove_tree(COMPLETE_COPY)
         try:
@@ -246,6 +247,7 @@ class LogStore:
         if not self._begins_run(loglet, tail):  # most do, and then no run has to be read
             keep = self._last_run_before(loglet, tail)
             if keep is not None and keep[1].first_offset + keep[1].count > tail:
+                # This run also has records above the trim point, which would be lost with it.
                 tail = keep[1].first_offset
         start, end = _DATA_KEY.pack(loglet, OLDEST_OFFSET), _DATA_KEY.pack(loglet, tail)
         return DeleteRange(DATA, start, end)

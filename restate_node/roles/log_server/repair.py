@@ -77,7 +77,7 @@ class RepairTarget:
         return None
 
     async def trim(self, request: TrimLoglet) -> str | None:
-        """Returns the error, if any."""
+        """Trim a loglet as far as other log servers have. Returns the error, if any."""
         try:
             status = await self._server.trim(request)
         except RpcFailure as failure:
@@ -95,6 +95,7 @@ class RepairTarget:
 
         def returned(node: Node) -> Node:
             if node.storage_state not in (judged, StorageState.READ_WRITE):
+                # The end of a repair must not undo what an operator has decided during it.
                 raise RepairStateError(
                     f"its storage-state was set to `{node.storage_state.value}` meanwhile; repeat "
                     "the repair if that is not wanted"

@@ -69,9 +69,8 @@ async def keep_repaired(
         corruption.note_repair(obstacle)
         failures = 0 if obstacle is None else failures + 1
         pause_s = ROUNDS.exact_pause_s(failures)
-        if (
-            corruption.files is None
-        ):  # New corruption of files may stop the writer, so it ends the pause.
+        if corruption.files is None:
+            # New corruption of files may stop the writer, so it ends the pause.
             await wait_at_most(
                 pause_s, corruption.changes.until(lambda _: corruption.files is not None)
             )

@@ -228,6 +228,7 @@ class RaftStorage:
             batch.put(STATE, _SNAPSHOT, self._encode_snapshot(ready.snapshot))
             batch.delete_range(LOG, b"", _LOG_END)
         if ready.entries:
+            # Otherwise a restart would find the rest of a replaced suffix behind the new entries.
             batch.delete_range(LOG, _log_key(ready.entries[0].index), _LOG_END)
         for entry in ready.entries:
             batch.put(LOG, _log_key(entry.index), _encode(entry))

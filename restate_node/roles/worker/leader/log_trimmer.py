@@ -206,6 +206,7 @@ class LogTrimmer:
             point = self._limit(one, epoch, known)
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
+            # A replica that is getting a store could find a trim gap behind it, and start over.
             if point is not None and not any(status and status.transfer for status in others):
                 points[one.partition.id] = _Bounds(point, min(lsn or Lsn(0) for lsn in known))
         return points
@@ -231,6 +232,7 @@ class LogTrimmer:
         if (backup := self._backup) is not None:
             readers.append(SlowReader(backup.uploaded(led.partition.id), backup.trim_wait_ms()))
         delay_ms = 0 if is_urgent else context.options.trim_delay_interval_ms
+        # A replica that was added since a point was recorded may still need the records below it.
         return led.trims.due(context.clock.unix_ms(), delay_ms, bounds.durable, readers)
 
     async def _trim(self, led: LeaderPartition, bounds: _Bounds) -> None:
