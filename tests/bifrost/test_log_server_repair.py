@@ -447,7 +447,7 @@ def test_a_damaged_copy_is_not_a_copy() -> None:
         assert await held_by(host, world.hosts[1]) == book.records
         world.kill(3)
         image = world.volume(host.id).stores["log-store"].families["data"]
-        image.put(image.key_at(4), b"garbage that is long enough")
+        image.put(image.key_at(len(image) - 1), b"garbage that is long enough")
         host = await world.restart(3, StorageState.READ_ONLY)
         assert "cannot read its own copy" in await refused(host)
 

@@ -259,7 +259,7 @@ def test_a_query_that_meets_damage_is_sent_to_the_next_leader() -> None:
         leader = next(filter(world.leads, world.nodes))
         node = world.nodes[leader]
         rows = PartitionRows(node.cache, node.parts.membership, node.fabric, MemoryBudget(2**20))
-        await until(lambda: status(world, leader).durable_lsn >= len(KEYS))
+        await until(lambda: (status(world, leader).durable_lsn or 0) >= len(KEYS))
         world.volume(leader).stores["db/0"].is_damaged = True
         page = await world.run(leader, rows.page(ReadRows(P0, "state")))
         assert len(page.rows) == len(KEYS)

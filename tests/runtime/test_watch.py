@@ -112,7 +112,7 @@ async def test_first_change_of_several() -> None:
         changed.touch()
         await asyncio.wait_for(waiting, 1)
     given_up = asyncio.ensure_future(first_change((one, one.revision), (other, other.revision)))
-    await asyncio.sleep(0)
+    await asyncio.wait([given_up], timeout=1)
     assert (one.waiter_count, other.waiter_count) == (1, 1)
     given_up.cancel()
     await asyncio.wait([given_up])

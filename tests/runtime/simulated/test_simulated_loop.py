@@ -511,7 +511,7 @@ def test_timers_of_one_process_are_hastened() -> None:
         cancelled = loop.spawn(hasty, asyncio.sleep(10))
         await asyncio.sleep(1)
         cancelled.cancel()
-        await asyncio.sleep(0)
+        await asyncio.wait([cancelled])
         assert loop.first_timer_of([hasty]) == loop.first_timer_of([calm]) == 3600
         assert loop.first_timer_of([]) is None
         loop.hasten([hasty], 3000)

@@ -448,9 +448,12 @@ def test_frames_overtake_across_connections() -> None:
         orders.add(tuple(world.arrivals))
 
     link = LinkOptions(delay_seconds_min=0.05, delay_seconds_mean=0.3, delay_seconds_max=3)
-    for seed in range(100):
+    possible = {(b"new",), (b"old", b"new"), (b"new", b"old")}
+    for seed in range(5000):  # A hundred seeds often lack the last order.
         run(main, seed, NetworkOptions(link=link))
-    assert orders == {(b"new",), (b"old", b"new"), (b"new", b"old")}
+        if seed >= 100 and orders >= possible:
+            break
+    assert orders == possible
 
 
 def test_random_resets() -> None:
