@@ -81,6 +81,9 @@ def test_a_disk_that_is_full_of_log_recovers(node: NodeProcess) -> None:
     """
     for _ in range(100):
         assert call(node, noise(1000) * 800) == 200
+    # A flush deletes the write-ahead logs of the log store, which would give room without a trim.
+    assert node.ctl("storage", "compact").code == 0
+    assert sum(file.stat().st_size for file in disk_of(node).glob("log-store/*.log")) < MIB
     assert "log trimmed" not in node.log.read_text()
     fill(node, 15)
     eventually(lambda: call(node, "") == 200, 120, "a call succeeds", [node])
