@@ -324,6 +324,23 @@ def test_a_reader_gets_a_gap_for_trimmed_records() -> None:
     tell(story)
 
 
+def test_a_seal_is_found_behind_an_unsealed_answer() -> None:
+    """Goal: a reconfiguration succeeds at once. How: each log server has all records, so one seal
+    is enough. The other log server has a slow disk, and answers the search for the tail first.
+    """
+
+    async def story(world: World) -> None:
+        host = world.hosts[1]
+        request = SegmentRequest(nodeset=(host.id, world.hosts[2].id))
+        await host.run(host.bifrost.ensure_log(LOG))
+        await host.run(host.bifrost.reconfigure(LOG, SegmentIndex(0), request))
+        world.volume(host.id).stall(0.5)
+        done = await host.run(host.bifrost.reconfigure(LOG, SegmentIndex(1), request))
+        assert done.opened.index == 2
+
+    tell(story)
+
+
 def test_a_dead_log_server_does_not_stop_trims() -> None:
     """Goal: an old segment without a write quorum does not keep the records after it. How: one
     of its two log servers dies.

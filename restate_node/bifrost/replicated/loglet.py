@@ -152,7 +152,7 @@ class ReplicatedLoglet:
         if self._sequencer is not None:
             self._sequencer.seal()
         await self._quorum.seal()
-        tail = await self._quorum.find_tail(sequencer_is_gone=True)
+        tail = await self._quorum.find_tail(sequencer_is_gone=True, follows_seal=True)
         if not tail.is_sealed:
             raise LogletUnavailable(f"loglet {loglet_text(self.id)} is not sealed yet")
         self._found(tail)

@@ -96,12 +96,15 @@ class QuorumOperations:
         self._failed_targets: set[PlainNodeId] = set()
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 
-    async def find_tail(self, *, sequencer_is_gone: bool) -> LogletTail:
-        """Find the tail that the quorums confirm. Raises LogletUnavailable."""
+    async def find_tail(self, *, sequencer_is_gone: bool, follows_seal: bool = False) -> LogletTail:
+        """Find the tail that the quorums confirm. Raises LogletUnavailable.
+
+        With `follows_seal`, the search returns an open tail only if no sealed log server answers.
+        """
         waited = 0
         for _ in range(TAIL_ROUNDS_MAX):
             checker = self._nodes.checker
-            decision = await self._tail_round(checker)
+            decision = await self._tail_round(checker, follows_seal)
             match decision:
                 case OpenTail(tail):
                     return LogletTail(TailState.OPEN, tail)
@@ -192,7 +195,7 @@ class QuorumOperations:
 
     # ------------------------------------------------------------ tail
 
-    async def _tail_round(self, checker: NodesetChecker) -> TailDecision:
+    async def _tail_round(self, checker: NodesetChecker, follows_seal: bool) -> TailDecision:
         """Run one round. Returns early when further answers cannot change the decision."""
         nodes = self._nodes
         tracker = TailQuorumTracker(
@@ -206,7 +209,9 @@ class QuorumOperations:
             answers.append(answer)
             if isinstance(answer, LogletInfo):
                 decision = tracker.add(node, answer)
-            if isinstance(decision, OpenTail | SealedTail):
+            # Two f-majorities need not intersect. If the log servers without the seal answer
+            # first, their open tail would fail the reconfiguration of a healthy log.
+            if isinstance(decision, SealedTail if follows_seal else OpenTail | SealedTail):
                 return decision
         if isinstance(decision, TailPending):
             self._round_failed(answers)
