@@ -32,6 +32,7 @@ from restate_node.sdk.step_context import (
 )
 from restate_node.sdk.step_function import (
     Function,
+    escape_surrogates,
     refuse_if_stray,
     report_last_attempt,
     step_result,
@@ -180,6 +181,7 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
             attempt.note_handler_error(error)
             if getattr(ctx.handler, "context_managers", None):  # The SDK closes them next.
                 await _outlast_steps(ctx, attempt)
+        escape_surrogates(error)
         raise
     except BaseExceptionGroup as group:  # The SDK knows its own exceptions only outside of a group.
         if group.subgroup(_sdk.SdkInternalBaseException) is None:  # pyright: ignore

@@ -71,7 +71,7 @@ async def report_last_attempt(step: RunningStep, error: Any) -> None:
     if step.attempt.host is not None:
         is_retryable = isinstance(error, _errors().RetryableError)
         code, message = (error.status_code, error.message) if is_retryable else (500, repr(error))
-        frames = from_users_code("".join(traceback.format_exception(error)))
+        frames = from_users_code(_escaped("".join(traceback.format_exception(error))))
         texts = message[:REPORTED_CHARACTERS_MAX], both_ends(frames, REPORTED_CHARACTERS_MAX)
         await step.attempt.host.report_error(step.context, StepError(step.name, code, *texts))
 
@@ -89,6 +89,7 @@ async def _work(step: RunningStep, action: Function, serde: Any, is_async: bool)
             raise
     except Exception as error:
         _log_failure(step, error)
+        escape_surrogates(error)
         raise
     finally:
         step.is_over = True
@@ -130,6 +131,24 @@ def _log_failure(step: RunningStep, error: Exception) -> None:
     logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=shown)
     if not is_meant and (sentry := sys.modules.get("sentry_sdk")) is not None:
         sentry.capture_exception(error)  # From release 3 on, it ignores the log by default.
+
+
+def escape_surrogates(error: Exception) -> None:
+    """Make an error fit for the SDK, which reports nothing of one whose text is not valid UTF-8,
+    such as half an emoji. This changes the message of the SDK's own errors. For any other such
+    error, it raises a RuntimeError with the escaped traceback.
+    """
+    if isinstance(error, (_errors().TerminalError, _errors().RetryableError)):
+        if isinstance(message := vars(error).get("message"), str):
+            vars(error)["message"] = _escaped(message)
+    elif (text := "".join(traceback.format_exception(error))) != _escaped(text):
+        escaped = RuntimeError(_escaped(repr(error)))
+        escaped.add_note(_escaped(text))
+        raise escaped from None
+
+
+def _escaped(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()
 
 
 def refuse_if_stray(error: asyncio.CancelledError) -> None:
