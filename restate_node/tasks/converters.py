@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, auto
 from functools import cache, partial
 from importlib import import_module
 from itertools import repeat
@@ -59,6 +59,15 @@ _LISTS: Final = (list, tuple, abc.Sequence, abc.MutableSequence, abc.Collection,
 _MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
 
+class Mode(Enum):
+    """What a converter does."""
+
+    ENCODE = auto()
+    DECODE = auto()
+    DECODE_KNOWN_FIELDS = auto()
+    """As `DECODE`, but a record drops the fields that its class lacks."""
+
+
 class MismatchError(TypeError):
     """A value does not fit its annotation. The text continues the name of that value."""
 
@@ -75,26 +84,26 @@ class UnsupportedTypeError(MismatchError):
     """No value of this annotation can travel, as with a session of a database."""
 
 
-def converter(hint: object, *, encodes: bool) -> Converter:
-    """The converter for an annotation: to JSON if it `encodes`, and otherwise from JSON."""
+def converter(hint: object, mode: Mode) -> Converter:
+    """The converter for an annotation, in the direction of the mode."""
     hint = getattr(hint, "__supertype__", None) or hint
     if hasattr(hint, "__value__"):  # An alias may refer to itself, so it is resolved when needed.
-        resolved = cache(partial(converter, getattr(hint, "__value__", None), encodes=encodes))
+        resolved = cache(partial(converter, getattr(hint, "__value__", None), mode))
         return lambda value: resolved()(value)
     kind: object = get_origin(hint) or hint
     if kind is Union or kind is UnionType:
-        return _union(get_args(hint), encodes)
+        return _union(get_args(hint), mode)
     if kind is Literal:
-        return _literal(hint, encodes)
+        return _literal(hint, mode)
     if not isinstance(kind, type) or kind in (Any, object) or vars(kind).get("_is_protocol"):
-        return _untyped(encodes)
+        return _untyped(mode)
     if kind in _LISTS or kind in _SETS:
-        return _collection(hint, kind, encodes)
+        return _collection(hint, kind, mode)
     if kind in _MAPPINGS:
-        return _mapping(hint, encodes)
+        return _mapping(hint, mode)
     if kind in _ATOMS or kind in (float, bytes):
-        return _atom(kind, encodes)
-    return _instance(kind, encodes)
+        return _atom(kind, mode)
+    return _instance(kind, mode)
 
 
 # ---------------------------------------------------------------- without an annotation
@@ -137,8 +146,8 @@ def decode_untyped(given: object) -> object:
         raise MismatchError(f"has a {TAG} that cannot be read") from None
 
 
-def _untyped(encodes: bool) -> Converter:
-    return encode_untyped if encodes else decode_untyped
+def _untyped(mode: Mode) -> Converter:
+    return encode_untyped if mode is Mode.ENCODE else decode_untyped
 
 
 def _encoded_dict(value: Mapping[object, object]) -> object:
@@ -164,29 +173,35 @@ def _tag_of(given: object) -> Sequence[object] | None:
 # ---------------------------------------------------------------- classes
 
 
-def _atom(kind: type[object], encodes: bool) -> Converter:
+def _atom(kind: type[object], mode: Mode) -> Converter:
     accepted = (int, float) if kind is float else kind
 
     def convert(value: object) -> object:
-        plain = value if encodes else decode_untyped(value)
+        plain = value if mode is Mode.ENCODE else decode_untyped(value)
         if not (isinstance(plain, accepted) or (kind is str and _is_lazy_text(plain))):
             raise _contradiction(plain, kind)
-        return encode_untyped(plain) if encodes else plain
+        return encode_untyped(plain) if mode is Mode.ENCODE else plain
 
     return convert
 
 
-def _instance(kind: type[object], encodes: bool) -> Converter:
+def _instance(kind: type[object], mode: Mode) -> Converter:
     """The converter for a class. It turns the errors of the class's own code into mismatches."""
-    convert = _converter_of_class(kind, encodes)
+    convert = _converter_of_class(kind, mode)
     if convert is None:
         return partial(_refuse, kind)
-    checks_class = encodes and not (typing.is_typeddict(kind) or _is_pydantic_type(kind))
+    checks_class = mode is Mode.ENCODE and not (
+        typing.is_typeddict(kind) or _is_pydantic_type(kind)
+    )
 
     def checked(value: object) -> object:
         if checks_class and not _is_instance(value, kind):
             raise _contradiction(value, kind)
-        if not encodes and _tag_of(value) and _is_instance(sent := decode_untyped(value), kind):
+        if (
+            mode is not Mode.ENCODE
+            and _tag_of(value)
+            and _is_instance(sent := decode_untyped(value), kind)
+        ):
             return sent  # The release of its caller had no annotation yet.
         try:
             return convert(value)
@@ -198,22 +213,26 @@ def _instance(kind: type[object], encodes: bool) -> Converter:
     return checked
 
 
-def _converter_of_class(kind: type[object], encodes: bool) -> Converter | None:
+def _converter_of_class(kind: type[object], mode: Mode) -> Converter | None:
     if _is_pydantic_type(kind):
-        return _pydantic_type(kind, encodes)
+        return _pydantic_type(kind, mode)
     if kind in _SCALARS:
-        return _SCALARS[kind][0 if encodes else 1]
+        return _SCALARS[kind][0 if mode is Mode.ENCODE else 1]
     if typing.is_typeddict(kind):
-        return partial(_typed_dict, kind, encodes)
+        return partial(_typed_dict, kind, mode)
     if issubclass(kind, Enum):
-        return partial(_enum_member, kind, encodes)
+        return partial(_enum_member, kind, mode)
     if restore := getattr(kind, "model_validate_json", None):
-        return _encoded_model if encodes else lambda given: restore(json.dumps(given))
+        return _encoded_model if mode is Mode.ENCODE else lambda given: restore(json.dumps(given))
     if (names := _field_names(kind)) is None:
         return None
-    if encodes:
-        return lambda value: _fields({name: getattr(value, name) for name in names}, kind, encodes)
-    return lambda given: kind(**_fields(given, kind, encodes))
+    if mode is Mode.ENCODE:
+        return lambda value: _fields({name: getattr(value, name) for name in names}, kind, mode)
+    if mode is Mode.DECODE:
+        return lambda given: kind(**_fields(given, kind, mode))
+    return lambda given: kind(
+        **_fields({name: one for name, one in given.items() if name in names}, kind, mode)
+    )
 
 
 def _refuse(kind: type[object], _value: object) -> object:
@@ -222,8 +241,8 @@ def _refuse(kind: type[object], _value: object) -> object:
     )
 
 
-def _enum_member(kind: type[Enum], encodes: bool, value: object) -> object:
-    return encode_untyped(kind(value).value) if encodes else kind(decode_untyped(value))
+def _enum_member(kind: type[Enum], mode: Mode, value: object) -> object:
+    return encode_untyped(kind(value).value) if mode is Mode.ENCODE else kind(decode_untyped(value))
 
 
 def _is_pydantic_type(kind: type[object]) -> bool:
@@ -235,7 +254,7 @@ def _is_pydantic_type(kind: type[object]) -> bool:
     return is_pydantic and hasattr(kind, "__get_pydantic_core_schema__") and not is_model
 
 
-def _pydantic_type(kind: type[object], encodes: bool) -> Converter:
+def _pydantic_type(kind: type[object], mode: Mode) -> Converter:
     adapter = import_module("pydantic").TypeAdapter(kind)
 
     def decode(given: object) -> object:
@@ -247,7 +266,7 @@ def _pydantic_type(kind: type[object], encodes: bool) -> Converter:
             raise ValueError("its JSON does not restore it")
         return given
 
-    return encode if encodes else decode
+    return encode if mode is Mode.ENCODE else decode
 
 
 def _is_instance(value: object, kind: type[object]) -> bool:
@@ -265,10 +284,10 @@ def _encoded_model(model: Any) -> object:
     return json.loads(text)
 
 
-def _typed_dict(kind: type[object], encodes: bool, value: Mapping[str, object]) -> object:
+def _typed_dict(kind: type[object], mode: Mode, value: Mapping[str, object]) -> object:
     if missing := vars(kind)["__required_keys__"] - value.keys():
         raise ValueError(f"it lacks {min(missing)!r}")
-    return _fields(value, kind, encodes)
+    return _fields(value, kind, mode)
 
 
 def _field_names(kind: type[object]) -> Sequence[str] | None:
@@ -279,18 +298,18 @@ def _field_names(kind: type[object]) -> Sequence[str] | None:
     return names
 
 
-def _fields(values: Mapping[str, object], kind: type[object], encodes: bool) -> dict[str, object]:
-    converters, fields = _field_converters(kind, encodes), dict[str, object]()
+def _fields(values: Mapping[str, object], kind: type[object], mode: Mode) -> dict[str, object]:
+    converters, fields = _field_converters(kind, mode), dict[str, object]()
     for name, value in values.items():
         try:
-            fields[name] = converters.get(name, _untyped(encodes))(value)
+            fields[name] = converters.get(name, _untyped(mode))(value)
         except MismatchError as error:
             raise error.within(f".{name}") from None
     return fields
 
 
 @cache
-def _field_converters(kind: type[object], encodes: bool) -> dict[str, Converter]:
+def _field_converters(kind: type[object], mode: Mode) -> dict[str, Converter]:
     """The converter of each field of a record. Call it only for the first value, because the fields
     may refer to the record's own class.
     """
@@ -298,15 +317,15 @@ def _field_converters(kind: type[object], encodes: bool) -> dict[str, Converter]
         hints = typing.get_type_hints(kind)
     except NameError:
         return {}
-    return {name: converter(hint, encodes=encodes) for name, hint in hints.items()}
+    return {name: converter(hint, mode) for name, hint in hints.items()}
 
 
 # ---------------------------------------------------------------- containers
 
 
-def _collection(hint: object, kind: type, encodes: bool) -> Converter:
+def _collection(hint: object, kind: type, mode: Mode) -> Converter:
     inner = get_args(hint)
-    converters = [converter(one, encodes=encodes) for one in inner or (object,)]
+    converters = [converter(one, mode) for one in inner or (object,)]
     has_fixed_length = kind is tuple and bool(inner) and inner[-1] is not ...
     builders: dict[object, Converter] = {tuple: tuple[object, ...], frozenset: frozenset[object]}
     build = builders.get(kind, set[object] if kind in _SETS else list[object])
@@ -317,7 +336,7 @@ def _collection(hint: object, kind: type, encodes: bool) -> Converter:
         if has_fixed_length and len(value) != len(inner):
             raise MismatchError(f"has {len(value)} items, and not {len(inner)}")
         items = _items(value, converters if has_fixed_length else repeat(converters[0]))
-        if not encodes:
+        if mode is not Mode.ENCODE:
             return build(items)
         # The order of a set differs between processes, but a child's key must not.
         return sorted(items, key=json.dumps) if _is_set(value) else items
@@ -335,21 +354,21 @@ def _items(values: Iterable[object], converters: Iterable[Converter]) -> list[ob
     return items
 
 
-def _mapping(hint: object, encodes: bool) -> Converter:
+def _mapping(hint: object, mode: Mode) -> Converter:
     of_keys, of_values = get_args(hint) or (object, object)
-    convert_key, convert_value = (converter(one, encodes=encodes) for one in (of_keys, of_values))
+    convert_key, convert_value = (converter(one, mode) for one in (of_keys, of_values))
     convert_tagged_key = convert_key
-    is_untyped = convert_key is convert_value is _untyped(encodes)
+    is_untyped = convert_key is convert_value is _untyped(mode)
     if isinstance(of_keys, type) and issubclass(of_keys, int):
-        convert_key = partial(_number_key, convert_key, encodes)
-    elif encodes:
+        convert_key = partial(_number_key, convert_key, mode)
+    elif mode is Mode.ENCODE:
         convert_key = partial(_text_key, convert_key)
 
     def convert(value: object) -> object:
         if not _is_mapping(value):
             raise _misfit(value, hint)
         if not is_untyped:
-            if not encodes and _tag_of(value) and not _accepts(convert_key, TAG):
+            if mode is not Mode.ENCODE and _tag_of(value) and not _accepts(convert_key, TAG):
                 # The release of its caller had no annotation yet.
                 return _tagged_entries(value, hint, convert_tagged_key, convert_value)
             return _entries(value, convert_key, convert_value)
@@ -386,9 +405,9 @@ def _text_key(convert: Converter, key: object) -> str:
     return name
 
 
-def _number_key(convert: Converter, encodes: bool, key: object) -> object:
+def _number_key(convert: Converter, mode: Mode, key: object) -> object:
     """Convert a number that is the key of a dictionary. In JSON, each key is text."""
-    if encodes:
+    if mode is Mode.ENCODE:
         return json.dumps(convert(key))
     with suppress(ValueError):
         key = json.loads(str(key))
@@ -414,11 +433,11 @@ def _entries(
 # ---------------------------------------------------------------- alternatives
 
 
-def _union(hints: Sequence[object], encodes: bool) -> Converter:
+def _union(hints: Sequence[object], mode: Mode) -> Converter:
     """Uses the first alternative that fits. Text and numbers stay so, if that is an alternative."""
     ordered = sorted(hints, key=lambda hint: hint not in _PREFERRED)
-    converters = [converter(hint, encodes=encodes) for hint in ordered]
-    decode = _union(hints, encodes=False) if encodes else None
+    converters = [converter(hint, mode) for hint in ordered]
+    decode = _union(hints, Mode.DECODE) if mode is Mode.ENCODE else None
 
     def convert(value: object) -> object:
         errors: list[MismatchError] = []
@@ -451,13 +470,13 @@ def _check_arrival(sent: object, arrived: object) -> None:
         _check_arrival(one, other)
 
 
-def _literal(hint: object, encodes: bool) -> Converter:
+def _literal(hint: object, mode: Mode) -> Converter:
     allowed: tuple[object, ...] = get_args(hint)
-    convert_any = _union([type(one) for one in allowed], encodes)
+    convert_any = _union([type(one) for one in allowed], mode)
 
     def convert(value: object) -> object:
         result = convert_any(value)
-        if (value if encodes else result) not in allowed:
+        if (value if mode is Mode.ENCODE else result) not in allowed:
             raise _misfit(value, hint)
         return result
 

@@ -22,6 +22,7 @@ from restate_node.tasks.converters import (
     TAG,
     Converter,
     MismatchError,
+    Mode,
     UnsupportedTypeError,
     converter,
     decode_untyped,
@@ -151,7 +152,13 @@ class Signature:
 
     def decode_result(self, given: Json) -> object:
         """Restore a result from its JSON. Raises TypeError if the result does not fit."""
-        return self._convert("the result", self._decoders[_RESULT], _stored_result(given))
+        stored = _stored_result(given)
+        with suppress(MismatchError):
+            return self._decoders[_RESULT](stored)
+        # The worker may have newer code. This comes second, since fields tell a union's records
+        # apart.
+        decode = converter(self._hints[_RESULT], Mode.DECODE_KNOWN_FIELDS)
+        return self._convert("the result", decode, stored)
 
     def _by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
         given = self._bind(args, kwargs).arguments
@@ -244,11 +251,11 @@ class Signature:
 
     @cached_property
     def _encoders(self) -> dict[str, Converter]:
-        return {name: converter(hint, encodes=True) for name, hint in self._hints.items()}
+        return {name: converter(hint, Mode.ENCODE) for name, hint in self._hints.items()}
 
     @cached_property
     def _decoders(self) -> dict[str, Converter]:
-        return {name: converter(hint, encodes=False) for name, hint in self._hints.items()}
+        return {name: converter(hint, Mode.DECODE) for name, hint in self._hints.items()}
 
     @cached_property
     def _hints(self) -> dict[str, object]:

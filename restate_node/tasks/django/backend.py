@@ -114,7 +114,10 @@ class Backend(BaseTaskBackend):
         if stored is None or (status := job.status()) is None:
             raise exceptions.TaskResultDoesNotExist(result_id)
         call = TaskCall.of(json.loads(stored))
-        result = partial(task_result, call.imported_task(), job.id, call)
+        try:
+            result = partial(task_result, call.imported_task(), job.id, call)
+        except (ImportError, AttributeError) as error:  # The task is of another release.
+            raise exceptions.TaskResultDoesNotExist(result_id) from error
         if status in ("waiting", "started"):
             return result("READY" if status == "waiting" else "RUNNING", TaskRun())
         try:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from restate_node.tasks.django.records import TaskCall
 from restate_node.tasks.execution import TaskFunction
@@ -17,6 +16,9 @@ from restate_node.tasks.values import signature_of
 
 if TYPE_CHECKING:
     from restate_node.tasks.django.records import DjangoTask
+
+_imported_paths: Final = set[str]()
+"""`sys.modules` also has a module that a thread still imports, and its lock would block a loop."""
 
 
 class QueueFunction(TaskFunction):
@@ -28,15 +30,18 @@ class QueueFunction(TaskFunction):
         """See `TaskFunction`."""
         try:
             call = TaskCall.of(json.loads(attempt.arguments.text))
-            is_imported = call.task.rpartition(".")[0] in sys.modules
         except (TypeError, ValueError, AttributeError):
             return None  # No release can run it, so the job fails.
+        if type(call.task) is not str:
+            return None
+        is_imported = call.task in _imported_paths
         try:  # A module may query the database, which Django refuses on a loop.
             task = (
                 call.imported_task() if is_imported else await asyncio.to_thread(call.imported_task)
             )
         except Exception as error:
             return f"{call.task} cannot be imported ({error!r})"
+        _imported_paths.add(call.task)
         if attempt.arguments.signature in (None, _digest(task.func)):
             return None
         return _why_not_bound(task, call, only_keywords=attempt.arguments.positions is None)

@@ -55,6 +55,9 @@ assert ended(failing).errors[0].exception_class is KeyError
 assert list(map(type, reported)) == [KeyError]
 asyncio.run(until(lambda: "count cannot be imported" in str(node.invocations())))
 asyncio.run(until(lambda: "scan(): got an unexpected keyword" in str(node.invocations())))
+with pytest.raises(Exception) as raised:
+    early.refresh()
+assert raised.typename == "TaskResultDoesNotExist"
 tasks.count, tasks.scan = later_release, later_scan
 assert ended(scanned).return_value == 6
 assert (ended(early).return_value, early.attempts) == (0, 1)
