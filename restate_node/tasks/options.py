@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import inspect
 import math
 import re
@@ -13,8 +12,8 @@ from typing import Final
 import restate
 
 from restate_node.tasks.records import Limits, TaskName
+from restate_node.types.execution.jobs import scope_of
 
-SCOPE_CHARACTERS_MAX: Final = 36
 _RATE: Final = re.compile(r"([1-9][0-9]*)/(second|minute|hour|day)")
 
 
@@ -51,11 +50,7 @@ class TaskOptions:
             raise ValueError(
                 "concurrency= and rate= need scopes: pip install --upgrade restate-sdk"
             )
-        scope = f"{task.service}.{task.handler}"
-        if len(scope) > SCOPE_CHARACTERS_MAX:
-            suffix = f"-{hashlib.sha256(scope.encode()).hexdigest()[:8]}"
-            scope = scope[: SCOPE_CHARACTERS_MAX - len(suffix)] + suffix
-        return Limits(scope, self.concurrency, self.rate)
+        return Limits(scope_of(*task), self.concurrency, self.rate)
 
 
 def checked_seconds(name: str, given: float, above: float = 0) -> float:

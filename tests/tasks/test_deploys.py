@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from dataclasses import make_dataclass
 from datetime import timedelta
 from functools import wraps
+from itertools import pairwise
 
 import pydantic
 import pytest
 import restate
+from restate.exceptions import RetryableError
 
 from restate_node import Tasks, current_job
 from restate_node.application.api.open_nodes import offered
@@ -360,3 +363,62 @@ async def test_a_model_decides_on_a_new_field(world, node, caplog, extra, seen):
     await deploy(world, worker, new, "v2")
     assert await job.aresult(3) == seen
     assert caplog.text.count("without the field 'b' of its argument order") == (extra == "ignore")
+
+
+@with_caller
+async def test_a_new_field_of_a_result(world, node):
+    """Goal: an old caller gets the fields that it knows. How: the workers come first."""
+
+    def returning(*fields: str):
+        kind = make_dataclass("Receipt", [(name, int, 1) for name in fields])
+
+        async def book():
+            return [kind()]
+
+        book.__annotations__["return"] = list[kind]
+        return *release(book), kind
+
+    (_, task, before), (new, *_) = returning("a"), returning("a", "b")
+    await world.connect(new)
+    assert await (await task.adelay()).aresult(3) == [before(a=1)]
+
+
+@pytest.mark.usefixtures("both_forms")
+@pytest.mark.parametrize("is_known", [True, False], ids=["no worker", "new task"])
+@with_caller
+async def test_a_rate_holds_through_a_deploy(world, node, is_known):
+    """Goal: jobs start at their rate and in their order, and a waiting one can be cancelled.
+    How: they all get their slots before a worker has their task.
+    """
+    starts = {}
+
+    async def fetch(number: int) -> None:
+        starts[number] = world.loop.time()
+
+    new, task = release(fetch, limits={"rate": "1/second"})
+    await (await world.connect(new if is_known else release(mail)[0])).stop()
+    jobs = [await task.adelay(number) for number in range(8)]
+    await asyncio.sleep(10)
+    unwanted = jobs.pop(5)
+    assert await unwanted.acancel()
+    with pytest.raises(JobCancelledError):
+        await unwanted.aresult(1)
+    await world.connect(new, version="v2")
+    await jobs[-1].aresult(10)
+    assert list(starts) == [0, 1, 2, 3, 4, 6, 7]
+    assert all(0.9 < later - earlier < 1.1 for earlier, later in pairwise(starts.values()))
+
+
+@pytest.mark.parametrize("kind", [ValueError, restate.TerminalError, RetryableError])
+@with_caller
+async def test_an_error_with_half_an_emoji(world, node, kind, caplog):
+    """Goal: the job fails, and does not hang. How: UTF-8 cannot encode the error's text."""
+    caplog.set_level("CRITICAL", "restate_node")  # pytest-xdist cannot encode it either.
+
+    async def parse() -> None:
+        raise kind("bad \ud83d")
+
+    jobs, task = release(parse, limits={"retries": 1})
+    await world.connect(jobs)
+    with pytest.raises(JobFailedError, match=r"bad \\+ud83d"):
+        await (await task.adelay()).aresult(5)

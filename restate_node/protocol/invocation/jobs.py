@@ -3,13 +3,15 @@
     its task is not registered ─┬─▶ it waits for a release, and uses no attempt
     a worker has declined it  ──┘
 
-Driven by `roles.worker.invoker.job_gate`.
+Driven by `roles.worker.invoker.job_gate` and `roles.worker.invoker.job_pacer`.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Final
 
+from restate_node.protocol.partition.flow.token_bucket import PERIOD_MS
 from restate_node.types.backoff import Backoff
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
@@ -19,6 +21,7 @@ from restate_node.types.execution.attempts import (
 )
 from restate_node.types.execution.invocations import Failure, Outcome, TerminationKind
 from restate_node.types.execution.jobs import ATTEMPT_HEADER, NO_WORKER, TIMED_OUT_HEADER, JobStatus
+from restate_node.types.execution.rules import Rate
 from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.targets import Target
 
@@ -31,6 +34,34 @@ SCOPED_PAUSE_S: Final = 15.0
 cannot count the pauses.
 """
 NOT_PUBLIC: Final = Failure(400, "the handler of this job was registered as private, or with a key")
+
+
+class StartWindow:
+    """A sliding window over the starts of one task on its workers. It has room for the starts that
+    the task's rate allows in a second, and for one at least.
+    """
+
+    def __init__(self) -> None:
+        self.waiting = 0
+        """The jobs that wait for a worker. They take room, since they may start at any time."""
+        self._starts_ms = deque[int]()
+
+    def pause_ms(self, rate: Rate | None, now_ms: int) -> int:
+        """The least time until a further job has room. 0 if it has room now."""
+        if rate is None:
+            return 0
+        size = max(rate.burst, rate.count * 1000 // PERIOD_MS[rate.per])
+        length_ms, starts = size * PERIOD_MS[rate.per] // rate.count, self._starts_ms
+        while starts and starts[0] + length_ms <= now_ms:
+            starts.popleft()
+        if self.waiting + len(starts) < size:
+            return 0
+        return starts[0] + length_ms - now_ms if starts else length_ms
+
+    def started(self, now_ms: int) -> None:
+        """A job that was `waiting` has reached a worker."""
+        self.waiting -= 1
+        self._starts_ms.append(now_ms)
 
 
 def is_declined(failure: AttemptFailure) -> bool:

@@ -6,10 +6,12 @@ deployed in either order, so a job waits until some worker can run it.
 Applications import this module, so it MUST need only the standard library.
 """
 
+import hashlib
 from typing import Final, Literal, TypeAlias
 
 JobStatus: TypeAlias = Literal["waiting", "started", "succeeded", "failed", "cancelled"]
 
+SCOPE_CHARACTERS_MAX: Final = 36
 TASK_KEY: Final = "restate-node.task"
 """The metadata of each handler of a `Tasks` has this key."""
 STATUS_PARAMETER: Final = "job"
@@ -40,3 +42,12 @@ ATTEMPT_HEADER: Final = "x-restate-job-attempt"
 """The number of this attempt. The first attempt lacks it."""
 TIMED_OUT_HEADER: Final = "x-restate-job-timed-out"
 """The timeout of its step has ended the previous attempt."""
+
+
+def scope_of(service: str, handler: str) -> str:
+    """The scope whose rule has the limits of a task."""
+    scope = f"{service}.{handler}"
+    if len(scope) <= SCOPE_CHARACTERS_MAX:
+        return scope
+    suffix = f"-{hashlib.sha256(scope.encode()).hexdigest()[:8]}"
+    return scope[: SCOPE_CHARACTERS_MAX - len(suffix)] + suffix

@@ -183,6 +183,8 @@ class Attempt:
         try:
             self._exchange = exchange = await self._run.open(self._destination, head)
             destination = self._destination
+            if destination.handler.is_task:
+                self._context.pacer.reached_worker()
             if head.dispatch is not None and isinstance(exchange, SlottedExchange):
                 self.worker = exchange.process
             has_runner = self.worker is not None and not destination.handler.is_session

@@ -21,6 +21,7 @@ from restate_node.protocol.partition.apply_context import JournalCodec
 from restate_node.protocol.sticky_keys import Locality
 from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.invoker.failure_log import FailureLog
+from restate_node.roles.worker.invoker.job_pacer import JobPacer
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.slots import SlotPool
@@ -106,6 +107,7 @@ class RunContext:
         self.loop = asyncio.get_running_loop()
         self.timeouts = Timeouts(self.loop)
         self.destinations = DestinationResolver(services.schema, services.defaults)
+        self.pacer = JobPacer(store, clock)
         self.session_options = SessionOptions(services.options.message_size_limit_bytes)
         self._logger = structlog.get_logger().bind()
 

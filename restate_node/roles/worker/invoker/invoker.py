@@ -177,7 +177,7 @@ class Invoker:
         run = self._runs.get(effect.invocation)
         if run is not None and run.number == effect.run:
             run.stored(effect)
-            if not effect.is_report and run.waits_for_worker:
+            if not effect.is_report and (run.waits_for_worker or self._is_paced(run)):
                 self._requeue_if_cancelled(run, effect)
             elif not effect.is_report and run.waits_for_release:  # It may be cancelled.
                 run.go_on()
@@ -189,6 +189,9 @@ class Invoker:
             run.go_on()
 
     # ------------------------------------------------------------ inside
+
+    def _is_paced(self, run: InvocationRun) -> bool:
+        return self._tasks[run.invocation][0] in self._context.pacer.delayed
 
     def _requeue_if_cancelled(self, run: InvocationRun, effect: EntriesStored) -> None:
         """See `DispatchInfo.is_cancelled`. The new run keeps the slot."""

@@ -19,7 +19,7 @@ from restate_node.roles.worker.invoker.spans import HEADERS_SEARCHED_BYTES
 from restate_node.types.backoff import jittered
 from restate_node.types.execution.attempts import AttemptFailure
 from restate_node.types.execution.invocations import CANCELLED, Failure, RawInvocationId
-from restate_node.types.execution.jobs import EARLY_HEADER, NAME_HEADER, POSITIONS_HEADER
+from restate_node.types.execution.jobs import EARLY_HEADER, NAME_HEADER, POSITIONS_HEADER, scope_of
 from restate_node.wire.service_commands import input_headers
 
 
@@ -30,6 +30,16 @@ class ReleaseWait(NamedTuple):
     pause_ms: int
     frees_slots: bool
     """Whether the job gives up its slots, because other jobs of its scope may fit the code."""
+
+
+def is_paced(invocation: RawInvocationId, record: InvocationRecord, context: RunContext) -> bool:
+    """Whether this is a job in its task's own scope that has not begun, and is not cancelled."""
+    target, services = record.target, context.services
+    if record.commands > 1 or target.scope != scope_of(target.service, target.handler):
+        return False
+    handler = services.schema.value.handler(target.service, target.handler, services.defaults.value)
+    is_job = handler.is_task if handler else _lacks_task(invocation, record, context)
+    return is_job and stop_of(context.store, invocation, record) is None
 
 
 def refusal(

@@ -179,9 +179,7 @@ class InvocationRun:
     def waits_for_worker(self) -> bool:
         """Whether its attempt waits in the pool of workers, and so has not begun."""
         attempt, pool = self.attempt, self._context.services.pool
-        if attempt is None or attempt.is_open or pool is None:
-            return False
-        return pool.serves(attempt.uri)
+        return bool(attempt and not attempt.is_open and pool and pool.serves(attempt.uri))
 
     @property
     def waits_for_lease(self) -> bool:
@@ -314,6 +312,9 @@ class InvocationRun:
 
     async def _try(self) -> _Outcome:
         record = self._journal.begin_attempt()
+        if record.target.scope and job_gate.is_paced(self.invocation, record, self._context):
+            await self._context.pacer.wait_for_turn(record.target.scope)
+            record = self._journal.begin_attempt()
         self._target = record.target
         if record.events and self._failures is None:
             self._failures = FailureTracker(self.invocation, record, self._context)
@@ -374,12 +375,10 @@ class InvocationRun:
 
     def _has_lost_step(self, leases: TermLeases, service: str) -> bool:
         """Whether the worker of an open step has crashed while this run had no link to it."""
-        return (
-            (self.is_inherited or self._was_interrupted)
-            and leases.holder_of(self.invocation, service) is None
-            and leases.has_crashed_holder(self.invocation)
-            and self._journal.may_have_open_step()
-        )
+        had_no_link = self.is_inherited or self._was_interrupted
+        if not had_no_link or leases.holder_of(self.invocation, service) is not None:
+            return False
+        return leases.has_crashed_holder(self.invocation) and self._journal.may_have_open_step()
 
     def _dispatcher_for(self, leases: TermLeases) -> Dispatcher:
         self._dispatcher = self._dispatcher or Dispatcher(
