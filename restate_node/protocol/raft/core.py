@@ -27,8 +27,8 @@ their majorities overlap.
 
 Trust: the driver guarantees that a message comes from the node and storage that it names, in this
 cluster. The core answers a candidate that is not a known voter only if its log is ahead, because
-then it may know newer voters. It counts replies only from followers. A node never campaigns if it
-is not a voter, or if its storage is not the one that the voters record.
+then it may know newer voters. It counts replies only from followers. A node never campaigns if its
+removal is committed, or if its storage is not the one that the voters record.
 
 The metadata server's service drives this module. Transcripts and random clusters test it.
 """
@@ -134,7 +134,7 @@ class RaftCore:
                 # keep the followers from electing another leader.
                 state.note("no quorum answered")
                 self._become_follower(None)
-        elif state.is_voter and state.elapsed_ticks >= state.timeout_ticks:
+        elif state.may_campaign and state.elapsed_ticks >= state.timeout_ticks:
             self._campaign()
         else:
             self._campaign_if_alone()
@@ -311,7 +311,7 @@ class RaftCore:
     def _step_down_if_removed(self) -> None:
         if self._leader is not None and self._leader.is_removed:
             # Not before the commit: until then, this node may be the only one that can win an
-            # election, and it no longer campaigns.
+            # election.
             self._leader.resign()
             self._become_follower(None)
 

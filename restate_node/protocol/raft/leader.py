@@ -128,6 +128,8 @@ class Leader:
         busy = self._busy()
         if busy is not None:
             return busy
+        # A node that returns with an empty storage must not inherit what its former one confirmed.
+        self._forget_removed()
         proposal = self._append(EntryKind.CONFIGURATION, encode_voters(changed))
         self._follow_voters(changed)
         return proposal

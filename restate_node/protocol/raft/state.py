@@ -104,6 +104,14 @@ class RaftState:
         return is_listed and not self.is_reverted
 
     @property
+    def may_campaign(self) -> bool:
+        """Whether this replica is a voter, or its removal is not known to be committed. In the
+        second case it may have the longest log, so no other node can win (dissertation, 4.2.2).
+        """
+        committed = self.log.voters_at(self.log.committed).created_at_millis
+        return self.is_voter or (committed.get(self.me) == self.storage_id and not self.is_reverted)
+
+    @property
     def has_lease(self) -> bool:
         """Whether a leader was heard so recently that this replica ignores vote requests."""
         return self.leader is not None and self.elapsed_ticks < self.options.election_ticks

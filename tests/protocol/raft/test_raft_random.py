@@ -126,7 +126,7 @@ class Chaos:
         match self.rng.randrange(3):
             case 0:
                 core.propose_voters(AddVoter(node, storage_of(node)))
-            case 1 if len(core.voters) > 2:
+            case 1:
                 core.propose_voters(RemoveVoter(node))
             case _:
                 core.transfer_leadership(node)

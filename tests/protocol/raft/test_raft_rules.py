@@ -12,6 +12,7 @@ from restate_node.protocol.raft.core import IllegalState, RaftCore
 from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import (
+    AddVoter,
     Busy,
     ProposalId,
     ProposalRefused,
@@ -499,3 +500,22 @@ def test_confirmed_reads_free_their_places() -> None:
         assert [type(core.read_index(b"")) for _ in range(2)] == [ReadQueued, Busy]
         work(core)
         core.receive(HeartbeatReply(PEER, ME, 6, number))
+
+
+def test_a_voter_that_is_added_again_has_confirmed_nothing() -> None:
+    """Goal: its new storage gets all entries. How: add it in the turn that commits its removal."""
+    core = leader_of_three()
+    core.receive(AppendEntriesReply(OTHER, ME, 6, accepted=True, index=2))
+    work(core)
+    core.propose_voters(RemoveVoter(OTHER))
+    work(core)
+    core.receive(AppendEntriesReply(PEER, ME, 6, accepted=True, index=3))
+    assert isinstance(core.propose_voters(AddVoter(OTHER, 301)), ProposalId)
+    empty = RaftCore(OTHER, 301, RaftOptions(), random.Random(1), RestoredState())
+    for _ in range(50):
+        core.tick()
+        for message in work(core):
+            empty.receive(message)
+        for reply in work(empty):
+            core.receive(reply)
+    assert empty.status().last_index == core.status().last_index == 4

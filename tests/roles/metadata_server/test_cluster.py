@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
+from restate_node.protocol.raft.ready import RemoveVoter
 from restate_node.roles.metadata_server.reconciler import VoterReconciler
-from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
+from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX, ReplicaUnavailable
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion
@@ -452,3 +453,20 @@ async def test_a_replay_installs_only_the_last_value(loop: SimLoop) -> None:
     nodes = (await world.boot("n1")).cache.nodes
     await until(lambda: nodes.value.version == version)
     assert version > 50 and nodes.revision <= 2
+
+
+@simulated(5)
+async def test_a_leader_crashes_while_it_removes_itself(loop: SimLoop) -> None:
+    """Goal: two voters elect a leader again. How: only the leader has stored its own removal."""
+    world = World(loop)
+    await world.found(HOSTS[:2])
+    leader = world.leader()
+    other = next(host for host in HOSTS[:2] if host != leader.host)
+    world.kill(other)
+    with pytest.raises(ReplicaUnavailable):
+        change = RemoveVoter(leader.cache.me.id)
+        await world.run(leader, leader.server.replica.change_voters(change))
+    world.kill(leader.host)
+    await world.restart(leader.host, (other,))
+    back = await world.restart(other, (leader.host,))
+    await until(lambda: back.leads)
