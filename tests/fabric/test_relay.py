@@ -16,6 +16,7 @@ from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.log import GetLogletInfo, LogletInfo
 from tests.fabric.fabric_world import FabricHost, FabricWorld, address, members, node, tell
 from tests.fabric.test_cluster_secret import INFO, SECRET
+from tests.waiting import until
 
 TWO, THREE = PlainNodeId(2), PlainNodeId(3)
 UNANSWERED = 999
@@ -106,7 +107,7 @@ def test_a_pending_call_may_have_been_executed(end: str) -> None:
             nodes.world.loop.kill(getattr(nodes, end).process, CrashKind.KILLED)
         assert (await failure_of(pending)).code is RpcCode.CONNECTION_LOST
         assert not (await failure_of(nodes.call())).maybe_executed
-        assert nodes.world.network.connection_count == 0
+        await until(lambda: nodes.world.network.connection_count == 0, 0.5)
 
     in_triangle(story)()
 

@@ -220,6 +220,7 @@ async def test_either_file_of_the_claim_is_enough(case: Case) -> None:
     await case.begin(partitions=1)
     objects, (copy, claim) = case.bucket.objects, case.keys("/claim")
     for key in (copy, claim):
+        await asyncio.sleep(1)  # Right after a full backup, the cluster would repair it unseen.
         objects[key] = objects[key][:-9]
         assert f"{key} is damaged" in (await case.problems(case.old))[0]
         await case.take_full(case.old)
