@@ -435,6 +435,8 @@ def _entries(
 
 def _union(hints: Sequence[object], mode: Mode) -> Converter:
     """Uses the first alternative that fits. Text and numbers stay so, if that is an alternative."""
+    if mode is Mode.DECODE_KNOWN_FIELDS and sum(hint is not NoneType for hint in hints) > 1:
+        mode = Mode.DECODE  # Only their fields tell records apart.
     ordered = sorted(hints, key=lambda hint: hint not in _PREFERRED)
     converters = [converter(hint, mode) for hint in ordered]
     decode = _union(hints, Mode.DECODE) if mode is Mode.ENCODE else None

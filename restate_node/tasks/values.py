@@ -152,13 +152,7 @@ class Signature:
 
     def decode_result(self, given: Json) -> object:
         """Restore a result from its JSON. Raises TypeError if the result does not fit."""
-        stored = _stored_result(given)
-        with suppress(MismatchError):
-            return self._decoders[_RESULT](stored)
-        # The worker may have newer code. This comes second, since fields tell a union's records
-        # apart.
-        decode = converter(self._hints[_RESULT], Mode.DECODE_KNOWN_FIELDS)
-        return self._convert("the result", decode, stored)
+        return self._convert("the result", self._decoders[_RESULT], _stored_result(given))
 
     def _by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
         given = self._bind(args, kwargs).arguments
@@ -255,7 +249,11 @@ class Signature:
 
     @cached_property
     def _decoders(self) -> dict[str, Converter]:
-        return {name: converter(hint, Mode.DECODE) for name, hint in self._hints.items()}
+        """A result may come from a worker with newer code, and no job could wait for a caller."""
+        return {
+            name: converter(hint, Mode.DECODE_KNOWN_FIELDS if name == _RESULT else Mode.DECODE)
+            for name, hint in self._hints.items()
+        }
 
     @cached_property
     def _hints(self) -> dict[str, object]:

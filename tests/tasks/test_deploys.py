@@ -21,6 +21,7 @@ from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
+from restate_node.tasks.values import Signature
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.workers import wait_queue
@@ -422,3 +423,37 @@ async def test_an_error_with_half_an_emoji(world, node, kind, caplog):
     await world.connect(jobs)
     with pytest.raises(JobFailedError, match=r"bad \\+ud83d"):
         await (await task.adelay()).aresult(5)
+
+
+def test_a_new_field_does_not_change_the_class_of_a_result():
+    """Goal: an error, and not the first alternative. How: its fields are among the result's."""
+    done, refused = make_dataclass("Done", ["id"]), make_dataclass("Refused", ["id", "reason"])
+
+    def book(): ...
+
+    book.__annotations__["return"] = done | refused
+    decode = Signature(book, "book").decode_result
+    assert decode({"id": 1, "reason": "full"}) == refused(1, "full")
+    with pytest.raises(TypeError):
+        decode({"id": 1, "reason": "full", "new": 2})
+
+
+@with_caller
+async def test_retries_keep_the_rate_through_a_deploy(world, node):
+    """Goal: they do not start at once. How: they become due while no worker runs."""
+    starts = []
+
+    async def fetch() -> None:
+        if current_job().attempt == 1:
+            raise RetryableError("busy", retry_after=timedelta(seconds=10))
+        starts.append(world.loop.time())
+
+    jobs, task = release(fetch, limits={"rate": "1/second", "retries": 1})
+    worker = await world.connect(jobs)
+    sent = [await task.adelay() for _ in range(3)]
+    await asyncio.sleep(4)
+    await worker.stop()
+    await asyncio.sleep(15)
+    await world.connect(jobs)
+    await asyncio.gather(*(job.aresult(5) for job in sent))
+    assert [round(later - earlier) for earlier, later in pairwise(starts)] == [1, 1]

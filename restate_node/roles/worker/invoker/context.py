@@ -124,6 +124,7 @@ class Run(Protocol):
 
     invocation: RawInvocationId
     number: int
+    is_inherited: bool
     deployment: str | None
     memory: Reservation
     reports: PendingReports

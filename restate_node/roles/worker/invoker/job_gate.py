@@ -14,7 +14,7 @@ from restate_node.protocol.partition.invocations.termination import stop_of
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.journal_table import peek_entry
 from restate_node.protocol.partition.rows.tables import TableReader
-from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.spans import HEADERS_SEARCHED_BYTES
 from restate_node.types.backoff import jittered
 from restate_node.types.execution.attempts import AttemptFailure
@@ -32,14 +32,18 @@ class ReleaseWait(NamedTuple):
     """Whether the job gives up its slots, because other jobs of its scope may fit the code."""
 
 
-def is_paced(invocation: RawInvocationId, record: InvocationRecord, context: RunContext) -> bool:
-    """Whether this is a job in its task's own scope that has not begun, and is not cancelled."""
-    target, services = record.target, context.services
-    if record.commands > 1 or target.scope != scope_of(target.service, target.handler):
+def is_paced(run: Run, record: InvocationRecord, context: RunContext) -> bool:
+    """Whether the run is of a job for workers, in its task's own scope, that is not cancelled."""
+    target = record.target
+    if target.scope != scope_of(target.service, target.handler):
         return False
-    handler = services.schema.value.handler(target.service, target.handler, services.defaults.value)
-    is_job = handler.is_task if handler else _lacks_task(invocation, record, context)
-    return is_job and stop_of(context.store, invocation, record) is None
+    if run.is_inherited and record.commands > 1:  # Its step may still run.
+        return False
+    if stop_of(context.store, run.invocation, record) is not None:
+        return False
+    if isinstance(to := context.destinations.find(target, record.pinned), Destination):
+        return to.handler.is_task and to.has_workers
+    return _lacks_task(run.invocation, record, context)
 
 
 def refusal(

@@ -312,7 +312,7 @@ class InvocationRun:
 
     async def _try(self) -> _Outcome:
         record = self._journal.begin_attempt()
-        if record.target.scope and job_gate.is_paced(self.invocation, record, self._context):
+        if record.target.scope and job_gate.is_paced(self, record, self._context):
             await self._context.pacer.wait_for_turn(record.target.scope)
             record = self._journal.begin_attempt()
         self._target = record.target
