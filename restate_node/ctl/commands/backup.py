@@ -100,9 +100,9 @@ async def list_backup(session: Session, source: Source = None) -> Report:
 async def verify(session: Session, source: Source = None) -> Report:
     """Read every byte of the backup, and replay it to its newest time.
 
-    The replay needs disk space for four partitions and the records since the newest full backup:
-    at a node with the worker role, or with --from in TMPDIR. The exit code is 1 if anything is
-    wrong.
+    The replay needs disk space for four partitions and twice the records since the newest full
+    backup: at a node with the worker role, or with --from in TMPDIR. The exit code is 1 if anything
+    is wrong.
 
     Examples:
       restatectl backup verify

@@ -110,8 +110,8 @@ async def check(
 
     JSON:
       {"fit", "completed_fit", "skipped": [{"handler", "reason", "count"}],
-       "mismatches": [{"handler", "subject", "deployment", "count", "ids",
-                    "mismatch": {"cause", "now", "recorded", "entry", "detail", "step", "doubt"}}],
+       "misfits": [{"handler", "subject", "deployment", "count", "ids",
+                    "misfit": {"cause", "now", "recorded", "entry", "detail", "step", "doubt"}}],
        "unproven": groups like those of "misfits", each with a "doubt"}
     """
     field = "deployment" if url.startswith("dp_") else "arn" if is_arn(url) else "uri"

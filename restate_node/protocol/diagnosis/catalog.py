@@ -283,7 +283,7 @@ class FindingCode(Enum):
     REPOSITORY_FAILS = (
         "Workers cannot read or write the repository of snapshots.",
         "Fix the object store, or the options of `[worker.snapshots]`. Until then the logs are "
-        "not trimmed.",
+        "trimmed only when they are about to fill a disk.",
     )
     BACKUP_FAILS = (
         "An upload, a full backup, a check or an expiry fails. Usually the destination is out of "
