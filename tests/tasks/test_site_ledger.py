@@ -1,7 +1,8 @@
 """A Django site with PostgreSQL through ten deploys, judged by a ledger in its database.
 
 Release N has the tasks `added_0` to `added_N`, and gives `changed` and `ours` a further parameter.
-Its site keeps enqueuing its newest tasks, and passes that parameter.
+Its site keeps enqueuing its newest tasks, and passes that parameter. A `newsletter` ends ten
+seconds after the SIGTERM of its worker.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ TASKS = {{
 }}
 """
 SHOP = """
-import time
+import os, time
 import restate_node
 from django.db import connection
 from restate_node.tasks.django.api import base
@@ -53,9 +54,9 @@ def note(what, job=None):
     row = [what, job or restate_node.current_job().id, {release}]
     connection.cursor().execute("insert into ledger values (%s, %s, %s)", row)
 
-def work(seconds=0.2):
+def work():
     note("begin")
-    time.sleep(seconds)
+    time.sleep(0.2)
     note("end")
 
 @base.task
@@ -66,7 +67,11 @@ def ours({parameters}): work()
 
 @base.task
 def newsletter():
-    work(12)
+    note("begin")
+    while not os.path.exists(f"../terminated-{{os.getpid()}}"):
+        time.sleep(0.1)
+    time.sleep(10)
+    note("end")
 """
 ADDED = """
 @base.task
@@ -83,7 +88,7 @@ from shop import *
 
 stop = threading.Event()
 signal.signal(signal.SIGTERM, lambda *_: stop.set())
-if {release} % 3 == 0:
+if {release} in (0, 3, 6):
     note("sent", newsletter.enqueue().id)
 while True:
     with transaction.atomic():
@@ -148,6 +153,7 @@ async def test_ten_deploys(node: dict[str, str], tmp_path: Path) -> None:
             for name in rng.sample(sorted(PROGRAMS), len(PROGRAMS)):
                 if name in processes:
                     processes[name].terminate()
+                    (tmp_path / f"terminated-{processes[name].pid}").touch()
                     stopping.append(processes[name])
                 with (log := tmp_path / f"{name}-{deploy}.log").open("w") as output:
                     program = running(*PROGRAMS[name], cwd=home, env=env, stdout=output)
