@@ -441,7 +441,7 @@ class Controller:
         present = self._targets.get(decision.partition)
         if node is None or (present is not None and present.node == node):
             return
-        if present is not None and self._has_grace(present, APPOINTMENT_GRACE_S):
+        if self._has_grace(decision.partition, APPOINTMENT_GRACE_S):
             return
         self._targets[decision.partition] = _Target(node, self._clock.monotonic())
         self._record(decision)
@@ -456,15 +456,22 @@ class Controller:
                 claim = (status.observed_epoch or 0, node)
                 leading.setdefault(status.partition, []).append(claim)
         for partition, claims in leading.items():
-            target = self._targets.get(partition)
-            if target is not None and self._has_grace(target, TAKEOVER_GRACE_S):
+            if self._has_grace(partition, TAKEOVER_GRACE_S):
                 continue
+            target = self._targets.get(partition)
             if target is None or all(node != target.node for _, node in claims):
                 self._targets[partition] = _Target(max(claims)[1])
 
-    def _has_grace(self, target: _Target, grace_s: float) -> bool:
-        recent = self._clock.monotonic() - target.since < grace_s
-        return recent and target.node in self._liveness.alive.value
+    def _has_grace(self, partition: PartitionId, grace_s: float) -> bool:
+        """Whether a node was appointed recently and can still take over. A node that has died or
+        lost its replica never will, and the partition would wait for it in vain.
+        """
+        target, known = self._targets.get(partition), self._epochs.known(partition)
+        if target is None or self._clock.monotonic() - target.since >= grace_s:
+            return False
+        epoch = None if known is None else known.metadata
+        is_removed = epoch is not None and target.node.id not in epoch.replicas
+        return target.node in self._liveness.alive.value and not is_removed
 
     def _life_of(self, node: PlainNodeId) -> GenerationalNodeId | None:
         return next((life for life in self._liveness.alive.value if life.id == node), None)

@@ -467,3 +467,21 @@ async def test_new_controller_hears_everybody_before_it_decides(loop: SimLoop) -
     await until(lambda: cluster.is_led(3, {2, 3}), 1.5)
     assert of_third and all(cluster.leaders()[p] == [3] for p in of_third)
     assert not {e.partition for e in cluster.controllers[2].events}.intersection(of_third)
+
+
+@simulated()
+async def test_a_successor_that_loses_its_replica_is_not_awaited(loop: SimLoop) -> None:
+    """Goal: the working leader is appointed again at once. How: node 2 is slow to take over, and
+    the partitions are reduced to one replica.
+    """
+    cluster = started(loop, 2, 8, 2)
+    await until(lambda: cluster.is_led(8, {1, 2}), 1.0)
+    leader = cluster.workers[1]
+    leader.goes_on = cluster.workers[2].deaf = True
+    led = [partition for partition, leads in leader.leads.items() if leads]
+    for partition in led:
+        cluster.pin(partition, 2)
+    await until(lambda: not any(leader.instructed.values()), REREAD_S + 1)
+    cluster.world.partition(8, 1, version=2)
+    await until(lambda: any(cluster.replicas(p) == {1} for p in led), 5.0)
+    await until(lambda: all(leader.instructed[p] for p in led if cluster.replicas(p) == {1}), 1.0)
