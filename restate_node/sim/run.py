@@ -354,7 +354,8 @@ class SimulatedRun:
         calm = 0
         while calm < CALM_POLLS and self.recorder.now() < deadline:
             await asyncio.sleep(POLL_SECONDS)
-            calm = calm + 1 if self._is_well() and await self._is_in_order() else 0
+            is_well = self.targeted_pause.is_over() and self._is_well()
+            calm = calm + 1 if is_well and await self._is_in_order() else 0
         await asyncio.sleep(POLL_SECONDS)
         await survey(self.eyes)
         self.recorder.add(ObservationEnded(self.recorder.now()))

@@ -80,6 +80,10 @@ class TargetedPause:
             around(SimBucket, "short_at", self._watch_downloads),
         ]
 
+    def is_over(self) -> bool:
+        """Whether no node reads slowly any more. Healing the world does not end slow reads."""
+        return all(end <= self._recorder.now() for end in self._slow_until.values())
+
     def _watch_claims(self, inner: Original, leadership: Leadership, epoch: Any) -> Any:
         incarnation = current_incarnation.get()
         if incarnation is not None and self._strikes(self._claims_left):
