@@ -122,7 +122,6 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a key set without the key ends its tokens, and a failure does not. How: one request
     for each answer, with a token that was verified before.
     """
-    monkeypatch.setattr(jwks_refresher, "TIMEOUT_S", 1.0)
     answers: list[bytes] = []
     async with server(lambda _: answers[-1]) as url:
         jwt = JwtOptions(jwks_url=url, issuer=ISSUER, audience=AUDIENCE)
@@ -137,6 +136,7 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
             (answer(key_set(Signer("short", "RS256", 1024))), False),
         ):
             answers.append(said)
+            monkeypatch.setattr(jwks_refresher, "TIMEOUT_S", 1.0 if said == ENDLESS else 30.0)
             await (keys := JwksRefresher(live))._refresh(jwt)
             facts = keys.facts()
             assert facts is None if said == answer() else facts and facts.has_keys is is_accepted

@@ -12,6 +12,7 @@ from restate_node.bifrost.appender import Appender, OpenSegment
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.types.backoff import Backoff
 from restate_node.types.log.records import pack
+from tests.worlds import simulated
 
 RECORD = pack([b"record"])
 
@@ -53,6 +54,7 @@ async def test_a_single_caller_does_not_wait() -> None:
             await committed.wait()
 
 
+@simulated()
 async def test_concurrent_callers_share_an_append() -> None:
     """Goal: few appends under load, in order. How: two callers at once, then one per turn."""
     async with streaming() as (appender, sizes):
@@ -66,6 +68,7 @@ async def test_concurrent_callers_share_an_append() -> None:
         assert lsns == list(range(4, 4 + GATHERED_TURNS))
 
 
+@simulated()
 async def test_the_logs_of_a_node_send_together() -> None:
     """Goal: many partitions share a sync. How: two logs at once, then one after the other."""
     coalescer = AppendCoalescer()
