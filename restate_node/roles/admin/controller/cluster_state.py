@@ -44,6 +44,11 @@ from restate_node.types.messages.processors import GetNodeState, NodeState, Proc
 from restate_node.types.nodes import Node
 
 POLL_TIMEOUT_S: Final = 1.0
+"""How long a round waits for a node."""
+LATE_ANSWER_S_MAX: Final = 5.0
+"""An answer still counts after its round. Otherwise a node behind a saturated link would never
+report its leaders, and the controller would replace them.
+"""
 DEBOUNCE_S: Final = 0.02
 """Leaders move in groups: one round for all of them."""
 SETTLED_WAIT_S: Final = POLL_TIMEOUT_S + 1.0
@@ -174,17 +179,24 @@ class ClusterStateCollector:
         if self._liveness.state_of(node.id) is Believed.DEAD:
             self._publish(node.id, DeadNode(self._last_seen(node.id)))
             return
-        try:
-            answer = await self._fabric.call(
-                node.current_generation, GetNodeState(), NodeState, timeout_s=POLL_TIMEOUT_S
-            )
-        except RpcFailure:
+        is_alive = asyncio.get_running_loop().create_future()
+
+        def on_reply(answer: msgspec.Struct | RpcFailure) -> None:
+            if isinstance(answer, NodeState):
+                self._publish(node.id, self._alive(node, answer))
+            is_alive.set_result(isinstance(answer, NodeState))
+
+        life = node.current_generation
+        self._fabric.submit(life, GetNodeState(), on_reply, timeout_s=LATE_ANSWER_S_MAX)
+        await asyncio.wait([is_alive], timeout=POLL_TIMEOUT_S)
+        if not (is_alive.done() and is_alive.result()):
             self._publish(node.id, DeadNode(self._last_seen(node.id)))
-            return
+
+    def _alive(self, node: Node, answer: NodeState) -> AliveNode:
         processors = {status.partition: status for status in answer.processors}
         now_ms = self._clock.unix_ms()
         links = self._liveness.broken_links()
-        entry = AliveNode(
+        return AliveNode(
             answer.node,
             now_ms,
             answer.uptime_s,
@@ -195,7 +207,6 @@ class ClusterStateCollector:
             clock_ahead_ms=self._liveness.wrong_clocks().get(node.id, 0),
             broken_links=tuple(link for link in links if link.source == node.id),
         )
-        self._publish(node.id, entry)
 
     def _last_seen(self, node: PlainNodeId) -> int | None:
         """The time of the node's latest gossip or answer."""

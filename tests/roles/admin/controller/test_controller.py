@@ -433,6 +433,18 @@ async def test_missed_poll_is_no_death(loop: SimLoop) -> None:
     assert len(cluster.controllers[1].events) == events
 
 
+@simulated()
+async def test_late_reports_move_no_leader(loop: SimLoop) -> None:
+    """Goal: slow is not dead. How: each report of a node takes longer than a round waits."""
+    cluster = started(loop, 2, 8, 2)
+    await until(lambda: cluster.is_led(8, {1, 2}) and loop.time() > 3, 4)
+    leaders, router = cluster.leaders(), cluster.world.hosts[2].fabric.router
+    router.forget(GetNodeState)
+    router.on(GetNodeState, lambda *call: loop.call_later(1.5, cluster.workers[2].report, *call))
+    await until(lambda: loop.time() > 20, 21)
+    assert cluster.leaders() == leaders
+
+
 @simulated(9)
 async def test_malformed_epoch_metadata_is_left_alone(loop: SimLoop) -> None:
     """Goal: unreadable metadata is not overwritten. How: garbage under one key."""
