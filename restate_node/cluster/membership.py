@@ -109,6 +109,8 @@ class Membership:
         self._shared_clocks = frozenset[PlainNodeId]()
         self._heard = asyncio.Event()
         self._callers: set[PlainNodeId] = set()
+        self._to_reconnect: set[PlainNodeId] = set()
+        """The peers whose next large probe opens a new connection."""
         self.clock: Clock = ClusterClock(clock, self._clocks)
         """The clock for times that other nodes read. Gossip uses this node's own clock."""
         self.states: Watch[Mapping[PlainNodeId, NodeLiveness]] = Watch(self._detector.states())
@@ -332,7 +334,8 @@ class Membership:
                         self._fabric.probe(peer)
                 case ProbeLarge(peers):
                     for peer in peers:
-                        self._fabric.probe_large(peer)
+                        self._fabric.probe_large(peer, reconnects=peer in self._to_reconnect)
+                    self._to_reconnect.difference_update(peers)
                 case LinksChanged(broken, out_of_reach):
                     self._follow_links(broken)
                     self.out_of_reach.set(out_of_reach)
@@ -371,9 +374,10 @@ class Membership:
         own = [link for link in broken if link.source == me]
         self._fabric.reroute({to.target: to.through for to in own if to.through is not None})
         for link in (link for link in broken if link not in before):
-            if link.through == me:  # A relay needs new connections, which a firewall may block.
-                self._fabric.probe_new_connection(link.target)
-            elif me in (link.source, link.target):
+            # Detours and failovers need new connections. A stateful firewall may block those on
+            # further links, and finding them one after the other would take too long.
+            self._to_reconnect.update(self.states.value)
+            if me in (link.source, link.target):
                 through = "none" if link.through is None else plain_text(link.through)
                 logger.warning("link between nodes is broken", link=_text(link), detour=through)
         still_broken = set(map(_text, broken))

@@ -147,17 +147,17 @@ class Fabric:
         """The nodes that have answered on their direct links since the last call."""
         return self._pool.take_answered()
 
-    def probe_large(self, node: PlainNodeId) -> None:
-        """Send full-sized packets both ways on the direct link. See `take_answered_large`."""
+    def probe_large(self, node: PlainNodeId, *, reconnects: bool = False) -> None:
+        """Send full-sized packets both ways on the direct link. See `take_answered_large`. With
+        `reconnects`, the probe also tests whether a new connection to the node works.
+        """
+        if reconnects:
+            self._pool.close_large_probes(node)
         self.submit(node, LARGE_PING, lambda _: None)
 
     def take_answered_large(self) -> Container[PlainNodeId]:
         """The nodes that have answered a large probe since the last call, however late."""
         return self._pool.take_answered_large()
-
-    def probe_new_connection(self, node: PlainNodeId) -> None:
-        """Let the next large probe test whether a new connection to the node works."""
-        self._pool.close_large_probes(node)
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
         """Call these nodes through their third nodes from now on, and all others directly."""

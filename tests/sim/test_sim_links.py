@@ -81,6 +81,14 @@ def test_poor_links_move_no_leader(quality: str, poor: tuple) -> None:
 
 
 @slow
+@pytest.mark.parametrize("seed", [2, 19, 38])
+def test_hidden_links_are_found_together(seed: int) -> None:
+    """Goal: the failover is in time. How: a stateful firewall blocks several links."""
+    result = run_seed(seed)
+    assert (result.fault.effect, result.findings) == (DROP_NEW, ())
+
+
+@slow
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_the_planted_bug_is_found(mutant: str) -> None:
     """Goal: the checker notices a wrong health check. How: a node loses large packets."""
