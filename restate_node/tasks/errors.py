@@ -45,5 +45,9 @@ class RaisedInProcessError(JobProcessError):
         return str(self)
 
 
+class CodeChangedError(Exception):
+    """A process could not start a job, and its worker's files have changed. The job has not run."""
+
+
 for _error in (JobFailedError, JobCancelledError, JobNotFoundError, JobProcessError):
     _error.__module__ = "restate_node.tasks"  # Tracebacks show the module that programs import.

@@ -2,10 +2,16 @@
 
 Before that step, it declines a job that needs another release. The node then keeps the job, and
 counts no attempt.
+
+A job's process imports the files on disk, which a deploy may be replacing. If the process cannot
+start the job for that reason, the step ends without a result. The handler then declines the job,
+and a further step runs it later.
 """
 
 from __future__ import annotations
 
+import time
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
@@ -18,6 +24,7 @@ from restate.serde import BytesSerde
 
 from restate_node.tasks import job_process, node_calls
 from restate_node.tasks.connections import closing_connections, closing_shared_connections
+from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.job_log import logging_end, warn_once
 from restate_node.tasks.node_access import NodeCall, aask, ask, is_virtual, now_s, opened_node
@@ -38,6 +45,10 @@ from restate_node.types.workers.link import CHECK_HEADER
 
 FIRST_RETRY: Final = timedelta(seconds=1)
 RETRY_MAX: Final = timedelta(minutes=10)
+CODE_CHANGED_PAUSE_S: Final = 10.0
+"""How long a task declines its jobs after a `CodeChangedError`, instead of starting processes."""
+_NOT_STARTED: Final = b""
+"""The result of a step that has not called the function. No JSON is empty."""
 _RAW: Final = BytesSerde()
 
 
@@ -49,6 +60,7 @@ class TaskHandler:
         self._task = function.task
         self._options = options
         self._recorder = TaskName(self._task.service, f"{self._task.handler}__started")
+        self._paused_until_s, self._pause_reason = 0.0, ""
         self._step_options = restate.RunOptions[bytes](
             serde=_RAW,
             max_attempts=options.retries + 1,
@@ -83,14 +95,23 @@ class TaskHandler:
     async def _handle(self, ctx: restate.Context, body: bytes) -> bytes:
         request = ctx.request()
         attempt = self._attempt_of(request, f"{request.id}/{ctx.uuid()}", body)
-        # A replay check would pause a declined job, and an expired one needs no other release.
-        may_wait = CHECK_HEADER not in request.attempt_headers and not _has_expired(attempt)
-        if may_wait and (reason := await self._function.why_unfit(attempt)) is not None:
-            warn_once(f"a job waits for a worker with other code: {reason}")
-            raise RetryableError(NO_WORKER + reason)
         is_async = self._function.is_async and self._time_limit_s is None
         step = self._run_on_loop if is_async else self._run_in_thread
-        return await ctx.run_typed(self._task.handler, step, self._step_options, attempt)
+        while True:
+            # A replay check would pause a declined job, and an expired one needs no other release.
+            may_wait = CHECK_HEADER not in request.attempt_headers and not _has_expired(attempt)
+            if may_wait and (reason := await self._why_declined(attempt)) is not None:
+                warn_once(f"a job waits for a worker with other code: {reason}")
+                raise RetryableError(NO_WORKER + reason)
+            result = await ctx.run_typed(self._task.handler, step, self._step_options, attempt)
+            if result != _NOT_STARTED:
+                return result
+            attempt = replace(attempt, failed_starts=attempt.failed_starts + 1)
+
+    async def _why_declined(self, attempt: JobAttempt) -> str | None:
+        if time.monotonic() < self._paused_until_s:
+            return self._pause_reason
+        return await self._function.why_unfit(attempt)
 
     def _attempt_of(self, request: Request, unique_id: str, body: bytes) -> JobAttempt:
         number = int(request.attempt_headers.get(ATTEMPT_HEADER, 1))
@@ -109,6 +130,14 @@ class TaskHandler:
         )
 
     def _run_in_thread(self, attempt: JobAttempt) -> bytes:
+        try:
+            return self._call(attempt)
+        except CodeChangedError as error:
+            self._pause_reason = str(error)
+            self._paused_until_s = time.monotonic() + CODE_CHANGED_PAUSE_S
+            return _NOT_STARTED
+
+    def _call(self, attempt: JobAttempt) -> bytes:
         with logging_end(attempt), closing_connections():
             _check_expiry(attempt)
             if record := self._record_of_start(attempt):
@@ -138,7 +167,8 @@ class TaskHandler:
     def _record_of_start(self, attempt: JobAttempt) -> NodeCall[None] | None:
         if self._options.rerun_after_crash or opened_node() is None or is_virtual():
             return None
-        return partial(node_calls.record_start, self._recorder, attempt.unique_id)
+        suffix = f"/{attempt.failed_starts}" if attempt.failed_starts else ""
+        return partial(node_calls.record_start, self._recorder, attempt.unique_id + suffix)
 
 
 def _has_expired(attempt: JobAttempt) -> bool:

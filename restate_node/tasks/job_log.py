@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import restate
 
 from restate_node import should_stop
+from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.node_access import is_virtual
 from restate_node.tasks.records import JobAttempt
 
@@ -75,6 +76,9 @@ def logging_end(attempt: JobAttempt) -> Generator[None]:
     try:
         yield
         verb = "succeeded"
+    except CodeChangedError:
+        verb = "was not started"
+        raise
     except Exception as error:
         is_terminal = isinstance(error, restate.TerminalError)
         verb = "failed" if is_terminal or attempt.job.is_last_attempt else "will be retried"

@@ -21,12 +21,13 @@ from contextvars import copy_context
 from functools import partial
 from io import BufferedIOBase
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 import restate
 
 import restate_node
-from restate_node.tasks.errors import JobProcessError
+from restate_node.tasks.errors import CodeChangedError, JobProcessError
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.node_access import ask
 from restate_node.tasks.process_messages import Call, Ended, Order, Started, outcome_of, write
@@ -37,13 +38,15 @@ START_S_MAX: Final = 300
 LAST_MESSAGE_S_MAX: Final = 1.0
 """How long to wait for the last messages of a process that has ended."""
 
+_LOADED_AT_S: Final = time.time()
 _idle: Final[dict[int, list[_JobProcess]]] = {}
 """The processes that wait for a further job, by their worker's id: a fork must not use them."""
 
 
 def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: bool) -> str:
     """`function.call` in another process. Only a `def` step may call this. When it returns or
-    raises, the job no longer runs. Raises TimeoutError at the limit, and JobProcessError.
+    raises, the job no longer runs. Raises TimeoutError at the limit, JobProcessError, and
+    CodeChangedError.
     """
     order, idle = _order(function, attempt, reuses), _idle.setdefault(os.getpid(), [])
     while True:
@@ -58,10 +61,31 @@ def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: 
             idle.append(process)
             return talk.ended.outcome.unwrap()
         how = process.end()
-        if talk.ended is not None:
-            return talk.ended.outcome.unwrap()
-        if former is None or talk.started_s is not None:  # Otherwise it had ended while idle.
+        has_started = talk.started_s is not None
+        if former is not None and not has_started and talk.ended is None:
+            continue  # It had ended while idle.
+        if not has_started and (file := _changed_file()) is not None:
+            raise CodeChangedError(
+                f"a new process cannot start {function.task}, and {file} has changed: "
+                "restart the worker"
+            )
+        if talk.ended is None:
             raise JobProcessError(f"the process of the job has ended {how}")
+        return talk.ended.outcome.unwrap()
+
+
+def _changed_file() -> str | None:
+    """A file of a loaded module that was written or removed since this worker loaded its tasks."""
+    for module in list(sys.modules.values()):
+        file = vars(module).get("__file__") if type(module) is ModuleType else None
+        try:
+            if file and os.path.isabs(file) and os.stat(file).st_ctime > _LOADED_AT_S:
+                return file
+        except FileNotFoundError:
+            return file
+        except OSError:  # The module is in an archive.
+            continue
+    return None
 
 
 def _newest(idle: list[_JobProcess]) -> _JobProcess | None:
@@ -75,7 +99,8 @@ def _order(function: TaskFunction, attempt: JobAttempt, may_stay: bool) -> Order
     module = sys.modules[function.function.__module__]
     name, file = getattr(module.__spec__, "name", None), getattr(module, "__file__", None)
     has_django = "django.apps" in sys.modules and sys.modules["django.apps"].apps.ready
-    return Order(function.task, attempt, name, file, sys.argv, has_django, may_stay)
+    signature = function.signature.digest
+    return Order(function.task, signature, attempt, name, file, sys.argv, has_django, may_stay)
 
 
 class _JobProcess:

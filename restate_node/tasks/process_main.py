@@ -101,11 +101,14 @@ class _JobRunner:
             )
             if order.may_stay:
                 adopt_orphans()
+        function = FUNCTIONS[order.task]
+        if function.signature.digest != order.signature:
+            function.signature.check(order.attempt.arguments)
         write(self._stream, Started())
         self._job_pid = os.getpid()
         check_connections()
         with closing_connections():
-            return copy_context().run(FUNCTIONS[order.task].call, order.attempt)
+            return copy_context().run(function.call, order.attempt)
 
     def _is_clean(self) -> bool:
         has_threads = any(not (one.daemon or one in self._threads) for one in threading.enumerate())

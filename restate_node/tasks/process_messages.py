@@ -59,6 +59,8 @@ class Order:
     """An attempt to run, and how a new interpreter finds its function."""
 
     task: TaskName
+    signature: str
+    """The digest of the task's parameters in the worker. The files may have other code by now."""
     attempt: JobAttempt
     module: str | None
     file: str | None

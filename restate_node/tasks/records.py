@@ -95,3 +95,5 @@ class JobAttempt:
     expires_at_s: float | None = None
     follows_timeout: bool = False
     """The timeout of its step has ended the previous attempt."""
+    failed_starts: int = 0
+    """The earlier steps of this job whose process could not start it."""

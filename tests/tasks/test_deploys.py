@@ -8,6 +8,7 @@ from dataclasses import make_dataclass
 from datetime import timedelta
 from functools import wraps
 from itertools import pairwise
+from uuid import UUID
 
 import pydantic
 import pytest
@@ -364,6 +365,14 @@ async def test_a_model_decides_on_a_new_field(world, node, caplog, extra, seen):
     await deploy(world, worker, new, "v2")
     assert await job.aresult(3) == seen
     assert caplog.text.count("without the field 'b' of its argument order") == (extra == "ignore")
+
+
+@with_caller
+async def test_the_annotation_of_the_worker_decides(world, node):
+    """Goal: a caller may annotate differently for good, as with 0.8.0. How: a UUID for a text."""
+    (jobs, _), (_, task) = release(taking(str)), release(taking(UUID))
+    await world.connect(jobs)
+    assert await (await task.adelay(UUID(int=1))).aresult(3) == str(UUID(int=1))
 
 
 @with_caller

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import runpy
 import signal
 import subprocess
 import sys
@@ -262,6 +263,43 @@ async def test_the_record_of_a_start_refuses_no_new_job(directory: Path, tmp_pat
             job.result(timeout_s=60)
             node.admin("PATCH", f"/invocations/{job.id}/purge")
     assert len(whole_lines(file)) == 2
+
+
+IN_PLACE = """
+import restate_node
+jobs = restate_node.Tasks("Jobs")
+
+@jobs.task(time_limit_s=300, rerun_after_crash=False)
+def resize(width: int) -> list[int]:
+    return [width, restate_node.current_job().attempt]
+"""
+
+
+@pytest.mark.parametrize(
+    "meanwhile",
+    [
+        pytest.param("import not_installed_yet", id="import fails", marks=pytest.mark.medium),
+        pytest.param(IN_PLACE.replace("resize", "scale"), id="no task", marks=pytest.mark.slow),
+        pytest.param(IN_PLACE.replace("width", "size"), id="arguments", marks=pytest.mark.slow),
+    ],
+)
+async def test_files_change_below_a_worker(directory: Path, meanwhile: str) -> None:
+    """Goal: a job that its process cannot start waits. How: replace the module, then restart."""
+    (file := directory.parent / "pictures.py").write_text(IN_PLACE)
+    resize = runpy.run_path(str(file))["resize"]
+    command = "-m", "restate_node", "worker", "pictures:jobs", "--data-dir", directory
+    with restate_node.embedded(None, directory):
+        async with running(*command, cwd=directory.parent) as worker, asyncio.timeout(120):
+            assert await resize.delay(1).aresult() == [1, 1]
+            file.write_text(meanwhile)
+            job = resize.delay(2)
+            while b"pictures.py has changed" not in (line := await worker.stdout.readline()):
+                assert line
+            worker.terminate()
+            await worker.communicate()
+        file.write_text(IN_PLACE.replace("[width,", "[-width,"))
+        async with running(*command, cwd=directory.parent):
+            assert job.result(timeout_s=120) == [-2, 1]
 
 
 SCRIPT = """
