@@ -7,6 +7,7 @@
     records, options              a job and a task as values
     values, converters            arguments and results as JSON, by their annotations
     signature_digest              tells whether caller and worker have the same parameters
+    unset_fields                  keeps `exclude_unset` of Pydantic arguments working
     node_calls, node_access       what a caller asks of the node, and how it finds the node
     older_nodes                   the reader for nodes up to 0.8.0
     service, handler              the SDK's service with its limits and schedules, and each handler

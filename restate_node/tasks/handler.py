@@ -40,6 +40,7 @@ from restate_node.types.execution.jobs import (
     SIGNATURE_HEADER,
     TASK_KEY,
     TIMED_OUT_HEADER,
+    UNSET_HEADER,
 )
 from restate_node.types.workers.link import CHECK_HEADER
 
@@ -102,6 +103,8 @@ class TaskHandler:
             may_wait = CHECK_HEADER not in request.attempt_headers and not _has_expired(attempt)
             if may_wait and (reason := await self._why_declined(attempt)) is not None:
                 warn_once(f"a job waits for a worker with other code: {reason}")
+                if attempt.failed_starts:  # A node moves the job to new code only within a step.
+                    _ = ctx.run_typed(self._task.handler, step, self._step_options, attempt)
                 raise RetryableError(NO_WORKER + reason)
             result = await ctx.run_typed(self._task.handler, step, self._step_options, attempt)
             if result != _NOT_STARTED:
@@ -124,6 +127,7 @@ class TaskHandler:
                 body.decode(errors="replace"),
                 int(positions) if positions else None,
                 request.headers.get(SIGNATURE_HEADER),
+                request.headers.get(UNSET_HEADER),
             ),
             float(expiry) if expiry else None,
             TIMED_OUT_HEADER in request.attempt_headers,

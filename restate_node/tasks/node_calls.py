@@ -30,6 +30,7 @@ from restate_node.types.execution.jobs import (
     POSITIONS_HEADER,
     SIGNATURE_HEADER,
     STATUS_PARAMETER,
+    UNSET_HEADER,
     JobStatus,
 )
 
@@ -48,6 +49,8 @@ async def send(job: JobRequest, node: EmbeddedNode) -> str:
         headers[POSITIONS_HEADER] = str(job.arguments.positions)
     if job.arguments.signature is not None:
         headers[SIGNATURE_HEADER] = job.arguments.signature
+    if job.arguments.unset is not None:
+        headers[UNSET_HEADER] = job.arguments.unset
     delay_s = job.after_s if job.at_s is None else max(0, job.at_s - now_s())
     if job.expires_s is not None:
         headers[EXPIRY_HEADER] = repr(now_s() + delay_s + job.expires_s)

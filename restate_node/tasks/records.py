@@ -29,6 +29,8 @@ class EncodedArguments(NamedTuple):
     """How many the caller has given by position. None if no caller has checked them."""
     signature: str | None = None
     """The digest of the parameters against which the caller has checked them."""
+    unset: str | None = None
+    """See `unset_fields`."""
 
 
 class Retention(NamedTuple):

@@ -30,6 +30,7 @@ from restate_node.tasks.converters import (
 from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.records import EncodedArguments, Json
 from restate_node.tasks.signature_digest import signature_digest
+from restate_node.tasks.unset_fields import encode_unset, restore_unset
 
 ARGUMENTS_BYTES_MAX: Final = 16 * 1024 * 1024
 """For all arguments of a job. It is half of what a node accepts by default."""
@@ -89,7 +90,8 @@ class Signature:
         they are too large.
         """
         try:
-            named = self._by_name(args, kwargs)
+            given = self._by_name(args, kwargs)
+            named = self._converted(given, self._encoders)
         except TypeError as error:
             may_fit = isinstance(error, _OtherParametersError) or self._fits_shifted(args, kwargs)
             if not (may_fit and self._fits_decorator(args, kwargs)):
@@ -98,13 +100,14 @@ class Signature:
             others = sorted(kwargs.keys() - self._parameters.keys())
             named = self._converted(kwargs, self._encoders)
             named |= {_POSITIONAL: pairs, _OTHER_KEYWORDS: others}
+            given = {**kwargs, _POSITIONAL: args}
         if len(text := json.dumps(named)) > ARGUMENTS_BYTES_MAX:
             largest = max(named, key=lambda name: len(json.dumps(named[name])))
             raise ValueError(
                 f"{self._name}(): the argument {largest} is too large, since all may have "
                 f"{ARGUMENTS_BYTES_MAX >> 20} MiB: store it elsewhere, and pass its id"
             )
-        return EncodedArguments(text, len(args), self.digest)
+        return EncodedArguments(text, len(args), self.digest, encode_unset(given, self._name))
 
     def decode(self, arguments: EncodedArguments) -> tuple[list[object], dict[str, object]]:
         """The positional and the keyword arguments. Raises TypeError if they do not fit."""
@@ -116,8 +119,12 @@ class Signature:
             del given[_POSITIONAL]
             others = cast("list[str]", given.pop(_OTHER_KEYWORDS, []))
             self._check_shape(0, tuple(name for name in given if name not in others), True)
-            return list(map(self._decoded_position, pairs)), self._converted(given, self._decoders)
+            args = list(map(self._decoded_position, pairs))
+            kwargs = self._converted(given, self._decoders)
+            restore_unset({**kwargs, _POSITIONAL: args}, arguments.unset)
+            return args, kwargs
         kwargs = self._converted(given, self._decoders)
+        restore_unset(kwargs, arguments.unset)
         args = self._take_positional(kwargs, arguments.positions)
         # A schedule passes no arguments, also where a decorator adds them.
         may_lack = self._is_decorated and arguments.positions is None
@@ -159,7 +166,7 @@ class Signature:
         rest: dict[str, object] = given.pop(self._named_rest, {})
         if twice := rest.keys() & (self._parameters.keys() - {self._named_rest} | {_POSITIONAL}):
             raise TypeError(f"{self._name}(): a keyword has the name of {twice.pop()!r}: rename it")
-        return self._converted(given | rest, self._encoders)
+        return given | rest
 
     def _take_positional(self, named: dict[str, object], count: int | None) -> list[object]:
         """Remove the positional arguments from `named`, and return them. A decorator can tell
@@ -188,7 +195,7 @@ class Signature:
     def _fits_shifted(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
         """Whether the call fits if a decorator fills a first parameter that has no annotation."""
         with suppress(TypeError):
-            self._by_name([None, *args], kwargs)
+            self._converted(self._by_name([None, *args], kwargs), self._encoders)
             return self._hints[next(iter(self._parameters))] is object
         return False
 

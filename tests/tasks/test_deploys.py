@@ -22,6 +22,7 @@ from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
+from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.values import Signature
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
@@ -373,6 +374,39 @@ async def test_the_annotation_of_the_worker_decides(world, node):
     (jobs, _), (_, task) = release(taking(str)), release(taking(UUID))
     await world.connect(jobs)
     assert await (await task.adelay(UUID(int=1))).aresult(3) == str(UUID(int=1))
+
+
+@pytest.mark.parametrize("limits", [{}, {"concurrency": 1}])
+@with_caller
+async def test_a_job_that_could_not_start_moves_to_new_code(world, node, limits):
+    """Goal: the node does not pause it. How: its step ends as when the files have changed."""
+
+    def resize_old() -> str:
+        raise CodeChangedError("restart the worker")
+
+    def resize_new() -> str:
+        return "done"
+
+    (old, task), (new, _) = (release(one, limits=limits) for one in (resize_old, resize_new))
+    worker = await world.connect(old)
+    job = await task.adelay()
+    await asyncio.sleep(3)
+    await deploy(world, worker, new, "v2")
+    assert await job.aresult(120) == "done"
+
+
+@with_caller
+async def test_a_partial_update(world, node):
+    """Goal: a job overwrites no unset field. How: the idiom of PATCH."""
+    changes = pydantic.create_model("Changes", name=(str, ""), mail=(str, ""))
+
+    async def update(given) -> dict:
+        return given.model_dump(exclude_unset=True)
+
+    update.__annotations__["given"] = changes
+    jobs, task = release(update)
+    await world.connect(jobs)
+    assert await (await task.adelay(changes(name=""))).aresult(3) == {"name": ""}
 
 
 @with_caller
