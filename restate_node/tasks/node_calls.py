@@ -49,11 +49,11 @@ async def send(job: JobRequest, node: EmbeddedNode) -> str:
         headers[POSITIONS_HEADER] = str(job.arguments.positions)
     if job.arguments.signature is not None:
         headers[SIGNATURE_HEADER] = job.arguments.signature
-    if job.arguments.unset is not None:
-        headers[UNSET_HEADER] = job.arguments.unset
     delay_s = job.after_s if job.at_s is None else max(0, job.at_s - now_s())
     if job.expires_s is not None:
         headers[EXPIRY_HEADER] = repr(now_s() + delay_s + job.expires_s)
+    if job.arguments.unset is not None:  # It may be large, and a node reads only the first headers.
+        headers[UNSET_HEADER] = job.arguments.unset
     post = partial(
         node.client.generic_send,
         *job.task,

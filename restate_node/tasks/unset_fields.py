@@ -12,7 +12,9 @@ import json
 import sys
 import zlib
 from base64 import b64decode, b64encode
+from collections import deque
 from collections.abc import Iterable, Mapping
+from enum import Enum
 from typing import TYPE_CHECKING, Final, cast
 
 from restate_node.tasks.job_log import warn_once
@@ -20,18 +22,17 @@ from restate_node.tasks.job_log import warn_once
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-HEADER_BYTES_MAX: Final = 8 * 1024
-"""A node reads only a job's first 16 KiB of headers. This is enough for thousands of models."""
+HEADER_BYTES_MAX: Final = 240 * 1024
+"""A node keeps 256 KiB of a record free for headers. A model takes a few bytes."""
+TEXT_BYTES_MAX: Final = 32 * 1024 * 1024
+"""For the decompressed header, which is smaller than the arguments that it describes."""
 _ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
 
 
 def encode_unset(arguments: Mapping[str, object], task: str) -> str | None:
     """The header for these arguments. None if all fields are set, or if it would be too large."""
-    unset = {
-        path: [sorted(type(one).model_fields.keys() - one.model_fields_set) for one in models]
-        for path, models in _models_by_path(arguments).items()
-    }
-    if not any(map(any, unset.values())):
+    unset = {path: _masks(models) for path, models in _models_by_path(arguments).items()}
+    if not any(names for names, _ in unset.values()):
         return None
     if len(header := b64encode(zlib.compress(json.dumps(unset).encode()))) > HEADER_BYTES_MAX:
         warn_once(f"{task}() gets too many models for exclude_unset: all fields count as set")
@@ -44,12 +45,22 @@ def restore_unset(arguments: Mapping[str, object], header: str | None) -> None:
     if header is None:
         return
     try:
-        unset = json.loads(zlib.decompress(b64decode(header[:HEADER_BYTES_MAX])))
+        unset = json.loads(zlib.decompressobj().decompress(b64decode(header), TEXT_BYTES_MAX))
         for path, models in _models_by_path(arguments).items():
-            for model, names in zip(models, unset.get(path, ()), strict=False):
-                model.model_fields_set.difference_update(names)
+            names, masks = unset.get(path, ((), ()))
+            for model, mask in zip(models, masks, strict=False):
+                model.model_fields_set.difference_update(
+                    name for bit, name in enumerate(names) if mask >> bit & 1
+                )
     except (ValueError, AttributeError, zlib.error):
         raise TypeError("the header with the unset fields of the job cannot be read") from None
+
+
+def _masks(models: Iterable[BaseModel]) -> tuple[list[str], list[int]]:
+    """The names of all unset fields, and for each model a bit mask over these names."""
+    unset = [type(one).model_fields.keys() - one.model_fields_set for one in models]
+    bits = {name: 1 << bit for bit, name in enumerate(sorted(set[str]().union(*unset)))}
+    return list(bits), [sum(bits[name] for name in names) for names in unset]
 
 
 def _models_by_path(arguments: Mapping[str, object]) -> dict[str, list[BaseModel]]:
@@ -62,21 +73,28 @@ def _models_by_path(arguments: Mapping[str, object]) -> dict[str, list[BaseModel
         for value in values:
             if type(value) in _ATOMS:
                 continue
-            if isinstance(value, list | tuple):
+            if isinstance(value, list | tuple | deque):
                 visit(path, cast("Iterable[object]", value))
             elif isinstance(value, Mapping):
-                visit(path, cast("Mapping[object, object]", value).values())
+                # Validation may reorder the keys of a `TypedDict`.
+                entries = cast("Mapping[object, object]", value)
+                keys = [key for key, one in entries.items() if type(one) not in _ATOMS]
+                visit(path, [entries[key] for key in sorted(keys, key=_key_text)])
             elif dataclasses.is_dataclass(value):
-                visit_fields(path, value, (at.name for at in dataclasses.fields(value) if at.init))
+                for name in (field.name for field in dataclasses.fields(value) if field.init):
+                    visit(f"{path}.{name}", [getattr(value, name, None)])
             elif hasattr(type(value), "model_fields_set"):
                 found.setdefault(path, []).append(model := cast("BaseModel", value))
-                visit_fields(path, model, type(model).model_fields)
-
-    def visit_fields(path: str, record: object, names: Iterable[str]) -> None:
-        for name in names:
-            visit(f"{path}.{name}", [getattr(record, name, None)])
+                for name in type(model).model_fields:  # `getattr` warns of a deprecated field.
+                    visit(f"{path}.{name}", [vars(model).get(name)])
+                visit(f"{path}.*", [model.model_extra])
 
     if "pydantic" in sys.modules:
         for name, argument in arguments.items():
             visit(name, [argument])
     return found
+
+
+def _key_text(key: object) -> str:
+    """The same text for the member of an enum and for its value, as which it may arrive."""
+    return str(key.value if isinstance(key, Enum) else key)

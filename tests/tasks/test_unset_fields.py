@@ -1,11 +1,13 @@
 """`exclude_unset` means in a job what it means in a direct call."""
 
 import json
+from collections import deque
 from dataclasses import dataclass
 from functools import wraps
 
 import pytest
 from pydantic import BaseModel, Field, TypeAdapter
+from typing_extensions import TypedDict
 
 from restate_node.tasks import unset_fields
 from restate_node.tasks.values import Signature
@@ -19,6 +21,17 @@ class Changes(BaseModel, frozen=True):
 @dataclass
 class Batch:
     changes: list[Changes]
+
+
+class Pair(TypedDict):
+    first: Changes
+    second: Changes
+
+
+class Unusual(BaseModel):
+    pair: Pair | None = None
+    queue: deque[Changes] = deque()
+    former: int = Field(0, deprecated=True)
 
 
 NOTHING, CLEARED, NESTED = Changes(), Changes(Name=None), Changes(inner=Changes(Name="a"))
@@ -40,6 +53,8 @@ def signature(hint: object, *, has_session: bool = False) -> Signature:
         (list[Changes | None], [CLEARED, None, NESTED, NOTHING]),
         (dict[int, Changes], {2: NOTHING, 1: CLEARED}),
         (Batch, Batch([NOTHING, CLEARED] * 500)),
+        (Unusual, Unusual(queue=[NOTHING])),
+        (Unusual, Unusual.model_construct(pair={"second": NOTHING, "first": CLEARED})),
     ],
 )
 def test_unset_fields_stay_unset(hint: object, value: object, has_session: bool) -> None:
