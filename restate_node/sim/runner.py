@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
@@ -41,7 +40,6 @@ def run_to_end(
     options: LoopOptions | None = None,
 ) -> Run:
     """Returns the run, from which the caller reads its findings."""
-    gc.collect()  # The previous world has reference cycles: hundreds would pile up.
     runs: list[Run] = []
     logs = NodeLogs()
 

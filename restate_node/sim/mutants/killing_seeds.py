@@ -36,6 +36,7 @@ FIRST_SEEDS: Final = {
     "pause-sends-no-event": 4,
     "queued-run-forgotten": 9,
     "reference-without-value": 57,
+    "release-out-of-order": 2,
     "restart-loses-promises": 4,
     "restart-loses-state": 4,
     "rot-unnoticed": 72,
