@@ -148,7 +148,7 @@ def test_idle_workers() -> None:
     assert "| 3 links |" in done.stdout and "| 3 tunnels |" in done.stdout
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_running_node_beside_another_server(tmp_path: Path) -> None:
     """Goal: the benchmark runs as its page shows. How: one short round with all its options."""
@@ -167,7 +167,7 @@ def test_a_running_node_beside_another_server(tmp_path: Path) -> None:
     assert "Calls per second" in plot.read_text()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
     """Goal: the figures are of real work. How: one call of each, and the journals of a node."""

@@ -19,7 +19,7 @@ def check_bounds(figures: Figures) -> None:
         assert loss.led_after_s <= loss.whole_after_s < 40
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_small_cluster_and_its_table() -> None:
     """Goal: each phase ends, within the bounds, and each row has its figure."""
     figures = run(nodes=5, partitions=10)

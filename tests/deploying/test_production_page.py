@@ -23,7 +23,7 @@ def block(language: str) -> str:
     return re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)[0]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_configuration_for_production(tmp_path: Path) -> None:
     """Goal: the manual's advice gives a healthy cluster in three zones, with a backup. How: its

@@ -125,6 +125,7 @@ async def test_sessions_that_need_no_thread_all_begin(directory, monkeypatch):
         answer.set()
 
 
+@pytest.mark.slow
 @medium
 async def test_a_burst_spreads_over_workers_that_join_later(directory, gate):
     """Goal: and no handler starts twice. How: three times the threads, and two further blocks."""

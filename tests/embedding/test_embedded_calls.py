@@ -80,7 +80,7 @@ async def test_open_calls_outlast_the_node(directory: Path, number: int) -> None
             await client.workflow_call(handlers.run, "w", "item")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_leaving_uses_no_retries(directory: Path) -> None:
     """Goal: neither an orderly end nor an absence is a failed attempt. How: a handler with one
     attempt is in a step while its process leaves, and goes on in the next block.

@@ -98,6 +98,7 @@ async def test_misfits_are_paused_until_the_change_is_undone(
     assert "Traceback" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_check_that_its_process_leaves_is_repeated(
     directory: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -95,6 +95,7 @@ async def test_what_handlers_do_to_their_process(directory: Path) -> None:
         assert await node.client.service_call(fork, None) == [-signal.SIGTERM] * 5
 
 
+@pytest.mark.slow
 async def test_a_cancelled_block_waits_for_its_thread(directory: Path) -> None:
     """Goal: after Ctrl-C, too, the result is stored. How: cancel the task of a block without
     time to stop, during a plain step.
@@ -118,6 +119,7 @@ async def test_a_cancelled_block_waits_for_its_thread(directory: Path) -> None:
     assert len(threads) == 1
 
 
+@pytest.mark.slow
 async def test_steps_that_exit_or_outlast_their_block(directory: Path) -> None:
     """Goal: `sys.exit` fails one attempt, and a running thread keeps its attempt. How: exit in
     three ways; then leave a block without time to stop, during a plain and an async step.

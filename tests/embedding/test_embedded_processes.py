@@ -79,7 +79,7 @@ async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFi
         assert "restate_ingress_requests_total" in await caller.metrics()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_script_takes_no_service_away(directory: Path) -> None:
     """Goal: each process serves what it has. How: a second block with one of five services,
     which also makes a schedule from the function of a handler.

@@ -102,7 +102,7 @@ def test_other_hosts_and_bad_disks(tmp_path: Path) -> None:
     assert "the disk of this node is full" in done.stderr
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
     """Goal: the others go on. How: calls beside a process whose loop is blocked. All but one are
     answered, and the last one after that process was killed.

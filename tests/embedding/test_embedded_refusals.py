@@ -80,7 +80,7 @@ async def test_the_node_says_why_it_cannot_start(directory: Path) -> None:
     assert code == 1 and "open it with --node-name embedded" in printed
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 async def test_a_node_in_use_refuses_strangers(
     directory: Path, monkeypatch: pytest.MonkeyPatch
@@ -123,7 +123,7 @@ async def fetched(port: int, path: str) -> Any:
     return await asyncio.to_thread(fetch)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 async def test_values_that_json_lacks(directory: Path) -> None:
     """Goal: a zone may be an object, and other such values get one clear error. How: tables."""

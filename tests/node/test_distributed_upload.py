@@ -179,7 +179,7 @@ async def test_leaders_with_other_destinations(cluster: Cluster) -> None:
     assert cluster.case.has_logged("is not the destination") and not empty.objects
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_slow_leaders(cluster: Cluster) -> None:
     """Goal: the part of one counts, one that hangs is given up, and the next round waits for
@@ -209,7 +209,7 @@ async def test_a_leader_dies_during_its_upload(cluster: Cluster) -> None:
     assert cluster.took_s < distributed_upload.SHARE_S_MAX and cluster.case.has_logged(TAKES_OVER)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
     """Goal: they change no named file. How: the puts of a leader arrive after the round."""

@@ -39,7 +39,7 @@ async def serves_within(cluster: testing.Cluster, seconds: int) -> None:
     ("syncs_s", "last_leads"),
     [
         ((1, 1, 1), False),
-        ((3, 3, 3), True),
+        pytest.param((3, 3, 3), True, marks=pytest.mark.slow),
         ((0, 3, 0), True),
         pytest.param((3, 3, 3), False, marks=pytest.mark.slow),
         pytest.param((8, 8, 8), True, marks=pytest.mark.slow),
@@ -74,7 +74,9 @@ def test_a_start_on_a_slow_disk() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("lost", ["n1", "n2", "n3"])
+@pytest.mark.parametrize(
+    "lost", ["n1", *(pytest.param(host, marks=pytest.mark.slow) for host in ("n2", "n3"))]
+)
 def test_a_failover_between_busy_nodes(lost: str) -> None:
     """Goal: timeouts grow until answers fit into them. How: each answer takes 1.4 s."""
 

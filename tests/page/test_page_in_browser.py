@@ -304,6 +304,7 @@ def test_input_is_checked_against_its_schema(page: Page, node: NodeProcess) -> N
         assert page.evaluate(check, [value, schema]) == expected
 
 
+@pytest.mark.slow
 def test_the_page_outlives_its_node(page: Page, tmp_path: Path) -> None:
     """Goal: the page says that its node is dead, and shows the same view at the other node."""
     with cluster(tmp_path, 2) as [first, second]:

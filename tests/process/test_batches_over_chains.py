@@ -219,6 +219,7 @@ def test_a_workflow_continues_with_open_waits(invocations: Invocations, node: No
     assert done.count("packed") == 1
 
 
+@pytest.mark.slow
 def test_the_caller_of_a_failed_workflow(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: the plan does not count on the caller to run it again, and its remedy works."""
     declined.add("dee")

@@ -136,6 +136,7 @@ def test_records_are_read(ctl: Ctl, node: NodeProcess) -> None:
     assert [(one["lsn"], one.get("last_lsn")) for one in records] == [(2, 3), (4, None), (5, None)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("end", "code"), [("ctrl-c", 130), ("closed pipe", 0)])
 def test_following_ends_quietly(node: NodeProcess, end: str, code: int) -> None:
     """Goal: a new record appears; the command ends without a word, also while the log is idle."""

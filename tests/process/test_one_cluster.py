@@ -28,6 +28,7 @@ def start_all(nodes: Sequence[NodeProcess]) -> None:
         node.wait_ready()
 
 
+@pytest.mark.slow
 def test_three_equal_nodes_are_one_cluster(tmp_path: Path) -> None:
     """Goal: no node needs to be special. How: each has `auto-provision` and its own address first,
     and all start at once.

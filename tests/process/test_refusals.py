@@ -28,6 +28,7 @@ def refused(node: NodeProcess) -> str:
     return run(["restate-node", "--config", str(node.config)], node.directory).refused()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "words"),
     [
@@ -211,6 +212,7 @@ def test_a_directory_of_restates_own_server(tmp_path: Path, name: str) -> None:
     assert contents(node.data) == before
 
 
+@pytest.mark.slow
 def test_our_data_opens_after_restates_server_has_replaced_the_marker(tmp_path: Path) -> None:
     """Goal: one start of the wrong image does not lock an operator out. How: write the marker as
     that server does before it stops."""

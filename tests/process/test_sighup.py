@@ -72,7 +72,7 @@ def serves(node: NodeProcess) -> bool:
     return http(f"{node.ingress}/restate/health")[0] == 200
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_start_on_a_terminal_ends_with_a_summary(node: NodeProcess) -> None:
     """Goal: a newcomer sees where to go on. How: read the terminal, and follow what it says."""
     with open(start_in_terminal(node, "SIG_DFL", logs_there=True)) as terminal:

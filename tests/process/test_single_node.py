@@ -224,7 +224,7 @@ def test_unknown_ids_are_an_error(node: NodeProcess, command: str, reason: str) 
     assert reason in outcome.err
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_wrong_ports_are_an_error(node: NodeProcess) -> None:
     """Goal: the error for a wrong address names it. How: a closed port, the admin port."""
     closed = run(["restatectl", "--address", f"http://{HOST}:{free_ports(1)[0]}", "status"])
@@ -270,7 +270,7 @@ def generation(node: NodeProcess) -> int:
     return int(node.ctl_json("nodes", "list")["nodes"][0]["generation"])
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_direct_io_can_be_switched_off(node: NodeProcess, tmp_path) -> None:
     """Goal: the option reaches the log store. How: compare with a node that does not set it."""
     switch = "log-server.rocksdb-disable-direct-io-for-flush-and-compactions = true"

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.process, pytest.mark.medium]
 @pytest.mark.parametrize(
     ("earlier", "order", "back"),
     [
-        pytest.param("0.1.0", (0, 1, 2), False, id="0.1.0-founder-first"),
+        pytest.param("0.1.0", (0, 1, 2), False, id="0.1.0-founder-first", marks=pytest.mark.slow),
         pytest.param("0.8.0", (2, 1, 0), False, id="0.8.0-founder-last"),
         pytest.param("0.7.0", (2, 1, 0), False, id="0.7.0-founder-last", marks=pytest.mark.slow),
         pytest.param("0.6.0", (2, 1, 0), False, id="0.6.0-founder-last", marks=pytest.mark.slow),

@@ -14,7 +14,7 @@ from tests.tidy.sources import ROOT
 PAGE = section((ROOT / "docs" / "invocations.md").read_text("utf-8"), "Failures")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_commands(tmp_path: Path) -> None:
     """Goal: what readers paste works. How: paste all blocks."""

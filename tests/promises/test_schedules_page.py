@@ -80,7 +80,7 @@ def test_the_routes(started: Started) -> None:
         assert text in printed
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_test(tmp_path: Path) -> None:
     """Goal: the test that the page shows passes. How: run it in an empty directory."""
     ((name, text),) = FILE.findall(PAGE)

@@ -9,7 +9,7 @@ from restate_node.sim.diagnosis.__main__ import main
 from restate_node.sim.diagnosis.causes import CAUSES
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_blind_judge_is_noticed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -89,7 +89,7 @@ def first_failure(name: str) -> Report:
     raise AssertionError(f"{name} was not found within {SEEDS_MAX} seeds")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_planted_bug_is_found_and_reported() -> None:
     """Goal: the simulator has teeth, and its report helps. How: seeds until one fails."""
     name = "skip-epoch-check"

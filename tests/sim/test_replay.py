@@ -29,7 +29,7 @@ def trace_in_a_new_process(hash_seed: str) -> str:
     return done.stdout
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_same_seed_same_trace_in_two_processes() -> None:
     """Goal: a failure can be replayed. How: two processes with different hash seeds."""
     first, second = (trace_in_a_new_process(seed) for seed in ("1", "4242"))

@@ -23,7 +23,7 @@ def test_short_troubles(seed: int) -> None:
     assert report.acknowledged > 100 and report.patched > 5 and report.swapped > 2
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_sunny_day() -> None:
     """Goal: without faults nothing may complain, not even in passing. How: no faults."""
     report = run_seed(RunOptions(1, budget=FaultBudget(3.0, 0, 0, down_seconds_max=1.0)))

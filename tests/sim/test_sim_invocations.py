@@ -36,7 +36,7 @@ def world(load: WorkloadSpec) -> WorldOptions:
     return WorldOptions(scenario=Scenario(load=load))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_all_kinds_of_invocations_end_on_a_calm_day() -> None:
     """Goal: without faults all is answered, and nothing complains. How: all kinds at once."""
     report = run_seed(
@@ -57,7 +57,7 @@ def test_invocations_survive_troubles(seed: int) -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("versions", [(5, 6), (6, 5), (7, 7)])
+@pytest.mark.parametrize("versions", [(5, 6), pytest.param((6, 5), marks=pytest.mark.slow), (7, 7)])
 def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) -> None:
     """Goal: each version, negotiated by deployment, with lazy state. How: a short calm run."""
     kinds = (CallKind.PROGRAM, CallKind.COUNTER, CallKind.WORKFLOW)
@@ -68,7 +68,7 @@ def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) ->
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("is_lazy", [False, True])
+@pytest.mark.parametrize("is_lazy", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_large_values_survive_troubles(is_lazy: bool) -> None:
     """Goal: all invariants hold when values travel in pieces. How: nearly all count as large."""
     load = WorkloadSpec(
@@ -149,7 +149,9 @@ def test_single_results_are_named_by_what_makes_them_single() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("mutant", [None, "schedule-resumes-at-last-run"])
+@pytest.mark.parametrize(
+    "mutant", [None, pytest.param("schedule-resumes-at-last-run", marks=pytest.mark.slow)]
+)
 def test_schedules_survive_troubles(mutant: str | None) -> None:
     """Goal: each moment runs once, and the checker sees the runs. How: also with a bug."""
     scenario = Scenario(

@@ -46,7 +46,7 @@ WHOLE_HOST = NetworkFault(
 @pytest.mark.parametrize(
     ("fault", "unhealthy"),
     [
-        pytest.param(CANNOT_CALL, ["n2"], id="cannot call", marks=medium),
+        pytest.param(CANNOT_CALL, ["n2"], id="cannot call", marks=slow),
         pytest.param(PORT_CLOSED, ["n1"], id="port closed", marks=medium),
         pytest.param(LARGE_LOST, ["n3"], id="large packets lost", marks=medium),
         pytest.param(STATEFUL, ["n3"], id="only new connections blocked", marks=medium),

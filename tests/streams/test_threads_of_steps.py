@@ -101,7 +101,7 @@ def test_a_thread_without_its_step_opens_no_block(node: Any) -> None:
     assert DETACHED in end.data["error"]["message"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_reader_learns_that_the_node_is_closed(tmp_path: Path) -> None:
     """Goal: it gets the error of all other calls. How: leave the block while a thread reads."""
     with ThreadPoolExecutor() as pool:

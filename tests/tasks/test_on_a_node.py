@@ -72,7 +72,7 @@ async def test_each_form_of_caller(directory: Path) -> None:
         sample.double.delay(1)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_job_uses_the_node_that_runs_it(directory: Path, tmp_path: Path) -> None:
     """Goal: no job goes to a guessed node. How: open a second one while a job waits."""
     try:
@@ -253,7 +253,7 @@ class Marked(JournalValueCodec):
         return buf[1:]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_the_record_of_a_start_refuses_no_new_job(directory: Path, tmp_path: Path) -> None:
     """Goal: only an interrupted job fails. How: use a codec, and a key again after a purge."""
     file, app = tmp_path / "runs", restate.app([sample.jobs.service], journal_value_codec=Marked())

@@ -571,7 +571,7 @@ def test_each_code_has_a_row() -> None:
     assert named == {code.text for code in FindingCode}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_two_faults_never_cancel_each_other() -> None:
     """Goal: a rule that leaves a symptom to another never makes a cluster healthy. How: all
     pairs of rows; if one is unhealthy and its facts are still there, so is the pair.
