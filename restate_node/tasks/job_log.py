@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 import restate
@@ -22,8 +22,9 @@ logger = logging.getLogger("restate_node.jobs")
 
 REASON_CHARACTERS_MAX: Final = 300
 WARNINGS_REMEMBERED_MAX: Final = 1024
-BURST_GAP_S: Final = 0.01
-BATCH_S: Final = 0.1
+BURST_GAP_S: Final = 0.1
+BATCH_S: Final = 0.25
+_FORMAT: Final = "%s %s %s (attempt %d, %.3f s)%s"
 
 
 class _Line(NamedTuple):
@@ -61,9 +62,11 @@ class _Lines:
 
     def _flush(self) -> None:
         self._has_timer = False
+        # `logger.info` would search the stack for each line.
+        record = partial(logger.makeRecord, logger.name, logging.INFO, __file__, 0, _FORMAT)
         with suppress(IndexError):
             while True:
-                logger.info("%s %s %s (attempt %d, %.3f s)%s", *self._waiting.popleft())
+                logger.handle(record(tuple(self._waiting.popleft()), None))
 
 
 _lines: Final = _Lines()
