@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import subprocess
 import sys
 import threading
+import weakref
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -62,6 +64,25 @@ async def test_a_cancellation_waits_for_the_thread(directory, gate, offload):
         await until(lambda: events)
         await node.cancel(sent.invocation_id)
         assert await node.client.object_call(show, "7", None) == ["asking", "booked", "released"]
+
+
+@pytest.mark.medium
+async def test_a_step_leaves_no_reference_cycle(directory):
+    """Goal: a worker spends no time on collecting its calls. How: the collector is off."""
+    service, contexts = restate.Service("Short"), weakref.WeakSet()
+
+    @service.handler()
+    async def run(ctx):
+        contexts.add(ctx)
+        return await ctx.run_typed("count", lambda: len(contexts))
+
+    async with restate_node.embedded(restate.app([service]), directory, version="1") as node:
+        gc.disable()
+        try:
+            alive = [await node.client.service_call(run, None) for _ in range(50)]
+        finally:
+            gc.enable()
+    assert alive[-1] < 25
 
 
 @pytest.mark.slow

@@ -88,6 +88,7 @@ class StepTask:
             raise
         except BaseException as error:
             self.error = None if self._is_cancelled else error
+        CURRENT_STEP.set(None)  # The task's context would form a reference cycle with this step.
 
     def _task_ended(self, _: object) -> None:
         if self.is_running and not (self.jobs and (self._is_cancelled or self._task.cancelled())):

@@ -64,7 +64,9 @@ class Job:
     def follow(self, thread: Future[Any]) -> None:
         self.thread = thread
         unfinished.add(thread)
-        thread.add_done_callback(self._thread_ended)
+        # A future keeps its callbacks, so the bound method would form a reference cycle.
+        once = [self._thread_ended]
+        thread.add_done_callback(lambda ended: once.pop()(ended))
 
     def withdraw(self, _: object = None) -> None:
         if self.thread is None:
