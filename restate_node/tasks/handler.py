@@ -10,7 +10,6 @@ and a further step runs it later.
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -112,7 +111,7 @@ class TaskHandler:
             attempt = replace(attempt, failed_starts=attempt.failed_starts + 1)
 
     async def _why_declined(self, attempt: JobAttempt) -> str | None:
-        if time.monotonic() < self._paused_until_s:
+        if self._pause_reason and now_s() < self._paused_until_s:
             return self._pause_reason
         return await self._function.why_unfit(attempt)
 
@@ -138,7 +137,7 @@ class TaskHandler:
             return self._call(attempt)
         except CodeChangedError as error:
             self._pause_reason = str(error)
-            self._paused_until_s = time.monotonic() + CODE_CHANGED_PAUSE_S
+            self._paused_until_s = now_s() + CODE_CHANGED_PAUSE_S
             return _NOT_STARTED
 
     def _call(self, attempt: JobAttempt) -> bytes:
