@@ -74,6 +74,8 @@ logger = structlog.get_logger(__name__)
 ANNOUNCEMENT_DELAY_S: Final = 0.005
 ASK_TIMEOUT_S: Final = 1.0
 CLOCKS_TIMEOUT_S: Final = 3.0
+SLOW_CLOCKS_TIMEOUT_S: Final = 7.0
+"""How much longer a starting node waits for the clocks of peers that it knows to be alive."""
 
 
 class Membership:
@@ -139,9 +141,17 @@ class Membership:
         others = set[PlainNodeId]()
         if nodes is not None:
             others = {node.id for node in nodes.all_nodes()} - shared_clocks(nodes, self._me.id)
+        others.discard(self._me.id)
+        await self._wait_for_clocks(others, CLOCKS_TIMEOUT_S)
+        # A slow peer may be known only through a third node's gossip, which lacks the peer's time.
+        alive = {node for node in others if self.state_of(node) is NodeLiveness.ALIVE}
+        if not self._clocks.is_settled(alive):
+            await self._wait_for_clocks(alive, SLOW_CLOCKS_TIMEOUT_S)
+
+    async def _wait_for_clocks(self, peers: set[PlainNodeId], timeout_s: float) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(CLOCKS_TIMEOUT_S):
-                while not self._clocks.is_settled(others - {self._me.id}):
+            async with asyncio.timeout(timeout_s):
+                while not self._clocks.is_settled(peers):
                     self._heard.clear()
                     await self._heard.wait()
 

@@ -226,3 +226,39 @@ def test_wrong_clock_is_reported_once(capsys: pytest.CaptureFixture[str]) -> Non
         assert (printed + capsys.readouterr().out).count("wall clocks differ") == 4
 
     run(2, story)
+
+
+@pytest.mark.parametrize(
+    ("ahead_ms", "is_alive", "silent_s", "waits_s", "is_right"),
+    [
+        (0, True, 60, 0, True),
+        (60_000, True, 5, 5, True),
+        (60_000, True, 60, 10, False),
+        (60_000, False, 60, 3, False),
+    ],
+)
+def test_a_start_waits_for_the_deciding_clock(
+    ahead_ms, is_alive, silent_s, waits_s, is_right, monkeypatch
+) -> None:
+    """Goal: a slow peer still corrects a wrong clock, and no peer blocks a start (cluster seed 30).
+
+    How: the starting N3 knows of N2 only through N1, since it gets no gossip of N2 for a while.
+    """
+
+    async def story(cluster: World) -> None:
+        await cluster.all_see(2, NodeLiveness.ALIVE)
+        if not is_alive:
+            await cluster.kill(2)
+        third, began = cluster.start(3, clock_ahead_ms=ahead_ms), cluster.loop.time()
+        receive = third._receive
+
+        def receive_unless_silent(gossip: Gossip) -> None:
+            if gossip.sender.node.id != 2 or cluster.loop.time() > began + silent_s:
+                receive(gossip)
+
+        monkeypatch.setattr(third, "_receive", receive_unless_silent)
+        await third.compare_clocks()
+        assert cluster.loop.time() - began == pytest.approx(waits_s, abs=0.5)
+        assert (abs(third.clock.unix_ms() - cluster.clock.unix_ms()) < 1000) is is_right
+
+    run(2, story)

@@ -32,7 +32,7 @@ def test_a_sunny_day() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", (7, 31, 70, 77, *range(100, 120)))
+@pytest.mark.parametrize("seed", (7, 30, 31, 70, 77, *range(100, 120)))
 def test_long_troubles(seed: int) -> None:
     """Goal: all invariants hold. How: schedules as the command makes them."""
     report = run_seed(RunOptions(seed))
