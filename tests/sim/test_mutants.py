@@ -32,6 +32,7 @@ from restate_node.sim.scenario import (
     Scenario,
     SnapshotPolicy,
 )
+from restate_node.sim.simulators import SIMULATORS
 from restate_node.sim.world import WorldOptions
 from restate_node.types.options.choices import DurabilityMode
 
@@ -68,16 +69,21 @@ def test_mutants_fit_into_the_product(name: str) -> None:
         assert getattr(patch.owner, patch.name) is before
 
 
-@pytest.mark.parametrize("name", MUTANTS)
-def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
+@pytest.mark.parametrize(
+    ("simulator", "name"), [(one, name) for one in SIMULATORS for name in SIMULATORS[one].mutants()]
+)
+def test_mutants_take_the_arguments_of_the_product(simulator: str, name: str) -> None:
     """Goal: a mutant does not count as found because it raises a TypeError. How: bind the
     parameters of the original function to it.
     """
-    for patch in MUTANTS[name].patches:
+    for patch in SIMULATORS[simulator].mutants()[name].patches:
         captured = getclosurevars(patch.make).nonlocals
         if "value" not in captured:
             original = getattr(patch.owner, patch.name)
-            signature(captured["substitute"]).bind(original, *signature(original).parameters)
+            parameters = signature(original).parameters.values()
+            keywords = {one.name: None for one in parameters if one.kind is one.KEYWORD_ONLY}
+            positional = [one for one in parameters if one.name not in keywords]
+            signature(captured["substitute"]).bind(original, *positional, **keywords)
 
 
 def first_failure(name: str) -> Report:

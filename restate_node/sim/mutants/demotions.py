@@ -23,7 +23,7 @@ def health_ignores_links(*_: object) -> None:
 
 
 @mutant(Fabric, "probe_large")
-def probes_are_small(_: object, fabric: Fabric, node: PlainNodeId) -> None:
+def probes_are_small(_: object, fabric: Fabric, node: PlainNodeId, **_options: bool) -> None:
     """A link that drops large packets counts as sound."""
     fabric.submit(node, LargePing(b""), lambda _: None)
 
