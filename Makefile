@@ -17,8 +17,9 @@ BASE_DIR ?= cluster-data
 SEEDS ?= 50
 MINUTES ?= 5
 N ?= 1
-# One more than the cores, because tests of real processes often wait.
-WORKERS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 1)
+# More workers than cores, because tests of real processes often wait. Most of those are medium.
+EXTRA_WORKERS = $(if $(filter test-medium,$@),2,1)
+WORKERS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + $(EXTRA_WORKERS))
 ARGS ?=
 COVERED ?= restate_node
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
