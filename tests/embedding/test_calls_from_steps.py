@@ -125,8 +125,8 @@ async def test_a_further_thread_is_only_lent() -> None:
     assert await submit(lambda: "after the end").result == "after the end"
 
 
+@pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.medium
 async def test_a_thread_hands_work_to_the_loop(directory: Path) -> None:
     """Goal: no deadlock. How: all threads wait for a look-up of the loop, which needs a thread."""
     fetcher, together = restate.Service("Fetcher"), threading.Barrier(THREADS_MIN)

@@ -214,11 +214,8 @@ async def test_a_loop_within_a_step_keeps_no_slot(directory):
             assert await asyncio.wait_for(node.client.service_call(run, None), WAIT_S) == "done"
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "new_loop",
-    [asyncio.new_event_loop, pytest.param(uvloop.new_event_loop, marks=pytest.mark.slow)],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 def test_steps_use_the_executor_of_the_program(directory, new_loop):
     """Goal: but not one that the loop has made, and not with `concurrency=`. How: thread names."""
     jobs = restate.Service("Jobs")

@@ -73,6 +73,7 @@ async def leave_an_order_waiting(directory: Path) -> str:
     return sent.invocation_id
 
 
+@pytest.mark.slow
 async def test_misfits_are_paused_until_the_change_is_undone(
     directory: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -21,7 +21,7 @@ from tests.embedding.embedded_nodes import END_S_MAX, node_has_ended, output_of
 from tests.embedding.tally_app import gates, new_app
 from tests.waiting import until
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 ONE_ATTEMPT = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
 jobs = restate.Service("Jobs", invocation_retry_policy=ONE_ATTEMPT)
@@ -82,6 +82,7 @@ async def fork(ctx: restate.Context) -> list[int | None]:
     return [await ctx.run_typed("fork", end_a_child) for _ in range(5)]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 async def test_what_handlers_do_to_their_process(directory: Path) -> None:
     """Goal: a stray `CancelledError` fails its attempt, and a step can end its child at once.

@@ -75,7 +75,7 @@ with embedding as node:
     await run_program(directory, rest)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_node_imports_its_own_release_after_an_upgrade(directory: Path) -> None:
     """Goal: pip may replace the files of a running node. How: a copy of the package, whose files
     are removed or broken before the first use of the admin API and of the metrics. SQL needs a

@@ -115,6 +115,27 @@ def test_a_replaced_process_never_serves_again() -> None:
     run(story)
 
 
+def test_changed_code_pauses_the_calls_that_it_breaks() -> None:
+    """Goal: the log names a waiting order before it wakes. How: rename its step, and undo that."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        old = await shop.release("v1")
+        order = await shop.begin("waits", waits=True)
+        await old.stop()
+        with capture_logs() as lines:
+            changed = await shop.release("v2", step="renamed")
+            assert await serving(shop) == "v2"
+        (said,) = [line["result"] for line in lines if line["event"] == "the code has changed"]
+        assert order in said and await shop.paused() == {order}
+        await changed.stop()
+        await shop.release("v3")
+        await shop.approve("waits")
+        await until(lambda: shop.shipped.get("waits") == "v3")
+
+    run(story)
+
+
 def test_older_code_waits_for_the_return_of_the_release() -> None:
     """Goal: a restart is no rollback. How: the newer process is absent briefly, then for good."""
 
@@ -335,7 +356,7 @@ def test_older_code_serves_until_the_return_of_a_release_is_stored(failing) -> N
     run(story)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["full", "hung"])
 @pytest.mark.parametrize("begins", ["before", "at the registration"])
 def test_the_registry_has_the_code_that_runs_after_a_disk_fault(monkeypatch, fault, begins) -> None:

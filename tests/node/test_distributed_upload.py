@@ -147,7 +147,7 @@ async def test_only_large_rounds_are_shared(cluster: Cluster) -> None:
     assert not cluster.unnamed_files() and not cluster.case.has_logged(TAKES_OVER)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster) -> None:
     """Goal: the same round has their records. They are asked again only after a pause."""
@@ -163,7 +163,7 @@ async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster
     assert await cluster.round() == {"n1", "n2"}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_leaders_with_other_destinations(cluster: Cluster) -> None:
     """Goal: no file is named that went elsewhere. How: an empty bucket, which must stay empty,
@@ -233,7 +233,7 @@ async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
     assert not cluster.unnamed_files()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_two_uploaders_share_the_same_round(cluster: Cluster) -> None:
     """Goal: one increment wins, with files that all exist. How: a second uploader on n2."""
@@ -247,7 +247,7 @@ async def test_two_uploaders_share_the_same_round(cluster: Cluster) -> None:
     assert "n3" in {cluster.writers[file.name] for file in cluster.increments()[-1].files}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_a_leader_that_sees_other_records_ends_no_series(cluster: Cluster) -> None:
     """Goal: its records are not taken, and the uploader judges the log itself."""

@@ -45,7 +45,7 @@ def blocked(monkeypatch) -> list[str]:
     return calls
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_store_of_a_moved_partition_waits_for_the_disk(blocked) -> None:
     """Goal: it is deleted after the hang. How: the disk hangs just after a partition has moved."""
 
@@ -113,7 +113,7 @@ def test_the_mark_of_a_retiring_member_waits_for_the_disk(blocked) -> None:
     assert blocked == []
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @in_lab
 async def test_a_worker_joins_a_node_whose_disk_hangs(lab, blocked):
     """Goal: a deploy goes on, and the node stores the worker later. How: stall one of three."""

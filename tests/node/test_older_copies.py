@@ -312,7 +312,7 @@ def test_a_reverted_node_that_hears_its_leader_late_stops() -> None:
     run(scenario)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_revert_of_a_quiet_host_reaches_its_members() -> None:
     """Goal: no change of metadata is needed, and members without a vote learn of it, too. How: the
     snapshot is a minute old.

@@ -34,15 +34,15 @@ async def serves_within(cluster: testing.Cluster, seconds: int) -> None:
     assert set(calls.result()) == {1}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("syncs_s", "last_leads"),
     [
         ((1, 1, 1), False),
-        pytest.param((3, 3, 3), True, marks=pytest.mark.slow),
+        ((3, 3, 3), True),
         ((0, 3, 0), True),
-        pytest.param((3, 3, 3), False, marks=pytest.mark.slow),
-        pytest.param((8, 8, 8), True, marks=pytest.mark.slow),
+        ((3, 3, 3), False),
+        ((8, 8, 8), True),
     ],
 )
 def test_a_failover_on_slow_disks(syncs_s: tuple[int, ...], last_leads: bool) -> None:

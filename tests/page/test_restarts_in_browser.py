@@ -11,9 +11,10 @@ from tests.page.steps import MARKUP, auth, confirm, press, see
 from tests.process.node_processes import NodeProcess
 from tests.process.sdk_services import serve_here
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 
+@pytest.mark.slow
 def test_a_workflow_continues_under_a_new_key(page: Page, node: NodeProcess) -> None:
     """Goal: a taken key is refused, a free one keeps the first step, and both show the link."""
     order, reserved = restate.Workflow("Order"), list[str]()

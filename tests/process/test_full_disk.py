@@ -16,7 +16,7 @@ import pytest
 
 from tests.process.node_processes import NodeProcess, end, eventually, http
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 FILE_BYTES_MAX = 512 * 1024
 VALUE = bytes(32 * 1024)
@@ -50,6 +50,7 @@ def log_server_status(node: NodeProcess) -> str:
     return str(json.loads(http(f"{node.address}health")[1])["log_server_status"])
 
 
+@pytest.mark.slow
 def test_a_full_disk_stops_one_log_server(nodes: list[NodeProcess]) -> None:
     """Goal: fail-safe, no acknowledgement, and the others go on; later the process serves again.
 

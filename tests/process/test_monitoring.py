@@ -189,7 +189,8 @@ def test_spans_arrive(tmp_path: Path, scheme: str) -> None:
     assert reported.split("-")[2] == ids[2] and receiver.keys == {"a b"}
 
 
-@pytest.mark.parametrize("scheme", ["http", pytest.param("otlp+http+json", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("scheme", ["http", "otlp+http+json"])
 def test_an_unreachable_receiver_makes_one_log_line(tmp_path: Path, scheme: str) -> None:
     """Goal: calls and the stop do not suffer. How: a port that refuses connections."""
     with socket.socket() as refusing:

@@ -11,7 +11,7 @@ from tests.process.node_processes import NodeProcess, end
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import CLUSTER, trio
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 NAMES = {"node-1", "node-2", "node-3"}
 
@@ -50,11 +50,12 @@ def test_three_equal_nodes_are_one_cluster(tmp_path: Path) -> None:
         end(nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "released",
     [
         pytest.param({0}, id="founder"),
-        pytest.param({1, 2}, id="others", marks=pytest.mark.slow),
+        pytest.param({1, 2}, id="others"),
     ],
 )
 def test_nodes_of_two_releases_are_one_cluster(tmp_path: Path, released: set[int]) -> None:

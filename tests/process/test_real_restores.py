@@ -76,6 +76,15 @@ def test_the_sample_backup_is_restored(tmp_path: Path, nodes: list[NodeProcess])
 
 
 @pytest.mark.medium
+def test_a_drill_needs_no_cluster(tmp_path: Path) -> None:
+    """Goal: the command restores into real stores, and reads them. How: a backup of 0.3.0."""
+    unpack("format-3-killed", tmp_path)
+    url = (tmp_path / "backup").as_uri()
+    drilled = json.loads(run(["restatectl", "backup", "drill", "--from", url, "--json"]).out)
+    assert drilled["ok"] and drilled["rows"] > 100
+
+
+@pytest.mark.slow
 def test_the_backup_of_release_3_is_drilled_and_restored(
     tmp_path: Path, nodes: list[NodeProcess]
 ) -> None:

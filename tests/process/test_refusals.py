@@ -98,6 +98,7 @@ def test_ports_in_use(tmp_path: Path, taken: str) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["late.toml"]
 
 
+@pytest.mark.slow
 def test_a_port_that_is_taken_during_the_start(tmp_path: Path) -> None:
     """Goal: a node logs that it is ready only if its ports listen. How: take its ingress port while
     it waits for its cluster."""
@@ -114,6 +115,7 @@ def test_a_port_that_is_taken_during_the_start(tmp_path: Path) -> None:
     assert " ready " not in node.log.read_text()
 
 
+@pytest.mark.slow
 def test_a_data_directory_that_is_a_file(tmp_path: Path) -> None:
     """Goal: a typing mistake in base-dir. How: a file in its place."""
     node = NodeProcess(tmp_path, "lost")
@@ -141,6 +143,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {str(path.relative_to(directory)): path.read_bytes() for path in files}
 
 
+@pytest.mark.slow
 def test_a_directory_of_another_cluster(stopped: NodeProcess) -> None:
     """Goal: data never moves between clusters. How: another name over the same directory."""
     before = contents(stopped.data)
@@ -163,6 +166,7 @@ def test_a_directory_of_another_node(stopped: NodeProcess, tmp_path: Path) -> No
     assert contents(stopped.data) == before
 
 
+@pytest.mark.slow
 def test_a_broken_marker(stopped: NodeProcess, tmp_path: Path) -> None:
     """Goal: an unreadable marker does not count as absent. How: garbage in its place."""
     node = NodeProcess(tmp_path, "broken")

@@ -115,7 +115,8 @@ def test_a_node_under_nohup_outlives_its_terminal(node: NodeProcess) -> None:
     assert node.terminate().code == 0
 
 
-@pytest.mark.parametrize("members", [1, pytest.param(2, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("members", [1, 2])
 def test_hangups_during_the_start(node: NodeProcess, members: int) -> None:
     """Goal: no process ends, and the node reloads. How: signal all of them until it is ready."""
     node.keys = [*node.keys, f"members = {members}"]

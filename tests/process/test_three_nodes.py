@@ -219,7 +219,7 @@ def copies_on(node: NodeProcess, name: str) -> dict[str, bool]:
     return found
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_foreign_node_is_refused(nodes: list[NodeProcess], tmp_path: Path) -> None:
     """Goal: clusters do not mix. How: a node of another cluster that is given our addresses."""
     stranger = NodeProcess(

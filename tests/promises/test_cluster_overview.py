@@ -33,7 +33,13 @@ def test_status_is_one_overview(calm: OperatedCluster) -> None:
     assert counts == {"LEADER": 2, "FOLLOWER": 2, "NODESET-MEMBER": 6, "SEQUENCER": 2}
 
 
-@pytest.mark.parametrize("option", ["--address", "--addresses", "--server", "-s"])
+@pytest.mark.parametrize(
+    "option",
+    [
+        "--address",
+        *(pytest.param(name, marks=pytest.mark.slow) for name in ("--addresses", "--server", "-s")),
+    ],
+)
 def test_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None:
     """Goal: the page's option and its other names. How: each names one node, alone behind the
     command and beside a dead address before it; the variable would lead nowhere."""

@@ -110,7 +110,7 @@ def test_a_late_answer_does_not_replace_newer_words(seed: int) -> None:
     assert form(CASES["own address first, auto-provision on all"], seed) == []
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [mutant.name for mutant in (name_is_one_node, hasty_founder)])
 def test_planted_bugs_are_found(name: str) -> None:
     """Goal: these checks have teeth. How: seeds until one fails."""

@@ -45,7 +45,7 @@ def test_the_command_lists_mutants(capsys: pytest.CaptureFixture[str]) -> None:
     assert "ack-before-fsync" in capsys.readouterr().out
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_command_tells_the_story(capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: --verbose is one line per event with a legend. How: a very short quiet run."""
     assert main(["--seed", "3", "--quiet", "--until", "1", "--verbose"]) == 0

@@ -27,13 +27,13 @@ def test_records_survive_faults() -> None:
     assert report.is_green, failure_text(report)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "text"),
     [
         ("highest-offset-is-new", "was invoked again"),
-        pytest.param("batch-overtakes-backlog", "after offset", marks=pytest.mark.slow),
-        pytest.param("full-backlog-acknowledges", "never invoked", marks=pytest.mark.slow),
+        ("batch-overtakes-backlog", "after offset"),
+        ("full-backlog-acknowledges", "never invoked"),
     ],
 )
 def test_bugs_are_found(mutant: str, text: str) -> None:

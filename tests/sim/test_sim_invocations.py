@@ -57,7 +57,14 @@ def test_invocations_survive_troubles(seed: int) -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("versions", [(5, 6), pytest.param((6, 5), marks=pytest.mark.slow), (7, 7)])
+@pytest.mark.parametrize(
+    "versions",
+    [
+        (5, 6),
+        pytest.param((6, 5), marks=pytest.mark.slow),
+        pytest.param((7, 7), marks=pytest.mark.slow),
+    ],
+)
 def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) -> None:
     """Goal: each version, negotiated by deployment, with lazy state. How: a short calm run."""
     kinds = (CallKind.PROGRAM, CallKind.COUNTER, CallKind.WORKFLOW)
@@ -67,8 +74,8 @@ def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) ->
     assert report.answered > 10
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("is_lazy", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lazy", [False, True])
 def test_large_values_survive_troubles(is_lazy: bool) -> None:
     """Goal: all invariants hold when values travel in pieces. How: nearly all count as large."""
     load = WorkloadSpec(
@@ -79,7 +86,7 @@ def test_large_values_survive_troubles(is_lazy: bool) -> None:
     assert report.answered > 10
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_operators_may_do_anything_to_invocations() -> None:
     """Goal: cancel, kill, pause, resume and purge have lasting effect, and all other invocations
     end. Ended invocations are restarted. How: operators act at every turn of every client.
@@ -148,10 +155,8 @@ def test_single_results_are_named_by_what_makes_them_single() -> None:
     assert len({single for single, _, _ in singles}) == len(set(singles))
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "mutant", [None, pytest.param("schedule-resumes-at-last-run", marks=pytest.mark.slow)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("mutant", [None, "schedule-resumes-at-last-run"])
 def test_schedules_survive_troubles(mutant: str | None) -> None:
     """Goal: each moment runs once, and the checker sees the runs. How: also with a bug."""
     scenario = Scenario(

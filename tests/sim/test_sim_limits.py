@@ -20,7 +20,7 @@ def run(seed: int, mutant: str | None = None) -> Report:
     return run_seed(RunOptions(seed, mutant=mutant, budget=SHORT, world=world))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_limits_survive_troubles() -> None:
     """Goal: all invariants hold while rules change and nodes fail. How: a short run."""
     report = run(1)

@@ -275,12 +275,13 @@ def resize(width: int) -> list[int]:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "meanwhile",
     [
-        pytest.param("import not_installed_yet", id="import fails", marks=pytest.mark.medium),
-        pytest.param(IN_PLACE.replace("resize", "scale"), id="no task", marks=pytest.mark.slow),
-        pytest.param(IN_PLACE.replace("width", "size"), id="arguments", marks=pytest.mark.slow),
+        pytest.param("import not_installed_yet", id="import fails"),
+        pytest.param(IN_PLACE.replace("resize", "scale"), id="no task"),
+        pytest.param(IN_PLACE.replace("width", "size"), id="arguments"),
     ],
 )
 async def test_files_change_below_a_worker(directory: Path, meanwhile: str) -> None:

@@ -93,7 +93,7 @@ async def test_a_step_outlives_the_restart_of_a_proxy(lab, away_s):
     assert await call == "long" and lab.starts == {"long": 1}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @in_lab
 async def test_reports_of_a_reconnection_may_overtake_each_other(lab):
     """Goal: the lease has no gap. How: a worker moves from the third node to the first, and the
@@ -268,7 +268,7 @@ async def test_a_result_is_stored_without_an_attempt(lab, attempts):
     assert lab.starts == {"charge": 1, "ask": 2}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @in_lab
 async def test_silent_addresses_cost_no_lease(lab):
     """Goal: the worker is back in time. How: its link drops, and only its last node answers."""

@@ -445,7 +445,10 @@ def test_an_overloaded_leader_gives_some_away() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("size", "partitions"), [(3, 6), (9, 18), (9, 48), (24, 480)])
+@pytest.mark.parametrize(
+    ("size", "partitions"),
+    [(3, 6), (9, 18), (9, 48), pytest.param(24, 480, marks=pytest.mark.slow)],
+)
 def test_restarted_nodes_lead_their_share_again(size: int, partitions: int) -> None:
     """Goal: a rolling restart leaves no node without work, although none is overloaded.
 

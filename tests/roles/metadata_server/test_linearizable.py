@@ -125,7 +125,7 @@ class Trouble:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 3))])
 def test_compare_and_swap_is_linearizable(seed: int) -> None:
     """Goal: whatever happens, the clients' history is that of plain variables, and the store comes
     back. How: four clients swap versions of two keys while servers are killed, paused, cut off

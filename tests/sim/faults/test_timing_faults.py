@@ -21,7 +21,7 @@ def strained(seed: int, partitions: int, mutant: str | None = None) -> Report:
     return run_seed(RunOptions(seed, mutant, world, SUNNY))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_leaders_stay_while_all_nodes_live() -> None:
     """Goal: an overloaded node is not a dead one. How: as many partitions as by default."""
     report = strained(5, MANY_PARTITIONS)

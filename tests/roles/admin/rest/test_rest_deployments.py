@@ -300,7 +300,7 @@ async def test_registering_again_is_logged(bench: Bench) -> None:
     assert 'service Signup is new. Register it with "force": true' in changed["reason"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_full_registry(bench: Bench) -> None:
     """Goal: a limit that waiting does not change is named, with the way out. How: four services
     with descriptions of a quarter of the room; the last fits in the place of the first.
