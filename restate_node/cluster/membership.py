@@ -75,7 +75,7 @@ ANNOUNCEMENT_DELAY_S: Final = 0.005
 ASK_TIMEOUT_S: Final = 1.0
 CLOCKS_TIMEOUT_S: Final = 3.0
 SLOW_CLOCKS_TIMEOUT_S: Final = 7.0
-"""How much longer a starting node waits for the clocks of peers that it knows to be alive."""
+"""How much longer a starting node waits for the clocks of peers that it knows to be running."""
 
 
 class Membership:
@@ -144,9 +144,10 @@ class Membership:
         others.discard(self._me.id)
         await self._wait_for_clocks(others, CLOCKS_TIMEOUT_S)
         # A slow peer may be known only through a third node's gossip, which lacks the peer's time.
-        alive = {node for node in others if self.state_of(node) is NodeLiveness.ALIVE}
-        if not self._clocks.is_settled(alive):
-            await self._wait_for_clocks(alive, SLOW_CLOCKS_TIMEOUT_S)
+        seen = (node for node in others if self.last_seen_ms(node) is not None)
+        running = {node for node in seen if self.state_of(node) is not NodeLiveness.DEAD}
+        if not self._clocks.is_settled(running):
+            await self._wait_for_clocks(running, SLOW_CLOCKS_TIMEOUT_S)
 
     async def _wait_for_clocks(self, peers: set[PlainNodeId], timeout_s: float) -> None:
         with suppress(TimeoutError):

@@ -44,6 +44,7 @@ class World(SimWorld):
     def __init__(self, loop: SimLoop) -> None:
         super().__init__(loop)
         self.clock = SimClock(loop)
+        self.options = OPTIONS
         self.nodes: Watch[NodesConfiguration | None] = Watch(None)
         self.running: dict[int, Member] = {}
 
@@ -56,7 +57,7 @@ class World(SimWorld):
             SimClock(self.loop, clock_ahead_ms),
         )
         rng = self.loop.streams.stream(f"gossip {me}")
-        membership = Membership(me, host.fabric, self.nodes, OPTIONS, clock, rng)
+        membership = Membership(me, host.fabric, self.nodes, self.options, clock, rng)
         membership.start(host.tasks)
         self.running[number] = Member(membership, host)
         return membership
@@ -229,16 +230,19 @@ def test_wrong_clock_is_reported_once(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.parametrize(
-    ("ahead_ms", "is_alive", "silent_s", "waits_s", "is_right"),
+    ("ahead_ms", "situation", "silent_s", "waits_s", "is_right"),
     [
-        (0, True, 60, 0, True),
-        (60_000, True, 5, 5, True),
-        (60_000, True, 60, 10, False),
-        (60_000, False, 60, 3, False),
+        (0, "ready", 60, 0, True),
+        (60_000, "ready", 5, 5, True),
+        (60_000, "starting", 5, 5, True),
+        (60_000, "demoted", 5, 5, True),
+        (60_000, "ready", 60, 10, False),
+        (60_000, "down", 60, 3, False),
+        (0, "both down", 60, 3, True),
     ],
 )
 def test_a_start_waits_for_the_deciding_clock(
-    ahead_ms, is_alive, silent_s, waits_s, is_right, monkeypatch
+    ahead_ms, situation, silent_s, waits_s, is_right, monkeypatch
 ) -> None:
     """Goal: a slow peer still corrects a wrong clock, and no peer blocks a start (cluster seed 30).
 
@@ -246,9 +250,15 @@ def test_a_start_waits_for_the_deciding_clock(
     """
 
     async def story(cluster: World) -> None:
-        await cluster.all_see(2, NodeLiveness.ALIVE)
-        if not is_alive:
-            await cluster.kill(2)
+        cluster.options = GossipOptions()
+        cluster.start(1).ready()
+        second = cluster.start(2)
+        if situation != "starting":
+            second.ready()
+            await cluster.all_see(2, NodeLiveness.ALIVE)
+        second.set_demoted(situation == "demoted")
+        for number in {"down": [2], "both down": [1, 2]}.get(situation, []):
+            await cluster.kill(number)
         third, began = cluster.start(3, clock_ahead_ms=ahead_ms), cluster.loop.time()
         receive = third._receive
 
@@ -261,4 +271,4 @@ def test_a_start_waits_for_the_deciding_clock(
         assert cluster.loop.time() - began == pytest.approx(waits_s, abs=0.5)
         assert (abs(third.clock.unix_ms() - cluster.clock.unix_ms()) < 1000) is is_right
 
-    run(2, story)
+    run(0, story)
