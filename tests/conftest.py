@@ -15,6 +15,7 @@ from tests.process.node_processes import clean_environment
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.import_plugin("tests.skips")  # As a plugin, it also sees the examples.
+    config.pluginmanager.import_plugin("tests.medium_files")
     clean_environment()
     extend_path()
     gc.set_threshold(100_000)  # With the default, collecting garbage takes longer than parsing.
