@@ -78,6 +78,8 @@ class AttemptMachine:
     _is_bidirectional = True
     _is_notified = False
     """The SDK has got a notification since it has reported `awaiting`."""
+    _last_notification: int | None = None
+    """Its kind, until the SDK proposes a further entry."""
 
     def __init__(self) -> None:
         self.unacknowledged: list[int] = []
@@ -103,6 +105,8 @@ class AttemptMachine:
         if session.may_send:
             self.entries_read = max(self.entries_read, effect.entries)
         out = list(map(session.notify, effect.notifications))
+        if out:
+            self._last_notification = effect.notifications[-1].kind
         if self.unacknowledged:
             count = bisect_left(self.unacknowledged, effect.commands)
             out += map(session.acknowledge, self.unacknowledged[:count])
@@ -113,7 +117,7 @@ class AttemptMachine:
 
     def proposed(self, event: EntriesProposed) -> None:
         self.unacknowledged += event.acknowledge
-        self.awaiting = None
+        self.awaiting = self._last_notification = None
 
     def heard(
         self, event: AttemptEnded | AwaitHint | AttemptSuspended | AttemptFailed, was_inactive: bool
@@ -171,6 +175,16 @@ class AttemptMachine:
         if (session := self.session) is None:
             return False
         return self.is_idle if session.reports_waits else not session.has_open_steps
+
+    @property
+    def may_have_woken(self) -> bool:
+        """Whether a handler that `only_waits` may have got what it waited for. If its SDK reports
+        no waits, only the result of a step counts.
+        """
+        if self.awaiting is None or self.session is None:
+            return self._last_notification == MessageType.RUN_COMPLETION
+        # The SDK's report and the acknowledgement of a step can cross.
+        return self._is_notified or self.session.awaits_ended_step(self.awaiting)
 
     @property
     def running_step(self) -> Step | None:

@@ -24,7 +24,7 @@ from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
-from restate_node.protocol.invocation.await_points import is_hopeless
+from restate_node.protocol.invocation.await_points import is_hopeless, notifications
 from restate_node.protocol.invocation.run_steps import (
     StepCodec,
     open_step,
@@ -47,6 +47,7 @@ from restate_node.types.execution.attempts import (
 from restate_node.types.execution.journal import (
     FIRST_CUSTOM,
     AwaitPoint,
+    CompletionId,
     Entry,
     MessageType,
     Step,
@@ -283,6 +284,11 @@ class Session:
     def open_step(self, point: AwaitPoint) -> Step | None:
         """The first awaited step that has no result yet."""
         return open_step(point, self._steps, self._ended_steps, self._codec)
+
+    def awaits_ended_step(self, point: AwaitPoint) -> bool:
+        """Whether the SDK has already proposed the result of an awaited step."""
+        awaited = (one.number for one in notifications(point) if isinstance(one, CompletionId))
+        return not self._ended_steps.isdisjoint(awaited)
 
     def _chunks(self, begin: SessionStart) -> Iterator[bytes]:
         """Joins small frames, so that a journal is few writes."""

@@ -14,10 +14,17 @@ from restate_node.protocol.invocation.run_state import (
     failure_for_callers,
     frees_slots,
 )
-from restate_node.protocol.invocation.session import AttemptEnded, AttemptFailed, AttemptSuspended
+from restate_node.protocol.invocation.session import (
+    AttemptEnded,
+    AttemptFailed,
+    AttemptSuspended,
+    AwaitHint,
+)
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
+from restate_node.types.execution.journal import AwaitPoint, MessageType
 from restate_node.types.execution.progress import Completed, Suspended
+from tests.protocol.invocation.test_session import RESULT, STORED_RESULT, frame, session
 
 OBEYS = AttemptFailure(500, "asked to stop", next_retry_delay_ms=0)
 POINT = object()
@@ -58,6 +65,18 @@ def test_how_an_attempt_ends(is_asked, is_bidirectional, event, expected):
     if is_asked:
         assert machine.ask_to_suspend() and not machine.ask_to_suspend()
     assert machine.heard(event, False) == expected
+
+
+@pytest.mark.parametrize(("awaited", "may_have_woken"), [(1, True), (2, False)])
+def test_a_hint_that_crosses_the_result_of_its_step(awaited, may_have_woken):
+    """Goal: it does not prove that the handler waits. How: it arrives after step 1 is stored."""
+    machine = AttemptMachine()
+    machine.connected(has_runner=True, is_bidirectional=True)
+    machine.began(session(), 1)
+    machine.proposed(*machine.session.receive(frame(MessageType.PROPOSE_RUN_COMPLETION, RESULT)))
+    machine.stored(EntriesStored(b"id", 1, 3, 2, (STORED_RESULT,)))
+    machine.heard(AwaitHint(AwaitPoint((awaited,))), False)
+    assert (machine.only_waits, machine.may_have_woken) == (True, may_have_woken)
 
 
 def test_an_attempt_without_a_release_is_aborted():

@@ -204,6 +204,7 @@ class Attempt:
                     self.suspend,
                     may_finish=has_runner,
                     is_job=destination.handler.is_task,
+                    may_have_woken=lambda: self.machine.may_have_woken,
                 )
             if self._memory.size_bytes:
                 await exchange.drained()

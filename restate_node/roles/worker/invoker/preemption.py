@@ -14,6 +14,10 @@ from restate_node.workers.worker import PreemptionReason, SlottedExchange
 
 POLL_S: Final = 0.05
 """How long a handler must have waited before it loses its slot: a suspension costs a replay."""
+WOKEN_S: Final = 1.0
+"""The same on a worker that stops, for a handler that may be on its way to its next step. That
+worker takes no further attempt, and may be the last one whose code fits the journal.
+"""
 
 
 class Preemption:
@@ -28,6 +32,7 @@ class Preemption:
         *,
         may_finish: bool,
         is_job: bool,
+        may_have_woken: Callable[[], bool] = bool,
     ) -> None:
         """`has_waited` says whether the handler has only waited for this many seconds. With
         `may_finish`, the step runner decides how far the handler gets on a worker that stops.
@@ -37,6 +42,7 @@ class Preemption:
         self._exchange = exchange
         self._timeouts = timeouts
         self._has_waited = has_waited
+        self._may_have_woken = may_have_woken
         self._suspend = suspend
         exchange.on_preemption = self._poll
         if exchange.preemption is not None:
@@ -58,7 +64,9 @@ class Preemption:
         is_exempt = (
             self._may_finish_job and self._exchange.preemption is PreemptionReason.UNLESS_JOB
         )
-        if (self.is_leaving and not is_exempt) or self._has_waited(POLL_S):
+        is_finishing = self._exchange.preemption is PreemptionReason.SOON
+        silence_s = WOKEN_S if is_finishing and self._may_have_woken() else POLL_S
+        if (self.is_leaving and not is_exempt) or self._has_waited(silence_s):
             self._suspend()
         else:
             self._timeouts.set(POLL_S, self._poll)
