@@ -43,6 +43,43 @@ async def test_a_slow_handler_finishes(lab, protocol, last_result):
     assert await asyncio.wait_for(call, 1) == "second"
 
 
+@pytest.mark.parametrize("protocol", [6, 7], indirect=True)
+@in_lab
+async def test_a_handler_that_starts_slowly_finishes(lab, protocol):
+    """Goal: as between steps. How: the only worker stops before the handler's first step."""
+
+    async def handler(ctx):
+        lab.starts["handler"] += 1
+        await asyncio.sleep(0.8)
+        return await lab.step(ctx, "first", 0.5)
+
+    await lab.open(handler, ())
+    (worker,) = lab.workers.values()
+    call = lab.call()
+    await lab.begun()
+    await worker.stop()
+    assert await asyncio.wait_for(call, 1) == "first"
+
+
+@pytest.mark.parametrize(("protocol", "stop_s_max"), [(6, 1.7), (7, 0.7)], indirect=["protocol"])
+@in_lab
+async def test_a_wait_after_a_step(lab, protocol, stop_s_max):
+    """Goal: it delays the stop only if the SDK does not report it, and then by a second. How: an
+    awakeable that nobody resolves, after a step of 0.5 s.
+    """
+
+    async def handler(ctx):
+        await lab.step(ctx, "first", 0.5)
+        await ctx.awakeable()[1]
+
+    await lab.open(handler, ())
+    (worker,) = lab.workers.values()
+    await lab.send()
+    await lab.begun()
+    await asyncio.wait_for(worker.stop(), stop_s_max)
+    assert lab.events == ["first ended"]
+
+
 async def waits_in_turn(ctx, step, events):
     await step
     for event in events:
@@ -61,9 +98,9 @@ async def calls_itself(ctx, step, events):
 @pytest.mark.parametrize("protocol", [6, 7], indirect=True)
 @pytest.mark.parametrize("waits", [waits_in_turn, gathers, calls_itself])
 @in_lab
-async def test_a_waiting_handler_does_not_delay_the_stop(lab, protocol, waits):
-    """Goal: it is suspended at once. How: it waits after a step of 0.5 s, while an awakeable is
-    resolved every 0.3 s.
+async def test_notifications_do_not_delay_the_stop(lab, protocol, waits):
+    """Goal: a handler is suspended between them. How: it waits after a step of 0.5 s, while an
+    awakeable is resolved every 0.3 s.
     """
     events = {}
 

@@ -78,8 +78,8 @@ class AttemptMachine:
     _is_bidirectional = True
     _is_notified = False
     """The SDK has got a notification since it has reported `awaiting`."""
-    _last_notification: int | None = None
-    """Its kind, until the SDK proposes a further entry."""
+    _is_between_steps = True
+    """The SDK has last got its journal or the result of a step, and has proposed nothing since."""
 
     def __init__(self) -> None:
         self.unacknowledged: list[int] = []
@@ -106,7 +106,7 @@ class AttemptMachine:
             self.entries_read = max(self.entries_read, effect.entries)
         out = list(map(session.notify, effect.notifications))
         if out:
-            self._last_notification = effect.notifications[-1].kind
+            self._is_between_steps = effect.notifications[-1].kind == MessageType.RUN_COMPLETION
         if self.unacknowledged:
             count = bisect_left(self.unacknowledged, effect.commands)
             out += map(session.acknowledge, self.unacknowledged[:count])
@@ -117,7 +117,7 @@ class AttemptMachine:
 
     def proposed(self, event: EntriesProposed) -> None:
         self.unacknowledged += event.acknowledge
-        self.awaiting = self._last_notification = None
+        self.awaiting, self._is_between_steps = None, False
 
     def heard(
         self, event: AttemptEnded | AwaitHint | AttemptSuspended | AttemptFailed, was_inactive: bool
@@ -179,10 +179,10 @@ class AttemptMachine:
     @property
     def may_have_woken(self) -> bool:
         """Whether a handler that `only_waits` may have got what it waited for. If its SDK reports
-        no waits, only the result of a step counts.
+        no waits, only its journal and the result of a step count.
         """
         if self.awaiting is None or self.session is None:
-            return self._last_notification == MessageType.RUN_COMPLETION
+            return self._is_between_steps
         # The SDK's report and the acknowledgement of a step can cross.
         return self._is_notified or self.session.awaits_ended_step(self.awaiting)
 
