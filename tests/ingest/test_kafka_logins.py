@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
@@ -70,7 +69,9 @@ def java_file(path: Path, broker: Broker, more: str = "") -> tuple[str, str]:
 def test_a_failed_login_is_named(
     topic: Topic, broker: Broker, ports: dict[str, int], tmp_path: Path
 ) -> None:
-    """Goal: one line says what is wrong. How: a table of mistakes, which run side by side."""
+    """Goal: one line says what is wrong. How: a table of mistakes. They run in turn, because a
+    broker on a slow machine cannot finish the TLS handshakes of all within the timeout.
+    """
     mistakes = [
         ("SASL_SSL", "sasl.password=wrong", "Invalid username or password"),
         ("SASL_SSL", f"ssl.ca.location={Authority(tmp_path).file}", "ssl.ca.location"),
@@ -80,14 +81,10 @@ def test_a_failed_login_is_named(
         ("SASL_PLAINTEXT", "security.protocol=PLAINTEXT", "security.protocol"),
         ("SASL_PLAINTEXT", "security.protocol=SASL_SSL", "security.protocol"),
     ]
-    commands: list[list[str]] = []
-    for number, (listener, line, _) in enumerate(mistakes):
+    for number, (listener, line, text) in enumerate(mistakes):
         topic.brokers = f"{HOST}:{ports[listener]}"
-        commands.append(topic.command(*java_file(tmp_path / str(number), broker, line)))
-    with ThreadPoolExecutor(len(commands)) as threads:
-        lines = [outcome.refused() for outcome in threads.map(run, commands)]
-    for line, (*_, text) in zip(lines, mistakes, strict=True):
-        assert text in line, "\n".join(lines)
+        command = topic.command(*java_file(tmp_path / str(number), broker, line))
+        assert text in run(command).refused(), (listener, line)
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])
