@@ -79,7 +79,7 @@ class AttemptMachine:
     _is_notified = False
     """The SDK has got a notification since it has reported `awaiting`."""
     _is_between_steps = True
-    """The SDK has last got its journal or the result of a step, and has proposed nothing since."""
+    """The last thing sent to the SDK was the journal or a step's result, and no entry followed."""
 
     def __init__(self) -> None:
         self.unacknowledged: list[int] = []
