@@ -154,7 +154,8 @@ async def main() -> None:
     store = RocksStore(path, options, StoreMemory())
     write(store, range(10))
     await store.sync()
-    while not (path / "SYNCED").exists():
+    watermark = path / "SYNCED"  # A thread creates the file, and only then writes the number.
+    while not (watermark.exists() and watermark.read_bytes()):
         await asyncio.sleep(0.01)
     print(max(file.stat().st_size for file in path.glob("*.log")))
     write(store, range(10, 20))
