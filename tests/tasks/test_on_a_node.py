@@ -146,7 +146,8 @@ async def test_what_ends_a_job_process(directory: Path, tmp_path: Path) -> None:
         assert job.status() == "waiting"
         worker = stack.enter_context(worker_of(directory))
         once = sample.at_most_once.delay(tmp_path / "once")
-        await until(lambda: len(whole_lines(file)) == 3 and whole_lines(tmp_path / "once"))
+        await until(lambda: len(whole_lines(file)) == 3 and (tmp_path / "once").exists())
+        await until(lambda: whole_lines(tmp_path / "once"))
         await until(lambda: job.status() == "started")
         worker.kill()
         await until(lambda: not left())
