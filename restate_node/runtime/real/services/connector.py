@@ -74,6 +74,12 @@ async def connect(
             if peer.proxy is not None:
                 _allowed(peer, _written_address(peer.uri.host), options)
             allowed = _allowed(peer, await _resolve(peer), options)
+            try:
+                return await _connect_to_first(peer, options, pool, allowed, security)
+            except ServiceUnreachable as error:
+                if error.cause is not FailureCause.GOAWAY:
+                    raise
+            # A draining server has accepted the connection. Its successor may get the next one.
             return await _connect_to_first(peer, options, pool, allowed, security)
     except TimeoutError as error:
         detail = f"no answer within {options.connect_timeout_ms} ms"

@@ -176,6 +176,8 @@ class Http2Connection(asyncio.Protocol):
         self._farewell = ""
         """What the peer's GOAWAY said."""
         self._cause_of_loss = FailureCause.CLOSED
+        self._loss: ServiceError | None = None
+        """Why the connection has closed."""
         self._tick: asyncio.TimerHandle | None = None
         self._idle_since = self.last_heard = self.loop.time()
         self._ping_sent = 0.0
@@ -200,6 +202,8 @@ class Http2Connection(asyncio.Protocol):
         """
         # Shielded, because a caller that goes away must not take the result from the connection.
         await asyncio.shield(self._ready)
+        if self._loss is not None:  # It has closed since then. The pool would never remove it.
+            raise self.peer.unreachable(self._loss.cause, self._loss.detail)
 
     def open_stream(self, head: RequestHead) -> Http2Stream:
         assert self.room > 0
@@ -508,7 +512,7 @@ class Http2Connection(asyncio.Protocol):
         if transport is None:
             return
         transport.close()
-        self._leaving = True
+        self._leaving, self._loss = True, error
         if self._tick is not None:
             self._tick.cancel()
         if not self._ready.done():

@@ -28,6 +28,7 @@ from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.types.options.invoker import InvokerOptions
 from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import (
+    Scripted,
     ServerPlan,
     http2_server,
     limited,
@@ -38,6 +39,7 @@ from tests.waiting import until
 POST = RequestHead("POST", "/whole")
 STALLED = RequestHead("POST", "/stalled")
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
+GOAWAY = b"\0\0\x08\7\0\0\0\0\0" + bytes(8)
 
 
 def in_line(client: RealServiceTransport, address: EndpointAddress) -> int:
@@ -402,6 +404,28 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
         assert not connection.is_asking
         await client.open(EndpointAddress(uri), POST)
         assert connection.is_asking
+
+
+@pytest.mark.parametrize(("drained", "failures"), [(1, 0), (2, 1), (5, 2)])
+@limited
+async def test_a_connection_that_ends_with_its_greeting(monkeypatch, drained, failures) -> None:
+    """Goal: it takes no place in the pool, and a caller opens only one more. How: a draining server
+    sends GOAWAY with its settings on the first connections.
+    """
+    greetings = [SETTINGS + GOAWAY] * drained + [SETTINGS]
+
+    def greet(server: Scripted, socket: asyncio.Transport) -> None:
+        server.transport = socket
+        socket.write(greetings.pop(0))
+
+    monkeypatch.setattr(Scripted, "connection_made", greet)
+    async with scripted_server(then="stay") as uri, transport() as client:
+        for _ in range(failures):
+            with pytest.raises(ServiceUnreachable, match="is leaving") as caught:
+                await client.open(EndpointAddress(uri), POST)
+            assert caught.value.cause is FailureCause.GOAWAY
+        await client.open(EndpointAddress(uri), POST)
+        assert client.connection_count == 1 and not greetings
 
 
 @limited
