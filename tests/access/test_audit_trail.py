@@ -86,7 +86,7 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
                 )
             [killed] = events(node, 3, 1)
             assert killed.startswith("who=operate ") and f"{call} result=ok via=page" in killed
-            assert logged(node, "WARN  request refused who=read from=127.0.0.1", "status=403")
+            wait_for_line(node, "WARN  request refused who=read from=127.0.0.1", "status=403")
             [row] = await client.rows(node, "SELECT * FROM sys_invocation")
             assert (row["last_operation"], row["last_operation_by"]) == ("kill", "operate")
             assert json.loads(row["operations_json"])[0]["by"] == "anonymous@127.0.0.1"
@@ -99,5 +99,5 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
         assert "user=zoë@" in created and 'command="schedules create"' in created
         assert 'what=TrimLog target="log_id=0 trim_point=1" result=ok via=restatectl' in trimmed
         assert "result=failed" in failed and "status=NOT_FOUND" in failed
-        assert logged(node, "request refused", "port=fabric")
+        wait_for_line(node, "request refused", "port=fabric")
         assert logged(node, "private") == logged(node, SECRET) == []

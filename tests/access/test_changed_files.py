@@ -84,9 +84,10 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
                 more = {"authorization": own} if own else {}
                 seen = (await client.ask(node.ingress, CALL, name, **more)).json
                 assert seen.get("authorization") == own
-            assert logged(node, "would be refused", "who=read", "the role invoke")
+            wait_for_line(node, "would be refused", "who=read", "the role invoke")
             await change(node, *base, 'auth.mode = "require"')
             await until(lambda: gets(401))
+            wait_for_line(node, "port for nodes is open")
             assert len(logged(node, "port for nodes is open")) == 1
             assert "nodes-port-open" in [one["code"] for one in diagnose(node)["findings"]]
             lines = len(logged(node))

@@ -9,7 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.access.guarded_node import logged, mirror, other, running, token, write_tokens
+from tests.access.guarded_node import (
+    mirror,
+    other,
+    running,
+    token,
+    wait_for_line,
+    write_tokens,
+)
 from tests.process.sdk_services import serve_here
 from tests.promises.test_typescript_page import node_js
 
@@ -61,4 +68,4 @@ def test_the_restate_command_and_typescript(tmp_path: Path) -> None:
         assert shell(f"{restate} invocations list").returncode != 0
         assert shell(f"{restate} invocations kill {call}", "operate").returncode == 0
         assert "killed" in shell(f"{restate} invocations describe {call}", "read").stdout
-        assert logged(node, "audit who=operate", call, "result=ok")
+        wait_for_line(node, "audit who=operate", call, "result=ok")

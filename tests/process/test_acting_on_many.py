@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import restate
 
-from tests.access.guarded_node import logged
+from tests.access.guarded_node import wait_for_line
 from tests.ctl.ctl_operable import Ctl, ctl
 from tests.page import shop
 from tests.page.shop import WITHIN_S, call, send
@@ -179,7 +179,7 @@ def test_open_invocations_are_controlled(invocations: Invocations, node: NodePro
     assert invocations("kill", *chosen, "--before", "1h ago")["matched"] == 0
     assert invocations("kill", *chosen, "--before", "2999-01-01")["done"] == 2
     invocations.wait_for(2, *chosen, "--status", "stopped", "--where", "last_operation_by > ''")
-    assert logged(node, "audit", ids[1], "via=restatectl", 'command="invocations kill"')
+    wait_for_line(node, "audit", ids[1], "via=restatectl", 'command="invocations kill"')
 
 
 def test_text_stays_text(invocations: Invocations, node: NodeProcess) -> None:

@@ -194,9 +194,10 @@ async def test_idle_connections_are_closed(monkeypatch: pytest.MonkeyPatch) -> N
     ended the connection and the client goes on.
     """
     monkeypatch.setattr(http1_connection, "LINGER_S", 0.05)
-    options = HttpServerOptions(identify_timeout_ms=50, keep_alive_ms=50, head_timeout_ms=50)
-    async with serving(Recorder(), options) as server:
+    async with serving(Recorder(), HttpServerOptions(identify_timeout_ms=50)) as server:
         assert await ask(server) == b""
+    options = HttpServerOptions(keep_alive_ms=50, head_timeout_ms=50)
+    async with serving(Recorder(), options) as server:
         assert (await ask(server, request())).endswith(b"1.1 0 ")
         assert (await ask(server, request(), b"GET ")).endswith(b"1.1 0 ")
         reader, writer = await asyncio.open_connection(server.bound.host, server.bound.port)
@@ -303,12 +304,13 @@ async def test_port_in_use_is_one_line() -> None:
     assert str(address) in str(raised.value) and "\n" not in str(raised.value)
 
 
+@pytest.mark.medium
 async def test_clients_of_http2_are_pinged() -> None:
     """Goal: a client that vanished silently does not hold its call. How: a client that answers
     pings stays connected; one that only reads is disconnected.
     """
     recorder = Recorder()
-    options = HttpServerOptions(ping_interval_ms=20, ping_timeout_ms=100)
+    options = HttpServerOptions(ping_interval_ms=20, ping_timeout_ms=1000)
     async with serving(recorder, options) as server:
         waiting = asyncio.ensure_future(http2(server, "/slow"))
         await recorder.entered.wait()

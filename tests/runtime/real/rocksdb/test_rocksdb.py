@@ -85,10 +85,17 @@ async def test_a_crash_keeps_what_was_durable_and_whole_batches(
     await store.close()
 
 
-async def test_nothing_overtakes_a_large_batch(tmp_path: Path) -> None:
+async def test_nothing_overtakes_a_large_batch(tmp_path: Path, monkeypatch) -> None:
     """Goal: a crash keeps a prefix of what was written, though large batches are not logged.
     How: one batch before, one after; copies of the files stand for crashes.
     """
+    may_sync, sync_log = threading.Event(), RocksStore._sync_log
+
+    def sync_later(store: RocksStore) -> None:
+        may_sync.wait(WAIT_S_MAX)  # The flush would delete files during the copy.
+        sync_log(store)
+
+    monkeypatch.setattr(RocksStore, "_sync_log", sync_later)
     large = os.urandom(UNLOGGED_BYTES)
     store = RocksStore(tmp_path / "s", LOG, StoreMemory())
     put(store, b"1", b"small")
@@ -96,6 +103,7 @@ async def test_nothing_overtakes_a_large_batch(tmp_path: Path) -> None:
     shutil.copytree(tmp_path / "s", tmp_path / "early")
     with pytest.raises(StoreBusy):
         put(store, b"3", b"small")
+    may_sync.set()
     await store.sync()
     put(store, b"3", b"small")
     await store.sync()

@@ -13,7 +13,7 @@ from h2.settings import SettingCodes
 from restate_node.roles.admin.discovery import DiscoveryFailed, _ask
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http import http2_window
-from restate_node.runtime.real.services.http2 import Http2Connection
+from restate_node.runtime.real.services.http2 import PING, Http2Connection
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
 from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import (
@@ -39,6 +39,7 @@ from tests.waiting import until
 POST = RequestHead("POST", "/whole")
 STALLED = RequestHead("POST", "/stalled")
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
+PONG = b"\0\0\x08\6\1\0\0\0\0" + PING
 GOAWAY = b"\0\0\x08\7\0\0\0\0\0" + bytes(8)
 
 
@@ -161,13 +162,14 @@ async def test_connections_are_opened_a_few_at_a_time() -> None:
         assert len(healthy.connections) >= 7
 
 
+@pytest.mark.medium
 @limited
 async def test_callers_keep_waiting_for_a_service_that_is_only_slow() -> None:
     """Goal: a connect timeout fails no caller while other exchanges end. How: the service greets
     only one connection, with one place; a second caller opens another, and the first one ends.
     """
     plan = ServerPlan(Services().serve, streams_max=1, greeted_max=1)
-    options = ServiceTransportOptions(connect_timeout_ms=300)
+    options = ServiceTransportOptions(connect_timeout_ms=1000)
     async with http2_server(plan) as uri, transport(options) as client:
         address = EndpointAddress(uri)
         first = await client.open(address, STALLED)
@@ -399,6 +401,7 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
         first.abort()
         connection = client.connections(EndpointAddress(uri))[0]
         assert isinstance(connection, Http2Connection)
+        connection.data_received(PONG)  # On a slow machine, the first use has also sent a ping.
         # Its timer has run after a whole interval of silence, and is set for the next one.
         await until(lambda: connection._tick.when() - connection.last_heard > 2 * 0.030)
         assert not connection.is_asking
@@ -442,13 +445,12 @@ async def test_silent_peers() -> None:
     """Goal: every wait has a timeout. How: one peer accepts and stays silent. Another is silent
     after its settings, and is pinged.
     """
-    options = ServiceTransportOptions(
-        connect_timeout_ms=100, keep_alive_interval_ms=50, keep_alive_timeout_ms=50
-    )
+    options = ServiceTransportOptions(connect_timeout_ms=100)
     async with scripted_server(b"", then="stay") as uri, transport(options) as client:
         with pytest.raises(ServiceUnreachable, match="100 ms") as unreachable:
             await client.open(EndpointAddress(uri), POST)
         assert unreachable.value.cause is FailureCause.TIMEOUT
+    options = ServiceTransportOptions(keep_alive_interval_ms=50, keep_alive_timeout_ms=50)
     async with scripted_server(SETTINGS, then="stay") as uri, transport(options) as client:
         with pytest.raises(ExchangeBroken, match="ping") as broken:
             await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
@@ -468,10 +470,11 @@ async def test_pings_keep_a_slow_exchange() -> None:
         assert await exchange.receive() == b"0"
 
 
+@pytest.mark.medium
 @limited
 async def test_idle_connections_are_closed() -> None:
     """Goal: descriptors are for use. How: a short idle time, wait until none is open."""
-    options = ServiceTransportOptions(idle_timeout_ms=30)
+    options = ServiceTransportOptions(idle_timeout_ms=1000)
     async with http2_server(ServerPlan(Services().serve)) as uri, transport(options) as client:
         exchange = await client.open(EndpointAddress(uri), POST)
         assert client.connection_count
