@@ -17,6 +17,7 @@ from restate import sessions
 import restate_node
 from restate_node.application.steps import backpressure
 from restate_node.application.steps.threads import THREADS_MIN
+from restate_node.protocol.workers.backpressure import FIRST_LIMIT
 from tests.waiting import until
 
 pytestmark = pytest.mark.process
@@ -159,9 +160,9 @@ async def test_a_backlog_keeps_its_order(directory, gate):
 @medium
 async def test_handlers_without_threads_are_not_held(directory, gate):
     """Goal: not by each other, nor by the threads of another handler. How: they wait for each
-    other, while the program's only thread is busy.
+    other, while the program's only thread is busy. They are so many that their limit must grow.
     """
-    jobs, together, begun = restate.Service("Jobs"), asyncio.Barrier(100), []
+    jobs, together, begun = restate.Service("Jobs"), asyncio.Barrier(FIRST_LIMIT + 1), []
 
     @jobs.handler()
     async def block(ctx):

@@ -49,8 +49,9 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     """The limit after one more interval."""
     if load.delayed:
         return max(1, min(limit, load.attempts - load.delayed))
-    is_half_idle = load.free_threads > load.busy_threads
-    grown = 2 * limit if is_half_idle else max(limit, load.attempts + load.free_threads)
+    # A handler without a thread may need none, so the threads of other handlers must not stop it.
+    may_double = load.free_threads > load.busy_threads or not load.busy_threads
+    grown = 2 * limit if may_double else max(limit, load.attempts + load.free_threads)
     # A power of two seldom changes, and so seldom needs a message.
     ceiling = 2 << load.waiting.bit_length()
     return min(grown, max(FIRST_LIMIT, ceiling))
