@@ -11,6 +11,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import cast
 
 from restate_node.runtime.real.resolver import getaddrinfo
@@ -74,12 +76,6 @@ async def connect(
             if peer.proxy is not None:
                 _allowed(peer, _written_address(peer.uri.host), options)
             allowed = _allowed(peer, await _resolve(peer), options)
-            try:
-                return await _connect_to_first(peer, options, pool, allowed, security)
-            except ServiceUnreachable as error:
-                if error.cause is not FailureCause.GOAWAY:
-                    raise
-            # A draining server has accepted the connection. Its successor may get the next one.
             return await _connect_to_first(peer, options, pool, allowed, security)
     except TimeoutError as error:
         detail = f"no answer within {options.connect_timeout_ms} ms"
@@ -140,7 +136,8 @@ async def _connect_to_first(
     for address in addresses:
         try:
             async with asyncio.timeout(share_ms / 1000):
-                return await _connect_to(peer, options, pool, address, security)
+                attempt = partial(_connect_to, peer, options, pool, address, security)
+                return await _retry_after_goaway(attempt)
         except ServiceUnreachable as error:
             failure = error
         except TimeoutError:
@@ -150,6 +147,18 @@ async def _connect_to_first(
             failure = peer.unreachable(FailureCause.TIMEOUT, detail)
     assert failure is not None
     raise failure
+
+
+async def _retry_after_goaway(
+    attempt: Callable[[], Awaitable[ServiceConnection]],
+) -> ServiceConnection:
+    """Connect once more if a draining server took the connection: its successor may be there."""
+    try:
+        return await attempt()
+    except ServiceUnreachable as error:
+        if error.cause is not FailureCause.GOAWAY:
+            raise
+    return await attempt()
 
 
 async def _connect_to(

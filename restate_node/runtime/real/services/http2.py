@@ -442,10 +442,11 @@ class Http2Connection(asyncio.Protocol):
 
     def _settings(self) -> None:
         self.capacity = min(self._client.streams_max, self.options.streams_max)
-        if not self._ready.done() and self._client.streams_max > 0:
-            self._ready.set_result(None)
         self._unblock()
-        self._pool.room_changed()
+        if self._ready.done():  # Earlier, a woken caller would only open another connection.
+            self._pool.room_changed()
+        elif self._client.streams_max > 0:
+            self._ready.set_result(None)
 
     def _goaway_received(self, goaway: Goaway) -> None:
         self._leaving = True

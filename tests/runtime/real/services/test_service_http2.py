@@ -14,6 +14,7 @@ from restate_node.roles.admin.discovery import DiscoveryFailed, _ask
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http import http2_window
 from restate_node.runtime.real.services.http2 import PING, Http2Connection
+from restate_node.runtime.real.services.pool import ServicePool
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
 from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import (
@@ -429,6 +430,19 @@ async def test_a_connection_that_ends_with_its_greeting(monkeypatch, drained, fa
             assert caught.value.cause is FailureCause.GOAWAY
         await client.open(EndpointAddress(uri), POST)
         assert client.connection_count == 1 and not greetings
+
+
+@limited
+async def test_callers_of_a_draining_server_fail_together(monkeypatch) -> None:
+    """Goal: they do not each connect. How: 700 callers, of which two open connections."""
+    ended, wakes = [], []
+    monkeypatch.setattr(ServicePool, "room_changed", lambda pool: wakes.append(pool))
+    monkeypatch.setattr(ServicePool, "connection_closed", lambda _, one: ended.append(one))
+    async with scripted_server(SETTINGS + GOAWAY, then="stay") as uri, transport() as client:
+        opening = [client.open(EndpointAddress(uri), POST) for _ in range(700)]
+        errors = await asyncio.gather(*opening, return_exceptions=True)
+    assert {error.cause for error in errors} == {FailureCause.GOAWAY} and len(ended) == 4
+    assert not wakes, "a woken caller could open a further connection"
 
 
 @limited
