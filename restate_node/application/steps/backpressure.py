@@ -108,10 +108,11 @@ class Backpressure:
                     self.admission.note_silence(one)
         busy, free = threads.busy[handler], threads.free(handler)
         former = self.limits.pop(handler, FIRST_LIMIT)
-        limit = next_limit(former, HandlerLoad(len(attempts), delayed, busy, free, waiting))
+        load = HandlerLoad(len(attempts), delayed, busy, free, waiting, threads.has_queue(handler))
+        limit = next_limit(former, load)
         if limit != FIRST_LIMIT:
             self.limits[handler] = limit
-        if limit != former or held or threads.has_queue(handler) or len(attempts) >= limit:
+        if limit != former or held or load.has_queue or len(attempts) >= limit:
             self._check_soon(handler)
         # All go together: those of a later check would overtake the older ones on the node.
         is_overdue = any(now_s - attempts[one] >= HAND_BACK_S for one in held)

@@ -27,6 +27,8 @@ class HandlerLoad(NamedTuple):
     free_threads: int
     waiting: int
     """The attempts that wait for a running step, a call or a timer."""
+    has_queue: bool = False
+    """Whether a step waits for a thread, however briefly."""
 
 
 def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
@@ -49,8 +51,9 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     """The limit after one more interval."""
     if load.delayed:
         return max(1, min(limit, load.attempts - load.delayed))
-    # A handler without a thread may need none, so the threads of other handlers must not stop it.
-    may_double = load.free_threads > load.busy_threads or not load.busy_threads
+    # The threads of other handlers must not stop a handler that needs none.
+    needs_threads = load.busy_threads or load.has_queue
+    may_double = load.free_threads > load.busy_threads or not needs_threads
     grown = 2 * limit if may_double else max(limit, load.attempts + load.free_threads)
     # A power of two seldom changes, and so seldom needs a message.
     ceiling = 2 << load.waiting.bit_length()
