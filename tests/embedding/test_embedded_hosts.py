@@ -317,6 +317,10 @@ async def test_runserver_and_commands(club: Club) -> None:
         await until(lambda: club.events("started")[-1].release == 1, WITHIN_S)
         await club.sign_up(port, "second@example.com")
         await club.is_welcomed("second@example.com")
+        # The calls must end first: Django's reloader kills its server 0.25 s after Ctrl-C.
+        async with restate_node.embedded(None, club.data) as node:
+            for call in await node.invocations(handler="welcome"):
+                await node.result(call.id, WITHIN_S)
         os.killpg(server.pid, signal.SIGINT)
         await ended(server)
     await club.manage(release, "sign_up", LATER)
