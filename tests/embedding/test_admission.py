@@ -160,9 +160,9 @@ async def test_a_backlog_keeps_its_order(directory, gate):
 @medium
 async def test_handlers_without_threads_are_not_held(directory, gate):
     """Goal: not by each other, nor by the threads of another handler. How: they wait for each
-    other, while the program's only thread is busy. They are so many that their limit must grow.
+    other, while the program's only thread is busy.
     """
-    jobs, together, begun = restate.Service("Jobs"), asyncio.Barrier(FIRST_LIMIT + 1), []
+    jobs, together, begun = restate.Service("Jobs"), asyncio.Barrier(FIRST_LIMIT), []
 
     @jobs.handler()
     async def block(ctx):

@@ -51,10 +51,11 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     """The limit after one more interval."""
     if load.delayed:
         return max(1, min(limit, load.attempts - load.delayed))
-    # The threads of other handlers must not stop a handler that needs none.
-    needs_threads = load.busy_threads or load.has_queue
-    may_double = load.free_threads > load.busy_threads or not needs_threads
-    grown = 2 * limit if may_double else max(limit, load.attempts + load.free_threads)
+    is_half_idle = load.free_threads > load.busy_threads
+    grown = 2 * limit if is_half_idle else max(limit, load.attempts + load.free_threads)
+    if not (load.busy_threads or load.has_queue):
+        # The handler may need no thread, so its limit recovers even if other handlers use them all.
+        grown = max(grown, min(2 * limit, FIRST_LIMIT))
     # A power of two seldom changes, and so seldom needs a message.
     ceiling = 2 << load.waiting.bit_length()
     return min(grown, max(FIRST_LIMIT, ceiling))

@@ -202,7 +202,8 @@ class Http2Connection(asyncio.Protocol):
         """
         # Shielded, because a caller that goes away must not take the result from the connection.
         await asyncio.shield(self._ready)
-        if self._loss is not None:  # It has closed since then. The pool would never remove it.
+        # The connection may have closed after the settings. The pool would then never remove it.
+        if self._loss is not None:
             raise self.peer.unreachable(self._loss.cause, self._loss.detail)
 
     def open_stream(self, head: RequestHead) -> Http2Stream:
@@ -443,7 +444,8 @@ class Http2Connection(asyncio.Protocol):
     def _settings(self) -> None:
         self.capacity = min(self._client.streams_max, self.options.streams_max)
         self._unblock()
-        if self._ready.done():  # Earlier, a woken caller would only open another connection.
+        # Until this connection is in the pool, a woken caller would only open another one.
+        if self._ready.done():
             self._pool.room_changed()
         elif self._client.streams_max > 0:
             self._ready.set_result(None)
