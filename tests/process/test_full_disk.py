@@ -50,7 +50,7 @@ def log_server_status(node: NodeProcess) -> str:
     return str(json.loads(http(f"{node.address}health")[1])["log_server_status"])
 
 
-@pytest.mark.slow
+@pytest.mark.medium
 def test_a_full_disk_stops_one_log_server(nodes: list[NodeProcess]) -> None:
     """Goal: fail-safe, no acknowledgement, and the others go on; later the process serves again.
 
