@@ -35,6 +35,8 @@ class Format(IntEnum):
     """Release 0.8.0."""
     NINTH = 9
     """Release 0.9.0."""
+    TENTH = 10
+    """Release 0.10.0."""
 
 
 @unique

@@ -93,7 +93,7 @@ def test_a_former_page_leads_to_its_section() -> None:
     assert find("docs/failures.md#hooks")[0] == "invocations/hooks"
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_released_topics_are_found(
     release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
