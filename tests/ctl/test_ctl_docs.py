@@ -106,7 +106,8 @@ def test_released_topics_are_found(
     released = topics()
     monkeypatch.setattr("restate_node.runtime.manual.topics", lambda: current)
     uses = Counter(topic.rpartition("/")[2] for topic in released)
-    uses["tls"] += 1  # Since 0.6.0, it also means a former heading.
+    # The releases also took these for former headings.
+    uses.update(["tls", "queues", "calls", "large-pieces-of-work"])
     for topic in released:
         section = topic.rpartition("/")[2]
         page = topic.partition("/")[0]
