@@ -7,6 +7,7 @@ absent value in the protocol.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
@@ -124,10 +125,10 @@ def wants_ack(frame: ServiceFrame) -> bool:
 
 
 def check_command(entry: Entry) -> None:
-    """Raises MalformedMessage if the server could not execute the command. This check runs before
-    the command reaches the log, where it would fail on every replica.
+    """Decode all that replicas will ever decode of a command. Raises MalformedMessage. This check
+    runs before the command reaches the log, where it would fail on every replica.
     """
-    service_commands.meaning(entry)
+    _RECORDED.get(entry.kind, service_commands.meaning)(entry)
 
 
 def completion_of(notification: Entry) -> int:
@@ -233,6 +234,12 @@ def _optional(message: pb.ErrorMessage, field: str) -> Any:
     return getattr(message, field) if message.HasField(field) else None
 
 
+_RECORDED: dict[int, Callable[[Entry], object]] = {
+    MessageType.RUN_COMMAND: service_commands.command_name,
+    MessageType.GET_EAGER_STATE_COMMAND: service_commands.state_name,
+    MessageType.GET_EAGER_STATE_KEYS_COMMAND: service_commands.state_names,
+}
+"""These commands have no effect. Replicas decode them later, at a failure or a restart."""
 _BEHAVIORS: dict[int, FailureBehavior] = {behavior.value: behavior for behavior in FailureBehavior}
 _COMBINATORS: dict[int, Combinator] = {combinator.value: combinator for combinator in Combinator}
 _ERROR_CODES = {

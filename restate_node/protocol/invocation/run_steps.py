@@ -14,10 +14,16 @@ SDKs do this when a step hangs, or takes longer than the inactivity timeout.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
+from contextlib import suppress
 from typing import Protocol
 
 from restate_node.protocol.invocation.await_points import notifications
-from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
+from restate_node.types.execution.attempts import (
+    ATTEMPT_FAILED,
+    AttemptFailure,
+    ErrorCode,
+    MalformedMessage,
+)
 from restate_node.types.execution.journal import AwaitPoint, CompletionId, Entry, MessageType, Step
 
 
@@ -49,8 +55,9 @@ def open_steps(entries: Iterable[Entry], ended: Container[int], codec: StepCodec
     steps: dict[int, Step] = {}
     for entry in entries:
         if entry.kind == MessageType.RUN_COMMAND:
-            step = codec.step_of(entry)
-            steps[step.completion] = step
+            with suppress(MalformedMessage):  # Releases up to 0.9.0 stored steps unchecked.
+                step = codec.step_of(entry)
+                steps[step.completion] = step
         elif entry.kind == MessageType.RUN_COMPLETION:
             steps.pop(codec.completion_of(entry), None)
     return [step for step in steps.values() if step.completion not in ended]

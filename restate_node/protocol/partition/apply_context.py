@@ -44,7 +44,10 @@ SINGLE_DELETIONS_MAX: Final = 256
 
 class JournalCodec(Protocol):
     """Decodes entries; implemented by `wire.journal_codec`. All methods may raise MalformedMessage.
-    A leader proposes no malformed entry, so that means corruption.
+
+    Leaders up to 0.9.0 proposed steps and eager reads of state unchecked, so callers handle that
+    error for these commands. They do so exactly where those releases stop: replicas of two
+    releases then never apply one record differently. For other entries it means corruption.
     """
 
     def meaning(self, entry: Entry) -> Meaning: ...

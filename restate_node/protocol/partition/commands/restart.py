@@ -10,6 +10,8 @@ A workflow runs once for each key, so it needs a new key: see `workflow_restart`
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.commands.invoke import begin
@@ -25,17 +27,26 @@ from restate_node.protocol.partition.invocations.stream_commits import kept_text
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.rows.journal_table import JournalRow
 from restate_node.types.data_format import Feature
+from restate_node.types.execution.attempts import PROTOCOL_VIOLATION, MalformedMessage
 from restate_node.types.execution.invocations import (
+    Failure,
     Invocation,
     Origin,
     RawInvocationId,
     partition_key_of_id,
 )
+from restate_node.types.execution.journal import MessageType
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import ApplyControl, JoinCall
+
+_ID_REUSED: Final = Failure(
+    PROTOCOL_VIOLATION,
+    "the callee is unknown, because the SDK gave two commands one completion id: "
+    "restart from an earlier entry",
+)
 
 
 def restart(
@@ -62,12 +73,15 @@ def kept_journal(
     rows, codec, invocation = context.rows, context.codec, command.invocation
     if command.copy_entries and command.deployment is None and record.entries and record.pinned:
         return ControlStatus.NOT_COMPLETED  # It had not ended when the API chose the deployment.
-    kept = kept_entries(rows, codec, invocation, record, command.copy_entries)
-    if isinstance(kept, ControlStatus):
-        return kept
-    if not context.has(Feature.OPEN_RESTARTS):
-        return ControlStatus.PREFIX_OPEN if open_commands(codec, kept) else kept
-    seen = seen_state(codec, record, kept)
+    try:
+        kept = kept_entries(rows, codec, invocation, record, command.copy_entries)
+        if isinstance(kept, ControlStatus):
+            return kept
+        if not context.has(Feature.OPEN_RESTARTS):
+            return ControlStatus.PREFIX_OPEN if open_commands(codec, kept) else kept
+        seen = seen_state(codec, record, kept)
+    except MalformedMessage:
+        return ControlStatus.UNSUPPORTED
     return state_objection(rows, owner_of(invocation, record), seen) or kept
 
 
@@ -82,7 +96,11 @@ def begin_again(
     for completion, entry in open_commands(codec, kept).items():
         if isinstance(meaning := codec.meaning(entry), Call):
             callee = codec.invocation_id(answers[meaning.id_completion])
-            assert callee is not None, "the id of a callee follows its command at once"
+            if callee is None:
+                # The restart cannot be refused here: a workflow's former partition has accepted it.
+                failed = codec.completion(MessageType.CALL_COMPLETION, completion, _ID_REUSED)
+                record = notify(context, call.id, record, failed)
+                continue
             join = JoinCall(RawInvocationId(callee), call.id, completion, call.random_seed)
             # By way of the former caller's partition, so that it cannot overtake the call.
             context.send(partition_key_of_id(call.restarted_from), join)

@@ -17,6 +17,7 @@ Used by the commands `progress` and `repin`. The leader names the hook (`invoker
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -40,7 +41,7 @@ from restate_node.protocol.partition.rows.journal_table import (
 )
 from restate_node.protocol.partition.rows.tables import read_format
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.attempts import ATTEMPT_FAILED, NO_FAILURES
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, NO_FAILURES, MalformedMessage
 from restate_node.types.execution.incidents import MESSAGE_CHARACTERS_MAX, Incident, IncidentStatus
 from restate_node.types.execution.invocations import (
     CANCELLED,
@@ -241,8 +242,9 @@ def _failed_step(
         entry = read_entry(context.rows, invocation, index)
         assert entry is not None, "a journal has the entries that its record counts"
         if not is_notification(entry.kind):
-            if failed is not None and failed in codec.completions(entry):
-                return _name_of(context, entry)
+            with suppress(MalformedMessage):
+                if failed is not None and failed in codec.completions(entry):
+                    return _name_of(context, entry)
         elif failed is None and isinstance(codec.outcome(entry), Failure):
             identity = codec.notification_id(entry)
             failed = identity.number if isinstance(identity, CompletionId) else None

@@ -33,6 +33,7 @@ from restate_node.protocol.partition.rows.queue_table import read_lock
 from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
 from restate_node.protocol.partition.rows.value_table import whole
 from restate_node.types.execution import journal_commands as does
+from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import (
     FIRST_CUSTOM,
@@ -182,6 +183,13 @@ def _is_same(rows: TableReader, one: bytes | None, other: bytes | None) -> bool:
 
 def preview(rows: TableReader, codec: JournalCodec, request: PreviewRestart) -> RestartPreview:
     """What the partition would answer to that restart now, whatever the new key is."""
+    try:
+        return _preview(rows, codec, request)
+    except MalformedMessage:
+        return RestartPreview(ControlStatus.UNSUPPORTED)
+
+
+def _preview(rows: TableReader, codec: JournalCodec, request: PreviewRestart) -> RestartPreview:
     invocation, last_entry = request.invocation, request.last_entry
     record = find_invocation(rows, invocation)
     if record is None:
@@ -223,7 +231,10 @@ def _names(codec: JournalCodec, command: Entry) -> list[str]:
     """The name that the handler gave to a command, and `Service/handler` for a call."""
     if command.kind >= FIRST_CUSTOM:
         return []
-    names = [codec.command_name(command)]
+    try:
+        names = [codec.command_name(command)]
+    except MalformedMessage:
+        return []
     if isinstance(meaning := codec.meaning(command), does.Call):
         names.append(f"{meaning.service}/{meaning.handler}")
     return list(filter(None, names))

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -33,6 +34,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
 from restate_node.protocol.partition.rows.journal_table import JournalRow, read_entry
 from restate_node.protocol.partition.rows.stream_table import STREAM, Passage, StreamHead
 from restate_node.protocol.partition.rows.tables import Mutation, TableReader
+from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import CompletionId, Entry, MessageType
 from restate_node.types.execution.stream_rows import Chunks, Reset, StreamWrite, size_of
@@ -124,8 +126,9 @@ def _number_of_step(
     context.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
     identity = codec.notification_id(result)
     for count, step in enumerate(_steps(context.rows, invocation, reversed(range(entries))), 1):
-        if identity in [CompletionId(one) for one in codec.completions(step)]:
-            return steps - count
+        with suppress(MalformedMessage):
+            if identity in [CompletionId(one) for one in codec.completions(step)]:
+                return steps - count
     return None
 
 

@@ -47,6 +47,7 @@ from restate_node.types.execution.attempts import (
     PYTHON_SDK,
     AttemptFailure,
     ErrorCode,
+    MalformedMessage,
     SessionStart,
 )
 from restate_node.types.execution.journal import Entry
@@ -182,6 +183,8 @@ class Replayer:
         except InvalidSdkResponse as error:
             notes.silences[name] = notes.silences.get(name, 0) + 1
             return _unanswered(str(error))
+        except MalformedMessage as error:  # Releases up to 0.9.0 stored steps unchecked.
+            return _unanswered(f"not sent, because the journal is malformed: {error}")
         notes.silences.pop(name, None)
         notes.replays[name] = notes.replays.get(name, True) and ending != EXPLICIT_RECOVERY
         return ending

@@ -116,7 +116,7 @@ _REFUSED: Final = {
     ControlStatus.UNSUPPORTED: (
         422,
         "the run of a workflow needs a new 'key', and other calls take none; if no deployment had "
-        "begun it, leave out 'from'",
+        "begun it, or a kept entry is malformed, leave out 'from'",
     ),
     ControlStatus.KEY_TAKEN: (409, "a workflow with the new key exists: choose another key"),
     ControlStatus.NOT_BEGUN: (425, "it has not begun yet"),

@@ -10,6 +10,7 @@ from restate_node.protocol.partition.rows.journal_table import read_entry
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.worker.invoker.context import InvokerServices
+from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK
@@ -37,7 +38,10 @@ def completion_for(
     entries = (read_entry(store, invocation, index) for index in indexes)
     commands = (entry for entry in entries if entry and entry.kind == MessageType.RUN_COMMAND)
     command = next(islice(commands, step.position, None), None)
-    if command is None or (found := services.frames.step_of(command)).name != step.name:
+    try:
+        if command is None or (found := services.frames.step_of(command)).name != step.name:
+            return None
+    except MalformedMessage:  # Releases up to 0.9.0 stored steps unchecked.
         return None
     outcome = Success(request.value)
     if step.failure_code is not None:
