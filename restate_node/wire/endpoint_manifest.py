@@ -10,8 +10,8 @@ sent with a call. All are read by one shape: what a version does not have is lef
 milliseconds.
 
 Existing deployments must stay registrable. So this module accepts everything that the published
-schema allows and Restate accepts: unknown fields are ignored, numbers beyond our limits become the
-limit, and of two services or handlers with one name the last counts.
+schema allows and Restate accepts: unknown fields are ignored, numbers and depths beyond our limits
+become the limit, and of two services or handlers with one name the last counts.
 
 For any answer of an SDK, the result is a manifest, or a BadManifest with a text for the user who
 registers the deployment.
@@ -46,6 +46,7 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.choices import OnAttemptsExhausted
+from restate_node.types.texts.json_depth import pruned
 
 VERSION_MIN: Final = 1
 VERSION_MAX: Final = 5
@@ -58,6 +59,8 @@ ACCEPT: Final = ", ".join(
 SERVICES_MAX: Final = 10_000
 HANDLERS_MAX: Final = 10_000
 """The maximum number of handlers in one service."""
+LEVELS_MAX: Final = 100
+"""The nesting of a service's description. Deeper parts of a JSON schema allow any value."""
 
 _CONTENT_TYPE = re.compile(r"application/vnd\.restate\.endpointmanifest\.v([0-9]{1,3})\+json")
 _MEDIA_RANGE = re.compile(
@@ -66,8 +69,8 @@ _MEDIA_RANGE = re.compile(
 )
 """One item of a list as in the header `Accept`. Its parameters are ignored."""
 
-_ServiceName = Annotated[str, msgspec.Meta(pattern=r"^([a-zA-Z]|_[a-zA-Z0-9])[a-zA-Z0-9._-]*$")]
-_HandlerName = Annotated[str, msgspec.Meta(pattern=r"^([a-zA-Z]|_[a-zA-Z0-9])[a-zA-Z0-9_]*$")]
+_ServiceName = Annotated[str, msgspec.Meta(pattern=r"^([a-zA-Z]|_[a-zA-Z0-9])[a-zA-Z0-9._-]*\Z")]
+_HandlerName = Annotated[str, msgspec.Meta(pattern=r"^([a-zA-Z]|_[a-zA-Z0-9])[a-zA-Z0-9_]*\Z")]
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 DURATION_MS_MAX: Final = 1 << 53
 ATTEMPTS_MAX: Final = (1 << 32) - 1
@@ -163,7 +166,7 @@ def parse_manifest_in_steps(content_type: str | None, body: bytes) -> Steps[Mani
     return (yield from _build(_decode(body, _Manifest, "the endpoint manifest")))
 
 
-def _decode(text: bytes | msgspec.Raw, shape: type[_Shape], what: str) -> _Shape:
+def _decode(text: bytes, shape: type[_Shape], what: str) -> _Shape:
     try:
         return msgspec.json.decode(text, type=shape)
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
@@ -210,7 +213,8 @@ def _build(shape: _Manifest) -> Steps[Manifest]:
 
 def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
     number, text = numbered
-    shape = _decode(text, _Service, f"service {number} of the endpoint manifest")
+    what = f"service {number} of the endpoint manifest"
+    shape = _decode(pruned(bytes(text), LEVELS_MAX), _Service, what)
     if len(shape.handlers) > HANDLERS_MAX:
         raise BadManifest(
             f"service {shape.name} has more than {HANDLERS_MAX} handlers: "

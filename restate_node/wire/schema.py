@@ -54,7 +54,9 @@ from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.texts.durations import duration_text, parse_duration_ms
+from restate_node.types.texts.json_depth import pruned
 from restate_node.wire.storage_codec import (
+    LEVELS_MAX,
     U32,
     U63,
     built,
@@ -218,9 +220,8 @@ class ServiceCache:
         """Decode a service. Raises CodecError."""
         service = self._services.get(text)
         if service is None:
-            service = self._services[text] = built(
-                decode_json(text, _StoredService), _build_service
-            )
+            shape = decode_json(pruned(text, LEVELS_MAX), _StoredService)
+            service = self._services[text] = built(shape, _build_service)
         return service
 
     def text(self, service: Service) -> bytes:
@@ -292,6 +293,8 @@ def encode_schema_in_steps(schema: Schema, cache: ServiceCache) -> Steps[bytes]:
     if origin is None or origin == cache.last_written or (yield from _is_own(origin, cache)):
         cache.last_written = blob
         return blob
+    if is_json(origin):
+        origin = pruned(origin, LEVELS_MAX)
     return encode_changed(decode_shape(blob, _FullSchema), origin)
 
 

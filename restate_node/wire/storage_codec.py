@@ -20,11 +20,14 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from restate_node.types.ids import PlainNodeId, Version
+from restate_node.types.texts.json_depth import pruned
 from restate_node.wire.flexbuffers import FlexError, read_flexbuffer
 from restate_node.wire.unknown_fields import keep_unknown
 
 BLOB_BYTES_MAX = 64 * 1024 * 1024
 """Size of one metadata object."""
+LEVELS_MAX = 128
+"""Readers may drop what is nested deeper. Only releases up to 0.9.0 have written such objects."""
 
 _FLEXBUFFERS = 2
 _JSON = 5
@@ -50,10 +53,17 @@ def decode_shape(data: bytes, shape: type[Shape]) -> Shape:
     codec, body = _frame(data)
     try:
         if codec == _JSON:
-            return msgspec.json.decode(body, type=shape)
+            return _decode_at_any_depth(body, shape)
         return msgspec.convert(read_flexbuffer(bytes(body)), type=shape)
     except (msgspec.MsgspecError, FlexError, RecursionError, UnicodeDecodeError) as error:
         raise CodecError(f"metadata object cannot be decoded: {error}") from error
+
+
+def _decode_at_any_depth(text: memoryview, shape: type[Shape]) -> Shape:
+    try:
+        return msgspec.json.decode(text, type=shape)
+    except RecursionError:
+        return msgspec.json.decode(pruned(bytes(text), LEVELS_MAX), type=shape)
 
 
 def decode_json(text: bytes | str, shape: type[Shape]) -> Shape:

@@ -274,3 +274,10 @@ def test_bytes_that_are_no_json() -> None:
 def test_compression(declared: dict[str, Any], expected: Compression | None) -> None:
     """Goal: large requests are compressed if the SDK supports it. How: an offer, an unknown one."""
     assert parse(manifest(service({"name": "h"}), **declared)).compression is expected
+
+
+@pytest.mark.parametrize("described", [service(name="S\n"), service({"name": "h\n"})])
+def test_a_name_does_not_end_in_a_line_feed(described) -> None:
+    """Goal: `$` of a regular expression would match before it."""
+    with pytest.raises(BadManifest, match="name"):
+        parse(manifest(described))

@@ -16,6 +16,7 @@ from email.utils import format_datetime
 from enum import StrEnum
 
 from restate_node.types.texts.plurals import counted
+from restate_node.types.texts.timestamps import LAST_MS
 
 _UNITS_MS = (
     ("year", 31_557_600_000),
@@ -26,8 +27,6 @@ _UNITS_MS = (
     ("minute", 60_000),
     ("second", 1_000),
 )
-_LAST_MS = 253_402_300_799_999
-"""Python's dates end with the year 9999, and a handler may sleep beyond it."""
 _COMPACT_UNITS_S = (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1))
 
 
@@ -110,6 +109,6 @@ def iso8601(unix_ms: int) -> str:
 
 
 def _utc(unix_ms: int) -> datetime:
-    seconds, milliseconds = divmod(min(unix_ms, _LAST_MS), 1000)
+    seconds, milliseconds = divmod(min(unix_ms, LAST_MS), 1000)
     moment = datetime.fromtimestamp(seconds, tz=UTC)
     return moment.replace(microsecond=milliseconds * 1000)

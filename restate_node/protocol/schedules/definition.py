@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from typing import Final, TypeAlias
 
@@ -40,8 +41,10 @@ from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import Target
 from restate_node.types.texts.durations import duration_text, parse_duration_ms
+from restate_node.types.texts.json_depth import pruned
 
 BODY_BYTES_MAX: Final = 32 * 1024
+BODY_LEVELS_MAX: Final = 500
 TEXT_CHARACTERS_MAX: Final = 512
 NEXT_RUNS_MAX: Final = 5
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
@@ -104,7 +107,7 @@ def view_of(record: ScheduleRecord) -> ScheduleView:
     return ScheduleView(
         name=schedule.name,
         target=str(schedule.target),
-        body=msgspec.json.decode(schedule.argument) if schedule.argument else msgspec.UNSET,
+        body=_shown_body(schedule.argument),
         scope=schedule.target.scope,
         limit_key=schedule.limit_key,
         cron=timing.rule if isinstance(timing.rule, str) else None,
@@ -209,7 +212,7 @@ def _limit_key(new: NewSchedule) -> str | None:
 
 
 def _argument(new: NewSchedule) -> bytes:
-    argument = b"" if new.body is msgspec.UNSET else msgspec.json.encode(new.body)
+    argument = b"" if new.body is msgspec.UNSET else _encoded_body(new.body)
     if len(argument) > BODY_BYTES_MAX:
         raise InvalidSchedule(f"body is larger than {BODY_BYTES_MAX} bytes: pass a reference")
     return argument
@@ -227,3 +230,16 @@ def _time_ms(field: str, time: datetime | None) -> int | None:
     if unix_ms is not None and not 0 <= unix_ms < TIME_MS_MAX:
         raise InvalidSchedule(f"{field} must lie between the years 1970 and 9000")
     return unix_ms
+
+
+def _encoded_body(body: object) -> bytes:
+    with suppress(RecursionError):
+        text = msgspec.json.encode(body)
+        if pruned(text, BODY_LEVELS_MAX) == text:
+            return text
+    raise InvalidSchedule(f"body has more than {BODY_LEVELS_MAX} levels: pass it as a string")
+
+
+def _shown_body(argument: bytes) -> object:
+    """Releases up to 0.9.0 stored bodies of any depth."""
+    return msgspec.json.decode(pruned(argument, BODY_LEVELS_MAX)) if argument else msgspec.UNSET

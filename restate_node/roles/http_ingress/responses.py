@@ -10,7 +10,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +19,7 @@ from restate_node.runtime.asgi import Receive, Send
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.jobs import STATUS_PARAMETER
 from restate_node.types.execution.large_values import LargeValue
+from restate_node.types.execution.schedules import utc_of
 from restate_node.types.messages.invocations import AttachReply, AttachStatus
 
 JSON: Final = b"application/json"
@@ -115,5 +115,5 @@ def id_header(invocation: RawInvocationId) -> tuple[bytes, bytes]:
 
 def expiry_header(expires_at_ms: int) -> tuple[bytes, bytes]:
     """The time until which the outcome is kept, such as `2026-11-24T06:39:15.512+00:00`."""
-    moment = datetime.fromtimestamp(expires_at_ms / 1000, UTC)
+    moment = utc_of(expires_at_ms)
     return b"idempotency-expires", moment.isoformat(timespec="milliseconds").encode()

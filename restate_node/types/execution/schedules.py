@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from restate_node.types.execution.invocations import RawInvocationId, Retention
 from restate_node.types.execution.targets import Target
 from restate_node.types.ids import PartitionId
+from restate_node.types.texts.timestamps import LAST_MS
 
 SCHEDULES_KEY: Final = 0
 TICKET_BITS: Final = 64
@@ -32,8 +33,8 @@ CatchUp: TypeAlias = Literal["none", "last", "all"]
 
 
 def utc_of(unix_ms: int) -> datetime:
-    """Convert to a time in UTC. Exact, because no float is involved."""
-    return UNIX_EPOCH + timedelta(milliseconds=unix_ms)
+    """Convert to a time in UTC. Exact up to the year 9999, because no float is involved."""
+    return UNIX_EPOCH + timedelta(milliseconds=min(unix_ms, LAST_MS))
 
 
 def unix_ms_of(time: datetime) -> int:

@@ -7,10 +7,9 @@ from typing import Final
 
 from restate_node.types.execution.schedules import unix_ms_of, utc_of
 from restate_node.types.texts.durations import parse_duration_ms
+from restate_node.types.texts.timestamps import LAST_MS
 
 EXPECTED: Final = "write a time such as 2026-12-24T18:00:00Z, 2026-12-24T19:00+01:00 or '10m ago'"
-_LAST_MS: Final = 253_402_300_799_999
-"""The end of the year 9999."""
 
 
 def parse_moment_ms(text: str, now_ms: int) -> int:
@@ -26,7 +25,7 @@ def parse_moment_ms(text: str, now_ms: int) -> int:
             moment_ms = unix_ms_of(datetime.fromisoformat(written).astimezone())
     except (ValueError, OverflowError, OSError):
         moment_ms = -1
-    if not 0 <= moment_ms <= _LAST_MS:
+    if not 0 <= moment_ms <= LAST_MS:
         raise ValueError(f"{given[:80]!r}: {EXPECTED}")
     return moment_ms
 

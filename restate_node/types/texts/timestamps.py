@@ -7,6 +7,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from functools import lru_cache
 
+LAST_MS = 253_402_300_799_999
+"""The end of the year 9999, and of Python's dates. A later time is shown as this one."""
 HLC_EPOCH_MS = 1_640_995_200_000
 _COUNTER_BITS = 22
 _SECOND_TEXTS_MAX = 64
@@ -19,6 +21,7 @@ def hlc(unix_ms: int, counter: int = 1) -> int:
 
 def moment_text(unix_ms: int) -> str:
     """A time as text with nanoseconds, such as `2026-11-23T06:39:17.466000000Z`."""
+    unix_ms = min(unix_ms, LAST_MS)
     return f"{_second_text(unix_ms // 1000)}.{unix_ms % 1000:03}000000Z"
 
 

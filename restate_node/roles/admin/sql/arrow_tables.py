@@ -9,6 +9,7 @@ from typing import Any
 
 from restate_node.roles.admin.sql.arrow import DataType, RecordBatch, Schema, pa
 from restate_node.types.sql_table import Column, ColumnType, SqlTable
+from restate_node.types.texts.timestamps import LAST_MS
 
 _UTC = "+00:00"
 _NARROW: Mapping[ColumnType, Any] = {
@@ -27,6 +28,7 @@ _WIDE: Mapping[ColumnType, Any] = {
     ColumnType.BYTES: pa.large_binary(),
     ColumnType.TEXTS: pa.list_(pa.large_string()),
 }
+_TEMPORAL = (ColumnType.TIME, ColumnType.DURATION)
 
 
 def type_of(column: Column, is_wide: bool) -> DataType:
@@ -48,10 +50,19 @@ def batch_of(table: SqlTable, rows: Sequence[Sequence[Any]], names: frozenset[st
     columns = [column for column in table.columns if column.name in names]
     by_column = zip(*rows, strict=True) if rows else repeat(())
     arrays = [
-        pa.array(values, type_of(column, table.is_wide))
+        pa.array(_within_range(column, values), type_of(column, table.is_wide))
         for column, values in zip(columns, by_column, strict=False)
     ]
     if not columns:
         columns = [table.columns[0]]
         arrays = [pa.nulls(len(rows), type_of(columns[0], table.is_wide))]
     return pa.RecordBatch.from_arrays(arrays, names=[column.name for column in columns])
+
+
+def _within_range(column: Column, values: Sequence[Any]) -> Sequence[Any]:
+    """An SDK may send any time of 64 bits, but Arrow's have a sign, and clients' have four digits
+    for the year.
+    """
+    if column.type not in _TEMPORAL or all((value or 0) <= LAST_MS for value in values):
+        return values
+    return [value and min(value, LAST_MS) for value in values]
