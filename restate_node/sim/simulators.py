@@ -11,6 +11,7 @@ from typing import Final
 
 from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim import space
+from restate_node.sim.defects import run as defects
 from restate_node.sim.diagnosis.trial import run_trial
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.hosts import run as hosts
@@ -141,6 +142,12 @@ def _workers(options: RunOptions, sink: Sink | None) -> SeedResult:
     return SeedResult(options.seed, summary, outcome.findings)
 
 
+def _defects(options: RunOptions, sink: Sink | None) -> SeedResult:
+    outcome = defects.run_seed(options.seed, _bug("defects", options), sink)
+    summary = f"{outcome.messages} random messages, {outcome.rows} rows shown"
+    return SeedResult(options.seed, summary, outcome.findings)
+
+
 def _diagnosis(options: RunOptions, sink: Sink | None) -> SeedResult:
     """Run one trial of the diagnosis. A wrong cause is only marked, since a few are allowed."""
     outcome = run_trial(options.seed, sink)
@@ -176,6 +183,7 @@ SIMULATORS: Final[Mapping[str, Simulator]] = {
     "space": Simulator(_space, "space"),
     "streams": Simulator(_streams, "streams"),
     "workers": Simulator(_workers, "workers"),
+    "defects": Simulator(_defects, "defects"),
     "diagnosis": Simulator(_diagnosis, conclude=_conclude_diagnosis),
 }
 
