@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
 
-from restate_node.node.config import restate_keys
+from restate_node.node.config import empty_variables, restate_keys
 from restate_node.node.config.errors import CommandLineError, ConfigError
 from restate_node.node.config.flags import parse_flags
 from restate_node.node.config.keys import known_keys, known_tables, secret_keys, suggestion
@@ -91,7 +91,7 @@ def load_config(
     hostname = platform.node() if hostname is None else hostname
     complete = resolve(choose_ports(options, given, free_port), hostname, loopback)
     warnings = (*_unknown(sources), *_missed(sources), *_lowered(asked, options, given))
-    warnings += tuple(_without_ipv6(complete))
+    warnings += (*empty_variables.warnings(sources), *_without_ipv6(complete))
     try:
         stored = None if options.node_name else stored_name(complete)
     except ConfigError as error:
@@ -130,6 +130,8 @@ def _options(sources: Sources) -> NodeOptions:
     remedies |= restate_keys.refusals(sources.written())
     for key, remedy in remedies.items():
         lines.append(f"{sources.origin(key)}: {key} = {_shown(key, sources)}: {remedy}")
+    if isinstance(found, NodeOptions):
+        lines += empty_variables.refusals(sources, found)
     if isinstance(found, NodeOptions) and not lines:
         return found
     raise (CommandLineError if remedies.keys() & sources.flags else ConfigError)(*lines)
