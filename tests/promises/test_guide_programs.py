@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
 import sys
 from itertools import pairwise
 from pathlib import Path
@@ -15,8 +16,15 @@ from tests.embedding.embedded_nodes import end_node
 from tests.ports import free_ports
 from tests.promises.pages import FILE, manual_page, pastes, perform, section, terminal, with_ports
 from tests.promises.test_growing_page import cluster_ports
+from tests.tidy.sources import ROOT
 
 GUIDE = re.findall(r"\]\((.+?)\.md\)", section(manual_page("README"), "Guide"))
+AS_A_READER = {
+    "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    "PYTEST_PLUGINS": "restate_node.testing.plugin",
+    "PYTEST_ADDOPTS": "",
+}
+"""A reader's pytest has only the plugin of restate-node."""
 
 
 def test_each_page_leads_to_the_next() -> None:
@@ -26,12 +34,34 @@ def test_each_page_leads_to_the_next() -> None:
         assert manual_page(page).endswith(f"]({following}.md).\n")
 
 
+def after_the_installation(directory: Path) -> None:
+    """Make the directory a clone in which the first page was followed."""
+    shutil.copy(ROOT / "pyproject.toml", directory)
+    (directory / ".venv").symlink_to(sys.prefix)
+
+
+@pytest.mark.medium
+def test_the_tests_of_the_guide_run_in_the_clone(tmp_path: Path) -> None:
+    """Goal: the clone's settings for pytest do not reach the reader's tests. How: save the files of
+    the first pages, and run pytest without the plugins of the development.
+    """
+    after_the_installation(tmp_path)
+    first, testing = manual_page("tutorial"), manual_page("testing")
+    with terminal(tmp_path, AS_A_READER) as shell:
+        shell.paste(f". .venv/bin/activate\n{pastes(first)[0].commands}")
+        shop = Path(shell.paste("pwd").strip())
+        for name, code in FILE.findall(first + testing.partition("\n## ")[0]):
+            (shop / name).write_text(code, "utf-8")
+        assert "2 passed" in perform(shell, pastes(testing)[0])
+
+
 @pytest.mark.process
 @pytest.mark.slow
 def test_the_whole_guide(tmp_path: Path) -> None:
     """Goal: a reader gets from the first step to a restored cluster, and the purchase before the
     restore is charged once. How: follow all pages after the installation, in one shell.
     """
+    after_the_installation(tmp_path)
     text = "".join(map(manual_page, GUIDE[1:]))
     text = text.replace(section(manual_page("cluster"), "Three machines"), "")
     printed = follow(with_ports(text, cluster_ports()), tmp_path)
@@ -52,6 +82,7 @@ def follow(text: str, directory: Path) -> list[str]:
     node, admin, ingress, workers, web = free_ports(5)
     text = with_ports(text, {"9070": admin, "8080": ingress, "9072": workers, "8000": web})
     variables = {
+        **AS_A_READER,
         "RESTATE_BIND_PORT": str(node),
         "RESTATE_ADMIN__BIND_PORT": str(admin),
         "RESTATE_INGRESS__BIND_PORT": str(ingress),
