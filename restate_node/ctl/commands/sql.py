@@ -6,7 +6,8 @@ The nodes run the query; this command shows the answer.
 from __future__ import annotations
 
 import json
-from typing import Annotated
+import re
+from typing import Annotated, Final
 
 import typer
 
@@ -14,11 +15,13 @@ from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.render import Block, Report
 from restate_node.installation import Extra
+from restate_node.types.introspection import USER_TABLES
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from restate_node.wire.pb.methods import ClusterCtrlSvc
 
 app = single()
+_MISSING_TABLE: Final = re.compile(r"table 'restate\.public\.([^']*)' not found")
 
 
 @command(app, "sql")
@@ -51,9 +54,14 @@ async def sql(
             f"the answer cannot be read without pyarrow: run {Extra.SQL.command}"
         ) from None
 
-    responses = await session.cluster.collect_from_any(
-        ClusterCtrlSvc.Query, QueryRequest(query=query), Role.ADMIN
-    )
+    try:
+        responses = await session.cluster.collect_from_any(
+            ClusterCtrlSvc.Query, QueryRequest(query=query), Role.ADMIN
+        )
+    except CtlError as error:
+        if (missing := _MISSING_TABLE.search(str(error))) is None:
+            raise
+        raise CtlError(f"{missing[0]}: {_where_to_find(missing[1])}") from None
     answer = read_answer(response.encoded for response in responses)
     warnings = tuple(
         f"rows of {warning.node_id} are missing: {warning.message}"
@@ -68,3 +76,12 @@ async def sql(
     if jsonl:
         blocks = tuple(json.dumps(row, ensure_ascii=False) for row in objects)
     return Report(objects, blocks, warnings)
+
+
+def _where_to_find(table: str) -> str:
+    if any(known.name == table for known in USER_TABLES):
+        return (
+            "this command has only the tables of the cluster: use `restate sql`, "
+            "the page SQL of the web UI, or POST /query at the admin API"
+        )
+    return "`restatectl sql --help` lists the tables"
