@@ -33,6 +33,26 @@ jobs:
         run: echo PYTEST_ADDOPTS=--deselect=tests/benchmarks/test_benchmark_work.py::test_no_count_has_risen >> "$GITHUB_ENV"
       - run: .ci/run
 
+  macos:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: ${{ matrix.machine }}
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [macos-15, macos-15-intel]
+    env:
+      PYTHON: python3.13
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make bench ARGS="--case 64 --seconds 1 --rounds 1"
+      - run: CI= make test # tests of what only Linux has are skipped
+
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 20

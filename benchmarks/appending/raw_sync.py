@@ -12,6 +12,8 @@ from pathlib import Path
 from statistics import median
 from time import perf_counter
 
+_sync_content = getattr(os, "fdatasync", os.fsync)  # as in the nodes: macOS has only fsync
+
 
 @dataclass(frozen=True, slots=True)
 class RawSync:
@@ -41,7 +43,7 @@ def timed_syncs(descriptor: int, payload: bytes, seconds: float) -> list[float]:
     while now - started < seconds:
         before = now
         os.write(descriptor, payload)
-        os.fdatasync(descriptor)
+        _sync_content(descriptor)
         now = perf_counter()
         took.append(now - before)
     return took

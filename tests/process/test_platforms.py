@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.runtime.real.host import open_files
 from tests.process.node_processes import NodeProcess, end, eventually, run
+from tests.tidy.sources import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 
@@ -26,9 +27,8 @@ import asyncio, ctypes, sysconfig, urllib.request, uuid
 sysconfig.get_config_vars()
 os.process_cpu_count = os.cpu_count
 sys.platform = "darwin"
-from restate_node.__main__ import main
-sys.exit(main())
 """
+NODE = "from restate_node.__main__ import main; sys.exit(main())"
 AS_ON_WINDOWS = """
 import asyncio, signal, subprocess, sys, sysconfig, typer
 sysconfig.get_config_vars()
@@ -48,7 +48,7 @@ def test_snapshots_and_backups_without_the_calls_of_linux(tmp_path: Path) -> Non
         f'worker.snapshots.destination = "file://{tmp_path}/snapshots"',
         f'backup.destination = "file://{tmp_path}/backup"',
     ]
-    node = NodeProcess(tmp_path, "n1", keys, program=("python", "-c", AS_ON_MACOS))
+    node = NodeProcess(tmp_path, "n1", keys, program=("python", "-c", AS_ON_MACOS + NODE))
     try:
         node.start().wait_ready()
         eventually(lambda: "full backup taken" in node.log.read_text(), 60, "a backup", [node])
@@ -56,6 +56,32 @@ def test_snapshots_and_backups_without_the_calls_of_linux(tmp_path: Path) -> Non
         assert list(tmp_path.glob("snapshots/0/latest.json"))
     finally:
         end([node])
+
+
+@pytest.mark.parametrize(("path_bytes", "is_kept"), [(103, True), (104, False)])
+def test_the_path_of_a_socket_fits_macos(path_bytes: int, is_kept: bool) -> None:
+    """Goal: a node in the directory of `mktemp -d` starts there. How: paths at the limit."""
+    directory = "/".ljust(path_bytes - len("/ingress.sock"), "d")
+    program = f"""{AS_ON_MACOS}
+import contextlib, pathlib
+from restate_node.node.process import socket_directory
+with contextlib.ExitStack() as resources:
+    print(socket_directory(pathlib.Path("{directory}"), resources))
+"""
+    outcome = run(["python", "-c", program])
+    assert (outcome.code, outcome.out.strip() == directory) == (0, is_kept), outcome
+
+
+def test_the_benchmark_measures_the_disk_of_macos(tmp_path: Path) -> None:
+    """Goal: `make bench` needs no fdatasync."""
+    program = f"""{AS_ON_MACOS}
+import pathlib
+sys.path.insert(0, "{ROOT}")
+from benchmarks.appending.raw_sync import measure_raw_sync
+measure_raw_sync(pathlib.Path("{tmp_path}"), 64, 0.01)
+"""
+    outcome = run(["python", "-c", program])
+    assert outcome.code == 0, outcome
 
 
 def test_the_limit_of_files_that_macos_allows(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -119,6 +121,8 @@ def test_the_cluster_can_be_queried(node: NodeProcess) -> None:
     assert rows == [{"name": "alone", "partition_id": p} for p in range(PARTITIONS)]
     outcome = node.ctl("sql", "select * from nope")
     assert outcome.code == 1 and "table 'restate.public.nope' not found" in outcome.err
+    outcome = node.ctl("sql", "select * from sys_invocation")
+    assert outcome.code == 1 and "`restate sql`" in outcome.err and "internal" not in outcome.err
 
 
 def test_health_and_metrics_are_on_the_fabric_port(node: NodeProcess) -> None:
@@ -203,6 +207,8 @@ def test_frames_that_lie_cost_no_memory(node: NodeProcess) -> None:
 
 def resident_kib(node: NodeProcess) -> int:
     """Memory of the process."""
+    if sys.platform != "linux":
+        return int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(node.running.pid)]))
     with open(f"/proc/{node.running.pid}/status", encoding="utf-8") as file:
         return next(int(line.split()[1]) for line in file if line.startswith("VmRSS"))
 

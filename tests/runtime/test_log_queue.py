@@ -59,6 +59,7 @@ def test_a_healthy_output_has_each_line_at_once(
             assert os.fstat(file.fileno()).st_size == size_bytes
 
 
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 def test_a_failed_write_is_counted() -> None:
     """Goal: no error for the caller, and no silent loss. How: a full disk."""
     with Path("/dev/full").open("w", encoding="utf-8") as full:

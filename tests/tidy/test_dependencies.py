@@ -20,6 +20,7 @@ NEEDED = [
     Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"] + EXTRAS["clouds"]
 ]
 LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
+INTEL_MAC = {"sys_platform": "darwin", "platform_machine": "x86_64"}
 OF_THE_USER = {"pytest", "django", "django_tasks"}
 """Only pytest and Django load their plugins."""
 
@@ -69,5 +70,8 @@ def test_the_locked_versions_fit() -> None:
     assert all(pin.url is None and str(pin.specifier).startswith("==") for pin in pins)
     for needed in (*NEEDED, *map(Requirement, EXTRAS["dev"])):
         name = canonicalize_name(needed.name)
-        versions = [str(pin.specifier)[2:] for pin in pins if pin.name == name]
+        own = [pin for pin in pins if pin.name == name]
+        if needed.marker is not None and len(own) > 1:  # The range holds only on its platform.
+            own = [pin for pin in own if pin.marker.evaluate(INTEL_MAC)]
+        versions = [str(pin.specifier)[2:] for pin in own]
         assert versions and all(version in needed.specifier for version in versions), name

@@ -1,4 +1,4 @@
-"""The package uses nothing of the standard library that macOS lacks."""
+"""The package and the benchmarks use nothing of the standard library that macOS lacks."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.tidy.sources import ROOT, imported, of_package
+from tests.tidy.sources import ROOT, everything, imported
 
 OF_PLATFORM = re.compile(r"(os|time|socket|signal|select|resource|fcntl|mmap|errno|termios)\b")
 """Only these modules of the standard library differ between Linux and macOS."""
@@ -19,7 +19,8 @@ def test_the_types_hold_on_macos() -> None:
     """Goal: no call exists only on Linux. How: pyright, on the files that could make one."""
     paths = [
         source.path
-        for source in of_package()
+        for source in everything()
+        if source.path.startswith(("restate_node/", "benchmarks/"))
         if any(OF_PLATFORM.match(name) for _, name in imported(source.tree))
     ]
     command = [sys.executable, "-m", "pyright", "--pythonplatform", "Darwin", *paths]

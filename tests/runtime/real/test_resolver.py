@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -75,6 +76,7 @@ async def test_lookups_are_bounded(names: SlowNames, monkeypatch: pytest.MonkeyP
     assert await getaddrinfo("127.0.0.1", 80)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux answers at 127.0.0.2")
 async def test_each_address_is_tried(names: SlowNames) -> None:
     """Goal: a connection, or all reasons. How: only the second address listens, and then none."""
     names.addresses = ["127.0.0.2", "127.0.0.1"]

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import sys
 from pathlib import Path
 
 from restate_node.runtime.real.sockets.listen_address import BindError
 
 PROBE_TIMEOUT_S = 0.5
-SOCKET_PATH_BYTES_MAX = 107
+SOCKET_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103
 """What the kernel's sockaddr_un holds besides its final zero."""
 
 

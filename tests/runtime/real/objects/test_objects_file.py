@@ -158,6 +158,8 @@ async def test_a_cancelled_read_closes_its_file(tmp_path: Path) -> None:
 
 def open_files(directory: Path) -> list[str]:
     """Those that this process has open there. Objects of earlier tests may close others now."""
+    if not Path("/proc").exists():
+        pytest.skip("needs /proc")
     paths = [os.path.realpath(f"/proc/self/fd/{number}") for number in os.listdir("/proc/self/fd")]
     return [path for path in paths if path.startswith(str(directory))]
 
