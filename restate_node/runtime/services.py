@@ -236,7 +236,7 @@ class Exchange(Protocol):
     def abort(self) -> None:
         """Tell the peer to stop (RST_STREAM CANCEL) and forget the exchange. Idempotent.
 
-        After the end of the response it is `release`.
+        A response that is complete stays complete.
         """
         ...
 

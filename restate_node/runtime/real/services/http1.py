@@ -9,7 +9,8 @@ counts as not seen, and is repeated on another connection. The header `Keep-Aliv
 long a service waits; the connection is closed before that.
 
 Reading from the socket pauses when the unread bytes reach the size of a stream's window. Aborting
-an exchange closes the connection: HTTP/1.1 has no other way.
+an exchange closes the connection: HTTP/1.1 has no other way. So does a response that ends while
+bytes of its request are unsent, because the service may never read them.
 
 Driven by the event loop; `pool` is the only user.
 """
@@ -67,7 +68,7 @@ class Http1Stream(ServiceStream):
 
     def send(self, data: bytes) -> None:
         assert not self.finished
-        if self._connection.is_open(self):
+        if self._connection.is_open(self) and not (self.is_refused or self.ended):
             self.out.add(data)
             self._connection.flush_soon()
 
@@ -239,12 +240,15 @@ class Http1Connection(asyncio.Protocol):
         # uvloop's transports have the methods but not the base class.
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(self.options.write_bytes_max)
+        # TLS reads ahead during a pause, and uvloop drops those bytes if the connection then ends.
+        if limit_read_ahead := getattr(transport, "set_read_buffer_limits", None):
+            limit_read_ahead(1, 0)
         self.room = 1
 
     def data_received(self, data: bytes) -> None:
         self.last_heard, self.unanswered_since = self.loop.time(), None
         stream = self._stream
-        if stream is None:
+        if stream is None or stream.ended:
             detail = "response data without an open request"
             self._lost(self.peer.broken(FailureCause.PROTOCOL, detail))
             return
@@ -259,7 +263,9 @@ class Http1Connection(asyncio.Protocol):
         if not stream.has_head and self._head_bytes > self.options.response_head_bytes_max:
             detail = f"response head above {self.options.response_head_bytes_max} bytes"
             self._lost(self.peer.broken(FailureCause.TOO_LARGE, detail))
-        elif stream.unread_bytes >= self.options.stream_window_bytes and self._transport:
+        elif self._stream is stream and stream.unread_bytes >= self.options.stream_window_bytes:
+            # Not if these bytes have completed the exchange: nothing would resume the connection.
+            assert self._transport is not None
             self._reading_paused = True
             self._transport.pause_reading()
 
@@ -299,7 +305,7 @@ class Http1Connection(asyncio.Protocol):
         status = self._parser.get_status_code()
         fields, self._fields = self._fields, []
         self._interim = status < 200
-        if self._stream is not None and not self._interim:
+        if self._stream is not None and not self._stream.ended and not self._interim:
             if status != self._last_head.status or fields != self._last_fields:
                 self._read_head(status, fields)
             self._stream.head_received(self._last_head)
@@ -314,31 +320,34 @@ class Http1Connection(asyncio.Protocol):
                 self._idle_timeout_s = min(wait_s, self._idle_timeout_s)
 
     def on_body(self, body: bytes) -> None:
-        if self._stream is not None:
+        if self._stream is not None and not self._stream.ended:
             self._stream.bytes_received(body, len(body))
 
     def on_message_complete(self) -> None:
         self._is_within_message = False
-        if self._interim or self._stream is None:
+        stream = self._stream
+        if self._interim or stream is None:
             return
-        self._stream.end_received()
-        self._through_perhaps()
+        stream.end_received()
+        if stream.unsent_bytes:
+            self.cancel(stream)
+        elif not self._parser.should_keep_alive():
+            self.close("the service closes after this")
+        else:
+            self._through_perhaps()
 
     # ------------------------------------------------------------ ends
 
     def _through_perhaps(self) -> None:
-        """If both sides have finished, keep the connection for reuse, if the service agrees.
+        """If both sides have finished, keep the connection for reuse.
 
-        If the service answers early, nothing happens until the whole request is sent.
+        If the service answers early, nothing happens until the caller ends the request.
         """
         stream = self._stream
         if stream is None or not (stream.is_over and self._request_sent):
             return
         self._stream = None
-        self._free_socket(stream)
-        if not self._parser.should_keep_alive():
-            self._lost(self.peer.broken(FailureCause.CLOSED, "the service closes after this"))
-            return
+        self._free_socket()
         self.room = 1
         self.timeouts.set(self._idle_timeout_s, self._close_idle)
         self._pool.room_changed()
@@ -346,13 +355,11 @@ class Http1Connection(asyncio.Protocol):
     def _close_idle(self) -> None:
         self.close("connection was idle")
 
-    def _free_socket(self, stream: Http1Stream) -> None:
+    def _free_socket(self) -> None:
         """Free the socket for the next exchange. The stream keeps the bytes that it received."""
         if self._reading_paused and self._transport is not None:
             self._reading_paused = False
             self._transport.resume_reading()
-        stream.out.clear()
-        stream.wake()
 
     def _lost(self, error: ServiceError, *, at_once: bool = False) -> None:
         """Close the connection, and report it to the stream and the pool. Idempotent."""

@@ -14,6 +14,10 @@ run to their end, new ones go elsewhere, then the connection closes. After a GOA
 a ping at once: hypercorn forgets its streams when it sends GOAWAY, and closes the connection only
 when the next frame arrives.
 
+Hypercorn stops serving the whole connection if DATA arrives after the stream's response has ended.
+So the head of a request waits for its first bytes, and a stream with an early response is reset.
+Only `release` ends it with DATA: other SDKs often answer early, and their servers limit resets.
+
 Drives `http2_client`.
 
 Invariants
@@ -48,6 +52,7 @@ from restate_node.runtime.real.services.http2_client import (
     StreamEnded,
     StreamReset,
     WindowUpdated,
+    response_head,
 )
 from restate_node.runtime.real.services.send_buffer import SendBuffer
 from restate_node.runtime.real.services.stream import (
@@ -59,7 +64,6 @@ from restate_node.runtime.real.services.stream import (
 from restate_node.runtime.services import (
     BEFORE_HTTP_2,
     FailureCause,
-    HttpVersion,
     RequestHead,
     ResponseHead,
     ServiceError,
@@ -78,6 +82,7 @@ class Http2Stream(ServiceStream):
     __slots__ = (
         "_connection",
         "finished",
+        "held_head",
         "is_open",
         "is_queued",
         "number",
@@ -89,7 +94,9 @@ class Http2Stream(ServiceStream):
         super().__init__(connection.loop)
         self._connection = connection
         self.number = 0
-        """The id of the stream. 0 until the request begins."""
+        """The id of the stream. Not positive until the request begins."""
+        self.held_head: RequestHead | None = None
+        """It leaves when the caller sends, or waits for the response."""
         self.out = SendBuffer()
         self.finished = False
         """Nothing follows what is in `out`."""
@@ -105,7 +112,7 @@ class Http2Stream(ServiceStream):
 
     def send(self, data: bytes) -> None:
         assert not self.finished
-        if self.is_open:
+        if self.is_open and not (self.is_refused or self.ended):
             self.out.add(data)
             self._connection.wants_to_send(self)
 
@@ -116,21 +123,22 @@ class Http2Stream(ServiceStream):
 
     def release(self) -> None:
         self.window.close()
-        if self.is_open:
+        if self.ended:
+            self.finish()
+        elif self.is_open:
             self.release_within(
                 self._connection.options.release_timeout_ms, self._connection.timeouts
             )
 
     def abort(self) -> None:
         self.window.close()
-        if not self.is_open:
-            return
-        if self.ended:
-            # The service has answered without the rest of the request: no reason for a reset.
-            self.out.clear()
-            self.finish()
-        else:
+        if self.is_open and not (self.ended and self.finished):
             self._connection.cancel(self)
+
+    def _next_change(self) -> asyncio.Future[None]:
+        if self.held_head is not None:
+            self._connection.wants_to_send(self)
+        return super()._next_change()
 
     def _must_wait(self) -> bool:
         # Above the high-water mark, the connection checks the low-water mark when it sends.
@@ -209,10 +217,12 @@ class Http2Connection(asyncio.Protocol):
     def open_stream(self, head: RequestHead) -> Http2Stream:
         assert self.room > 0
         stream = Http2Stream(self)
-        # Hypercorn loses its connection when a body ends, even an empty one, after the answer.
-        self._begin(stream, head, has_no_body=head.method == "GET")
-        if self.unanswered_since is None:
-            self.unanswered_since = self.loop.time()
+        self._count_exchange()
+        if head.method == "GET":
+            self._begin(stream, head, has_no_body=True)
+        else:  # Ids follow the order of the heads, so another number keeps its slot until then.
+            stream.number, stream.held_head = -self._opened_count, head
+            self._streams[stream.number] = stream
         return stream
 
     def suspect(self) -> None:
@@ -227,14 +237,18 @@ class Http2Connection(asyncio.Protocol):
     def close(self, reason: str) -> None:
         self._lost(self.peer.broken(FailureCause.CLOSED, reason))
 
+    def _count_exchange(self) -> None:
+        self._opened_count += 1
+        if self._opened_count >= self.options.exchanges_per_connection_max:
+            self._leaving = True
+
     def _begin(self, stream: Http2Stream, head: RequestHead, *, has_no_body: bool) -> None:
         fields = [(":method", head.method), *self._origin, (":path", head.path), *head.headers]
         stream.number = self._client.open_stream(fields, has_no_body)
         stream.finished |= has_no_body
         self._streams[stream.number] = stream
-        self._opened_count += 1
-        if self._opened_count >= self.options.exchanges_per_connection_max:
-            self._leaving = True
+        if self.unanswered_since is None:
+            self.unanswered_since = self.loop.time()
         if not self._flush_is_due:
             self._ping_after_silence()  # an idle connection may have died unnoticed
             self._flush_soon()
@@ -243,6 +257,9 @@ class Http2Connection(asyncio.Protocol):
 
     def wants_to_send(self, stream: Http2Stream) -> None:
         if stream.is_open and not stream.is_queued:
+            if (head := stream.held_head) is not None:
+                stream.held_head = None
+                self._begin(self._streams.pop(stream.number), head, has_no_body=False)
             stream.is_queued = True
             self._sending.append(stream)
             self._flush_soon()
@@ -387,7 +404,7 @@ class Http2Connection(asyncio.Protocol):
         if stream is None:
             return
         if event.fields != self._last_fields:
-            self._last_fields, self._last_head = event.fields, _response_head(event.fields)
+            self._last_fields, self._last_head = event.fields, response_head(event.fields)
         if self._last_head is None:
             self._reset(stream, ErrorCode.PROTOCOL_ERROR)
             detail = "response without a status"
@@ -412,6 +429,8 @@ class Http2Connection(asyncio.Protocol):
         stream.end_received()
         if stream.finished and not stream.out.size_bytes and not stream.is_queued:
             self._forget(stream)
+        elif stream.out.size_bytes or stream.is_refused:
+            self._reset(stream, ErrorCode.CANCEL)
 
     def _was_reset(self, number: int, code: int) -> None:
         stream = self._streams.get(number)
@@ -458,7 +477,7 @@ class Http2Connection(asyncio.Protocol):
         if self._cause_of_loss is FailureCause.CLOSED:  # A second GOAWAY may only answer our ping.
             is_orderly = goaway.code == ErrorCode.NO_ERROR
             self._cause_of_loss = FailureCause.LEFT if is_orderly else FailureCause.GOAWAY
-        refused = [s for n, s in self._streams.items() if n > goaway.last_stream]
+        refused = [s for n, s in self._streams.items() if not 0 < n <= goaway.last_stream]
         for stream in refused:
             stream.failed(self.peer.unreachable(FailureCause.GOAWAY, detail))
             self._forget(stream)
@@ -567,14 +586,3 @@ class Http2Connection(asyncio.Protocol):
         self._ping_sent = self.loop.time()
         self._client.ping(PING)
         self._flush_soon()
-
-
-def _response_head(raw_fields: list[RawField]) -> ResponseHead | None:
-    """The head of a response. None if the fields have no valid status."""
-    status, fields = 0, list[tuple[str, str]]()
-    for name, value, _ in raw_fields:
-        if name == b":status" and value.isdigit():
-            status = int(value)
-        elif not name.startswith(b":"):
-            fields.append((name.decode("latin-1"), value.decode("latin-1")))
-    return ResponseHead(status, tuple(fields), HttpVersion.HTTP_2) if 100 <= status <= 999 else None

@@ -33,6 +33,7 @@ from jh2 import _hazmat as hpack
 from restate_node.runtime.real.http.hpack_blocks import NO_TABLE, encode_block, is_whole
 from restate_node.runtime.real.http.http2_codes import ErrorCode, Flag, FrameType, Setting
 from restate_node.runtime.real.services.send_buffer import Buffer
+from restate_node.runtime.services import HttpVersion, ResponseHead
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_BYTES_MAX: Final = 16 * 1024
@@ -485,3 +486,14 @@ def _unpadded(payload: bytes) -> bytes:
 
 def _is_informational(fields: list[RawField]) -> bool:
     return bool(fields) and fields[0][0] == b":status" and fields[0][1][:1] == b"1"
+
+
+def response_head(raw_fields: list[RawField]) -> ResponseHead | None:
+    """The head of a response. None if the fields have no valid status."""
+    status, fields = 0, list[tuple[str, str]]()
+    for name, value, _ in raw_fields:
+        if name == b":status" and value.isdigit():
+            status = int(value)
+        elif not name.startswith(b":"):
+            fields.append((name.decode("latin-1"), value.decode("latin-1")))
+    return ResponseHead(status, tuple(fields), HttpVersion.HTTP_2) if 100 <= status <= 999 else None

@@ -5,6 +5,9 @@ A connection feeds a stream from the event loop's callbacks: head, bytes, end, o
 wait until there is something to take. All of them wake up together, and nothing is taken from the
 stream before its owner runs.
 
+A service may answer before it has read the request, and then never read the rest. So after a
+refusal, or after the end of any response, `send` drops its bytes and `drained` does not wait.
+
 Driven by `http1` and `http2`; `pool` hands out the streams.
 """
 
@@ -142,6 +145,7 @@ class ServiceStream(ABC):
         "_waiters",
         "ended",
         "is_over",
+        "is_refused",
     )
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -154,6 +158,8 @@ class ServiceStream(ABC):
         """Whether the whole response has arrived."""
         self.is_over = False
         """Nothing more will be received."""
+        self.is_refused = False
+        """Whether the response has begun with a status other than 2xx."""
         self._error: ServiceError | None = None
         self._waiters: list[asyncio.Future[None]] = []
         self._release: Timeouts | None = None
@@ -185,7 +191,7 @@ class ServiceStream(ABC):
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     async def drained(self) -> None:
-        while self._must_wait():
+        while self._must_wait() and not self.is_refused:
             await self._next_change()
 
     def release_within(self, timeout_ms: int, timeouts: Timeouts) -> None:
@@ -236,7 +242,7 @@ class ServiceStream(ABC):
     # ------------------------------------------------------------ for connections
 
     def head_received(self, head: ResponseHead) -> None:
-        self._head = head
+        self._head, self.is_refused = head, head.status >= 300
         self.wake()
 
     def bytes_received(self, data: bytes, flow_bytes: int) -> None:

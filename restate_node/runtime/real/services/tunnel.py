@@ -95,6 +95,7 @@ class Tunnel(Http2Connection):
         # Go's tunnel sends its settings only after this request.
         if self._leaving:
             raise self.peer.unreachable(FailureCause.LEFT, HAS_LEFT)
+        self._count_exchange()
         self._begin(self._handshake, RequestHead("GET", START), has_no_body=False)
         head = await self._handshake.response()
         await self.ready()
@@ -150,6 +151,7 @@ class Tunnel(Http2Connection):
                 stream.is_open = False
                 stream.out.clear()
                 continue
+            self._count_exchange()
             self._begin(stream, head, has_no_body=head.method == "GET")
             if head.method != "GET":
                 self.wants_to_send(stream)

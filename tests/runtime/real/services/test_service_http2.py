@@ -304,6 +304,7 @@ async def test_release_is_no_reset() -> None:
         assert server.reset_count == 0
         assert client.connections(address)[0].room == 100
         exchange = await client.open(address, STALLED)
+        exchange.send(b"x")
         exchange.abort()
         await until(lambda: server.reset_count == 1)
 
@@ -379,8 +380,11 @@ async def test_resets_retire_a_connection() -> None:
     async with http2_server(plan) as uri, transport() as client:
         address = EndpointAddress(uri)
         lasting = await client.open(address, STALLED)
+        lasting.send(b"")
         for wave in range(1, 5):
             exchanges = [await client.open(address, STALLED) for _ in range(80)]
+            for exchange in exchanges:
+                exchange.finish()
             await until(lambda wave=wave: len(plan.paths) == 80 * wave + 1)
             for exchange in exchanges:
                 exchange.abort()
@@ -406,7 +410,7 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
         # Its timer has run after a whole interval of silence, and is set for the next one.
         await until(lambda: connection._tick.when() - connection.last_heard > 2 * 0.030)
         assert not connection.is_asking
-        await client.open(EndpointAddress(uri), POST)
+        (await client.open(EndpointAddress(uri), POST)).finish()
         assert connection.is_asking
 
 

@@ -100,7 +100,7 @@ async def test_a_silent_connection_takes_no_exchanges_until_it_answers() -> None
     connection whose handler never answers, so that only a ping can clear it.
     """
     async with relayed(HttpVersion.HTTP_2) as (address, relay), transport(OPTIONS) as client:
-        await client.open(address, STALLED)
+        (await client.open(address, STALLED)).finish()
         relay.silence()
         (first,) = client.connections(address)
         await until(lambda: first.is_suspected)
