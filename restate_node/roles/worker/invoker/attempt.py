@@ -16,6 +16,7 @@ Drives `protocol.invocation.session`, `protocol.invocation.attempt_state` and
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 import msgspec
@@ -59,6 +60,7 @@ from restate_node.roles.worker.invoker.wakeups import LAZY_READS, WakeupSender
 from restate_node.runtime.services import (
     EndpointAddress,
     Exchange,
+    ExchangeBroken,
     FailureCause,
     RequestHead,
     ResponseHead,
@@ -88,6 +90,8 @@ NEAR_CALLS_MAX: Final = 128
 """Further calls of an attempt are a `FanOut`."""
 UNSERVED_PAUSE_MS: Final = 10_000
 """The pause between attempts while a deployment that was embedded has no address yet."""
+REFUSAL_BODY_S_MAX: Final = 1.0
+"""The wait for the body of a refusal. Python's SDK ends it only after the request has ended."""
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
@@ -521,8 +525,10 @@ class Attempt:
     async def _refusal(self, head: ResponseHead, exchange: Exchange) -> AttemptFailure:
         """The failure for a response that does not begin a conversation of the service protocol."""
         if self.worker is not None and self._sender is not None:
-            self._sender.finish()  # The SDK ends its 404 only after the request has ended.
+            self._sender.finish()  # Workers do not run on hypercorn, so this may end the wait.
         body = b""
-        while len(body) < BODY_SHOWN_MAX and (piece := await exchange.receive()):
-            body += piece
+        with suppress(TimeoutError, ExchangeBroken):  # The status says more than either.
+            async with asyncio.timeout(REFUSAL_BODY_S_MAX):
+                while len(body) < BODY_SHOWN_MAX and (piece := await exchange.receive()):
+                    body += piece
         return self._destination.refusal(head, body, self._context.clock.unix_ms())
