@@ -51,7 +51,7 @@ _BEGINNING: Final = re.compile(rb"%b( |$)" % TOKEN)
 _FIELD: Final = re.compile(rb"(%b):(%b)\r?" % (TOKEN, VALUE))
 _BLANK_LINE: Final = re.compile(rb"\n\r?\n")
 _LENGTH: Final = re.compile(rb"\d{1,18}")
-_CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(;%b)?" % VALUE)
+_CHUNK_SIZE: Final = re.compile(rb"0*([0-9A-Fa-f]{1,15})[ \t]*(;%b)?" % VALUE)
 _FRAMING: Final = frozenset((b"connection", b"content-length", b"expect", b"transfer-encoding"))
 _VERSIONS: Final = {b"0": "1.0", b"1": "1.1"}
 

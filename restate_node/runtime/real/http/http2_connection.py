@@ -9,7 +9,7 @@ protocol, and `http2_exchange` each request.
     sends pings or requests, and reads nothing    cut off, at `UNREAD_BYTES_MAX`
     opens more streams than announced             REFUSED_STREAM for those
     resets streams faster than their tasks end    the same, beyond `ABANDONED_MAX`
-    sends a malformed head, length or trailer     an error for that request
+    sends a malformed head, length or trailer     an error for that request, then its reset
     violates the framing                          GOAWAY with the error, then the end
     has no request, or answers no ping            closed after the timeout
 
@@ -45,7 +45,12 @@ from restate_node.runtime.real.http.http2_frames import (
     stream_of_open_head,
 )
 from restate_node.runtime.real.http.http2_manager import Http2ConnectionManager
-from restate_node.runtime.real.http.http2_requests import HEAD_BYTES_MAX, are_trailers, parse_fields
+from restate_node.runtime.real.http.http2_requests import (
+    HEAD_BYTES_MAX,
+    are_trailers,
+    malformed,
+    parse_fields,
+)
 from restate_node.runtime.real.http.http2_window import GROWN_BYTES_MAX, UNKNOWN_ROUND_TRIP_S
 from restate_node.runtime.real.http.requests import BadRequest, ServerRequestHead
 from restate_node.runtime.real.time_slicing import TURN_S_MAX
@@ -66,7 +71,7 @@ DECODED_BYTES_MAX: Final = 4 * HEAD_BYTES_MAX
 """Up to this size a head is decoded and gets 431. A larger one costs the connection."""
 SETTINGS_MAX: Final = 64
 _UNKNOWN_REQUEST: Final = ServerRequestHead("GET", b"/", "2", ())
-_BAD_TRAILERS: Final = BadRequest(400, "a trailer is malformed: it is not valid in HTTP/2")
+_BAD_TRAILERS: Final = malformed("a trailer is malformed: it is not valid in HTTP/2")
 
 
 class _HeaderDecoder(Decoder):
@@ -258,7 +263,7 @@ class Http2ServerConnection(asyncio.Protocol):
         self._clients.start(self._serve(exchange))
 
     def reject(self, exchange: Http2Exchange, bad: BadRequest) -> None:
-        exchange.fail(bad.status, *self._clients.error_answer(bad.status, bad.message))
+        exchange.fail(bad, *self._clients.error_answer(bad.status, bad.message))
 
     def _has_room(self) -> bool:
         """Whether the stream that has just arrived may stay."""

@@ -23,13 +23,14 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http.exchange import ServerExchange
 from restate_node.runtime.real.http.http2_codes import ErrorCode
 from restate_node.runtime.real.http.http2_frames import PAYLOAD_BYTES_MAX
+from restate_node.runtime.real.http.http2_requests import malformed
 from restate_node.runtime.real.http.http2_window import FIRST_WINDOW_BYTES, ReceiveWindow
 from restate_node.runtime.real.http.requests import BadRequest, ServerRequestHead
 from restate_node.runtime.waiters import wait_at_most
 
 SEND_TIMEOUT_S: Final = 60.0
 """A stream is reset if its client takes nothing of the response for this long."""
-WRONG_LENGTH: Final = BadRequest(400, "the content-length is not the number of bytes in the body")
+WRONG_LENGTH: Final = malformed("the content-length is not the number of bytes in the body")
 
 
 class Multiplexer(Protocol):
@@ -82,14 +83,16 @@ class Http2Exchange(ServerExchange):
             self._connection.reject(self, WRONG_LENGTH)
         super().end_body()
 
-    def fail(self, status: int, headers: Headers, body: bytes) -> None:
+    def fail(self, bad: BadRequest, headers: Headers, body: bytes) -> None:
         """Answer in place of the application, which sees a client that has left."""
         self._body.clear()
         self._has_reported_end = True
         if not self.started and not self.client_left:
-            self.answer(status, headers, body)
-        elif not self.ended:
+            self._start = {"status": bad.status, "headers": headers}
+            self._write(body, more=bad.resets_stream)  # A closed stream could not be reset.
+        if not self.ended:
             self.reset(ErrorCode.PROTOCOL_ERROR)
+            self._end()
 
     def close_window(self) -> None:
         """The application reads no more."""

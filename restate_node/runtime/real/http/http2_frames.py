@@ -53,7 +53,7 @@ class FrameReader:
             return None
         length, kind, flags, stream = head
         frame = self._take(_HEAD.size + length)
-        if kind == FrameType.GOAWAY:
+        if kind == FrameType.GOAWAY and not stream & ANY_STREAM:  # `h2` rejects any other.
             return b""
         if kind == FrameType.DATA and not flags and self._data:
             payload = self._joined(frame[_HEAD.size :], stream)

@@ -38,6 +38,11 @@ _ONLY_HTTP1: Final = frozenset(
 )
 
 
+def malformed(message: str) -> BadRequest:
+    """The answer to a request that HTTP/2 calls malformed."""
+    return BadRequest(400, message, resets_stream=True)
+
+
 def parse_fields(fields: Sequence[tuple[bytes, bytes]]) -> ServerRequestHead | BadRequest:
     """The head as applications know it from HTTP/1.1: `:authority` becomes `host`."""
     size = sum(len(name) + len(value) + FIELD_OVERHEAD_BYTES for name, value in fields)
@@ -47,14 +52,15 @@ def parse_fields(fields: Sequence[tuple[bytes, bytes]]) -> ServerRequestHead | B
     pseudo = dict(takewhile(lambda field: field[0].startswith(b":"), fields))
     headers = fields[len(pseudo) :]
     if not all(map(_is_valid, headers)):
-        return BadRequest(400, "a header is malformed: it is not valid in HTTP/2")
-    if pseudo.keys() - {b":authority"} != _REQUIRED:
-        return BadRequest(400, "not an HTTP request: expected :method, :scheme and :path")
+        return malformed("a header is malformed: it is not valid in HTTP/2")
+    if pseudo.keys() - {b":authority"} != _REQUIRED or not pseudo[b":path"]:
+        return malformed("not an HTTP request: expected :method, :scheme and :path")
     method, path = pseudo[b":method"], pseudo[b":path"]
     if not _TOKEN.fullmatch(method) or not _PATH.fullmatch(path):
         return BadRequest(400, "not an HTTP request: its :method or :path is malformed")
     hosts = [value for name, value in fields if name in (b":authority", b"host")]
-    if not is_one_host(list(set(hosts))):
+    # A request may name no host, as in HTTP/1.0. The health checks of HAProxy do that.
+    if hosts and not is_one_host(list(set(hosts))):
         return BadRequest(400, NO_HOST)
     lengths = {value for name, value in headers if name == b"content-length"}
     if len(lengths) > 1 or not all(map(_LENGTH.fullmatch, lengths)):
@@ -66,7 +72,7 @@ def parse_fields(fields: Sequence[tuple[bytes, bytes]]) -> ServerRequestHead | B
         method.decode(),
         path,
         "2",
-        ((b"host", hosts[0]), *others),
+        ((b"host", hosts[0]), *others) if hosts else tuple(others),
         length=int(lengths.pop()) if lengths else None,
         expects_continue=(b"expect", b"100-continue") in headers,
     )

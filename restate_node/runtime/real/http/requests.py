@@ -45,6 +45,8 @@ class BadRequest:
 
     status: int
     message: str
+    resets_stream: bool = False
+    """Whether the request violates HTTP/2 itself, so that a reset follows (RFC 9113, 8.1.1)."""
 
 
 NO_HOST: Final = "a request needs exactly one host header, with a valid host"

@@ -181,8 +181,34 @@ async def test_a_malformed_request_fails_alone(
 
 
 @pytest.mark.parametrize(
+    ("path", "field", "reset"),
+    [
+        ("/", ("Upper", "a"), ErrorCode.PROTOCOL_ERROR),
+        ("/", ("content-length", "5"), ErrorCode.PROTOCOL_ERROR),
+        ("", ("a", "b"), ErrorCode.PROTOCOL_ERROR),
+        ("/a b", ("a", "b"), None),
+    ],
+)
+async def test_a_violation_is_explained_and_reset(
+    path: str, field: tuple[str, str], reset: ErrorCode | None
+) -> None:
+    """Goal: RFC 9113, 8.1.1, but a typing error gets a plain answer. How: one such request."""
+    async with connected() as (_, _, client):
+        answer = await client.answer(path, b"body", field)
+        assert answer.body.startswith(b"400: ")
+        assert (answer.reset, answer.ended) == (reset, reset is None)
+
+
+def test_a_request_may_name_no_host() -> None:
+    """Goal: HAProxy's health check passes. How: its fields."""
+    head = parse_fields([(b":method", b"GET"), (b":scheme", b"https"), (b":path", b"/health")])
+    assert head == ServerRequestHead("GET", b"/health", "2", (), length=None)
+
+
+@pytest.mark.parametrize(
     ("sent", "code"),
     [
+        (frame(FrameType.GOAWAY, bytes(8), stream=1), ErrorCode.PROTOCOL_ERROR),
         (frame(FrameType.DATA, b"a", stream=0), ErrorCode.PROTOCOL_ERROR),
         (frame(FrameType.HEADERS, b"\x00\x05a", 3, Flag.END_HEADERS), ErrorCode.PROTOCOL_ERROR),
         (frame(FrameType.DATA, bytes(20_000), 1)[:9], ErrorCode.FRAME_SIZE_ERROR),
@@ -202,6 +228,7 @@ async def test_a_malformed_request_fails_alone(
         ),
     ],
     ids=[
+        "goaway of a stream",
         "stream 0",
         "half a field",
         "large frame",
