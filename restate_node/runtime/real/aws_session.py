@@ -10,6 +10,7 @@ So our sessions give each client `LazyCredentials`, which look again:
 
     none found           at the next request, but not within a pause that grows
     expired or revoked   once for that request, since the profile's file may have new keys
+    not refreshed        likewise: a role keeps the key with which it was first assumed
 
 Clients with keys from the node's own configuration never look.
 
@@ -23,7 +24,7 @@ import asyncio
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Generator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
 from restate_node.runtime.trust_store import with_usual_trust
@@ -70,8 +71,12 @@ class LazyCredentials:
         NoCredentialsError and CredentialRetrievalError.
         """
         with _as_retrieval_error():
+            if (former := self._found) is not None:
+                with suppress(Exception):
+                    return await former.get_frozen_credentials()
             async with self._searching:
-                if self._found is None:
+                if self._found is None or self._found is former:
+                    self._found = None
                     self._found = await self._search_again()
                 found = self._found
             return await found.get_frozen_credentials()
@@ -141,10 +146,13 @@ def open_session(profile: str | None) -> Session:
     from aiobotocore.session import AioSession  # pyright: ignore[reportMissingTypeStubs]
 
     session: Session = AioSession(profile=profile)
+    # The search asks STS through a session without `on_answer`, which would wait for the search.
+    searching: Session = AioSession(profile=profile)
+    searching.register_component("data_loader", session.get_component("data_loader"))
     region = region_of(os.environ, session.get_scoped_config())
-    session.set_config_variable("region", region)
-    search = session.get_component("credential_provider").load_credentials
-    credentials = LazyCredentials(search)
+    for each in (session, searching):
+        each.set_config_variable("region", region)
+    credentials = LazyCredentials(searching.get_component("credential_provider").load_credentials)
 
     async def on_answer(response: Any, attempts: int, **_: Any) -> float | None:
         """Seconds to the next attempt; None: there is none."""

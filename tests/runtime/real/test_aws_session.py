@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -14,15 +15,19 @@ import pytest
 from aiohttp import web
 from botocore.exceptions import NoCredentialsError
 
-from restate_node.runtime.ports import ObjectStoreDenied, Unconditional
+from restate_node.runtime.ports import ObjectStoreDenied, ObjectStoreUnavailable, Unconditional
 from restate_node.runtime.real import aws_session
 from restate_node.runtime.real.aws_session import LazyCredentials, region_of
-from restate_node.runtime.real.objects.s3 import S3ObjectStore
+from restate_node.runtime.real.objects.s3 import PART_BYTES, PARTS_MAX, S3ObjectStore
 from restate_node.types.options.snapshots import SnapshotOptions
 from tests.runtime.aws_service import Asked, Aws, aws, refusal
 from tests.runtime.contracts.s3_service import OPTIONS
+from tests.runtime.service_servers import limited
 
 UNSET = replace(OPTIONS, aws_region=None, aws_access_key_id=None, aws_secret_access_key=None)
+ASSUMED = """<AssumeRoleResponse><AssumeRoleResult><Credentials>
+<AccessKeyId>{key}</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>
+<Expiration>{expiry}</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>"""
 
 
 @asynccontextmanager
@@ -120,6 +125,49 @@ async def test_refused_credentials_are_read_anew(
         ]
 
 
+@pytest.mark.medium
+@limited
+async def test_the_key_behind_a_role_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """Goal: backups go on after a rotation, and fail in time without one. How: keys of a role that
+    are always due for a refresh, and an STS that knows one key of the user at a time.
+    """
+
+    def write(key: str) -> None:
+        text = f"[user]\naws_access_key_id={key}\naws_secret_access_key=s\n"
+        (tmp_path / "credentials").write_text(text)
+
+    def answer(asked: Asked) -> web.Response:
+        if asked.path != "/":
+            return web.Response(headers={"ETag": '"1"'})
+        if asked.key != valid:
+            error = "<Error><Code>InvalidClientTokenId</Code></Error>"
+            return web.Response(status=403, text=f"<ErrorResponse>{error}</ErrorResponse>")
+        expiry = datetime.now(UTC) + timedelta(minutes=9)
+        return web.Response(text=ASSUMED.format(key=f"role-of-{valid}", expiry=expiry.isoformat()))
+
+    role = "[default]\nrole_arn=arn:aws:iam::123456789012:role/backup\nsource_profile=user\n"
+    (tmp_path / "config").write_text(role)
+    write(valid := "first")
+    async with aws(monkeypatch) as service, bucket(service) as objects:
+        monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+        monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+        monkeypatch.setenv("AWS_ENDPOINT_URL", service.url)
+        monkeypatch.setenv("AWS_REGION", "us-east-1")
+        service.answer = answer
+        await objects.put("k", b"v", Unconditional())
+        write(valid := "second")
+        await objects.put("k", b"v", Unconditional())
+        valid = "third"
+        with pytest.raises(ObjectStoreDenied, match="InvalidClientTokenId"):
+            await objects.put("k", b"v", Unconditional())
+        write(valid)
+        await objects.put("k", b"v", Unconditional())
+        keys = [asked.key for asked in service.asked if asked.path != "/"]
+        assert keys == ["role-of-first", "role-of-second", "role-of-third"]
+
+
 async def test_requests_as_services_take_them(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: no service is asked to continue before it gets a body, and an address may have a path.
     How: look at the request.
@@ -151,16 +199,17 @@ async def test_a_bucket_of_another_region_is_found(monkeypatch: pytest.MonkeyPat
 
 
 LISTS = [
+    ("", "answered without IsTruncated"),
     ("<IsTruncated>true</IsTruncated>", "did not say how it goes on"),
     ("<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>", "cut"),
 ]
 
 
-@pytest.mark.parametrize(("content", "says"), LISTS, ids=["no token", "the same again"])
+@pytest.mark.parametrize(("content", "says"), LISTS, ids=["empty", "no token", "the same again"])
 async def test_a_list_that_cannot_go_on(
     monkeypatch: pytest.MonkeyPatch, content: str, says: str
 ) -> None:
-    """Goal: a wrong list is an error, not a short or an endless list. How: two services."""
+    """Goal: a wrong list is an error, not a short or an endless list. How: such services."""
     async with aws(monkeypatch) as service, bucket(service, OPTIONS) as objects:
         text = f"<ListBucketResult>{content}</ListBucketResult>"
         service.answer = lambda _: web.Response(text=text, content_type="text/xml")
@@ -174,3 +223,30 @@ async def test_answers_that_lack_something(monkeypatch: pytest.MonkeyPatch) -> N
         service.answer = lambda _: web.Response(text="<html>")
         with pytest.raises(ObjectStoreDenied, match="aws-endpoint-url"):
             await objects.get("k")
+
+
+@pytest.mark.medium
+@limited
+async def test_an_empty_answer_completes_no_upload(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: an upload succeeds only if its object exists, and a failed one keeps no memory. How: a
+    service that answers the beginning, or the end, of an upload with an empty 200.
+    """
+
+    def answer(asked: Asked) -> web.Response:
+        if asked.method == "HEAD":
+            return web.Response(body=content) if is_stored else web.Response(status=404)
+        if asked.path.endswith("?uploads") and begins:
+            return web.Response(text="<Result><UploadId>u</UploadId></Result>")
+        return web.Response(headers={"ETag": '"1"'} if asked.method == "PUT" else {})
+
+    content, begins, is_stored = bytes(PART_BYTES + 1), False, False
+    async with aws(monkeypatch) as service, bucket(service, OPTIONS) as objects:
+        service.answer = answer
+        for _ in range(PARTS_MAX):
+            with pytest.raises(ObjectStoreDenied, match="without UploadId"):
+                await objects.upload("k", iter([content]))
+        begins = True
+        with pytest.raises(ObjectStoreUnavailable, match="did not join its parts"):
+            await objects.upload("k", iter([content]))
+        is_stored = True
+        await objects.upload("k", iter([content]))

@@ -26,6 +26,7 @@ import io
 from base64 import b64encode
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -183,7 +184,9 @@ class S3ObjectStore:
             )
             for row in page.get("Contents", []):
                 yield ListedObject(_field(row, "Key"), _field(row, "Size"))
-            if not page.get("IsTruncated"):
+            # Any page of a proxy, even an empty one, would pass for the last page of a list.
+            is_list = not page.keys().isdisjoint(("Name", "KeyCount", "Contents"))
+            if not (page.get("IsTruncated") if is_list else _field(page, "IsTruncated")):
                 return
             token = page.get("NextContinuationToken")
             if not token or token == fields.get("ContinuationToken"):
@@ -206,10 +209,10 @@ class S3ObjectStore:
             created = await self._request(
                 doing, lambda client: client.create_multipart_upload(**location)
             )
+            location = location | {"UploadId": _field(created, "UploadId")}
         except BaseException:
             self._parts.release()
             raise
-        location = location | {"UploadId": _field(created, "UploadId")}
         try:
             etags = await self._send_parts(doing, location, source)
             await self._complete(doing, location, etags, source.size_bytes)
@@ -278,18 +281,22 @@ class S3ObjectStore:
     ) -> None:
         parts = [{"PartNumber": number, "ETag": etags[number]} for number in sorted(etags)]
         upload = {"Parts": parts}
-        try:
-            await self._request(
+        with suppress(ObjectMissing):
+            answer = await self._request(
                 doing,
                 lambda client: client.complete_multipart_upload(**location, MultipartUpload=upload),
                 PART_BYTES,  # The service may take minutes to join the parts.
             )
-        except ObjectMissing:
-            # No such upload: an earlier attempt, whose answer was lost, may have completed it.
-            there = {"Bucket": location["Bucket"], "Key": location["Key"]}
+            if "ETag" in answer:
+                return
+        # No such upload: an earlier attempt, whose answer was lost, may have completed it.
+        # An answer without an ETag leaves the same doubt.
+        there = {"Bucket": location["Bucket"], "Key": location["Key"]}
+        with suppress(ObjectMissing):
             found = await self._request(doing, lambda client: client.head_object(**there))
-            if _field(found, "ContentLength") != size_bytes:
-                raise
+            if _field(found, "ContentLength") == size_bytes:
+                return
+        raise ObjectStoreUnavailable(f"cannot {doing}: the service did not join its parts; retry")
 
     async def _abort(self, doing: str, location: dict[str, Any]) -> None:
         try:

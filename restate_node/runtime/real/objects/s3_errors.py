@@ -3,7 +3,7 @@
 404 of a key                              ObjectMissing, or PreconditionFailed for If-Match
 409, 412 of a put with a condition        PreconditionFailed
 InvalidObjectState                        ObjectArchived
-409, 429, 5xx, no answer, half an answer  ObjectStoreUnavailable: try again; but 501 is final
+408, 429, 5xx, no answer, half an answer  ObjectStoreUnavailable: try again; but 501 is final
 everything else                           ObjectStoreDenied: no attempt will change it
 """
 
@@ -112,7 +112,7 @@ def _answered(
         return ObjectArchived(f"{text}; retrieve it from the archive")
     if code in _ABSENT:
         return ObjectMissing(text)
-    if code in _AGAIN or status == 429 or (status >= 500 and status != 501):
+    if code in _AGAIN or status in (408, 429) or (status >= 500 and status != 501):
         return ObjectStoreUnavailable(f"{text}; retry")
     return ObjectStoreDenied(f"{text}; {_advice(code, table)}")
 

@@ -52,6 +52,7 @@ ERRORS: list[tuple[Exception, type[Exception], str]] = [
     (answer(409, "ConditionalRequestConflict"), ObjectStoreUnavailable, "retry"),
     (answer(503, "SlowDown"), ObjectStoreUnavailable, "retry"),
     (answer(500, "InternalError"), ObjectStoreUnavailable, "retry"),
+    (answer(408, "408"), ObjectStoreUnavailable, "retry"),
     (answer(429, "TooManyRequests"), ObjectStoreUnavailable, "retry"),
     (EndpointConnectionError(endpoint_url="http://x"), ObjectStoreUnavailable, "retry"),
     (answer(501, "NotImplemented"), ObjectStoreDenied, "conditional puts"),
