@@ -150,7 +150,10 @@ class Destination:
 def failure_of_exchange(error: ServiceError) -> AttemptFailure:
     """The failure for an exchange that has ended early. A service that resets one stream is up."""
     if isinstance(error, ExchangeBroken) and error.cause is FailureCause.RESET:
-        text = f"{error}; the handler may have crashed: read the service's log"
+        text = (
+            f"{error}; the handler may have crashed: read the service's log; or a proxy's timeout "
+            "has ended the request: see `restatectl docs services/behind-a-proxy`"
+        )
         return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.SERVICE_ERROR)
     return AttemptFailure(ATTEMPT_FAILED, str(error), error_code=ErrorCode.UNREACHABLE)
 

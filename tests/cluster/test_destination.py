@@ -154,3 +154,4 @@ def test_who_is_blamed_for_an_exchange(
     failure = failure_of_exchange(kind(EndpointAddress("http://shop"), cause, "it ended"))
     assert blame_of(failure.error_code) is blame
     assert ("service's log" in failure.message) is (blame is FailureSource.HANDLER)
+    assert ("proxy's timeout" in failure.message) is (blame is FailureSource.HANDLER)
