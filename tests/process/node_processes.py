@@ -45,7 +45,7 @@ LAST_LINES: Final = 15
 PROGRAMS: Final = Path(sys.executable).parent
 
 DIES_WITH_ITS_PARENT: Final = (
-    "import ctypes, os, signal, sys; ctypes.CDLL(None).prctl(1, 9);"
+    "import ctypes, os, signal, sys; sys.platform == 'linux' and ctypes.CDLL(None).prctl(1, 9);"
     "signal.signal(signal.SIGINT, signal.SIG_DFL); os.execv(sys.argv[1], sys.argv[1:])"
 )
 """PR_SET_PDEATHSIG survives the exec: no node outlives a test run that is killed. An ignored SIGINT

@@ -58,18 +58,18 @@ def test_snapshots_and_backups_without_the_calls_of_linux(tmp_path: Path) -> Non
         end([node])
 
 
-@pytest.mark.parametrize(("path_bytes", "is_kept"), [(103, True), (104, False)])
-def test_the_path_of_a_socket_fits_macos(path_bytes: int, is_kept: bool) -> None:
+def test_the_path_of_a_socket_fits_macos() -> None:
     """Goal: a node in the directory of `mktemp -d` starts there. How: paths at the limit."""
-    directory = "/".ljust(path_bytes - len("/ingress.sock"), "d")
     program = f"""{AS_ON_MACOS}
 import contextlib, pathlib
 from restate_node.node.process import socket_directory
 with contextlib.ExitStack() as resources:
-    print(socket_directory(pathlib.Path("{directory}"), resources))
+    for path_bytes in (103, 104):
+        directory = pathlib.Path("/".ljust(path_bytes - len("/ingress.sock"), "d"))
+        print(socket_directory(directory, resources) == directory)
 """
     outcome = run(["python", "-c", program])
-    assert (outcome.code, outcome.out.strip() == directory) == (0, is_kept), outcome
+    assert outcome.out.split() == ["True", "False"], outcome
 
 
 def test_the_benchmark_measures_the_disk_of_macos(tmp_path: Path) -> None:

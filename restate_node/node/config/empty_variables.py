@@ -37,9 +37,7 @@ def refusals(sources: Sources, options: NodeOptions) -> Iterator[str]:
         return
     others = {key: value for key, value in sources.variables.items() if key not in keys}
     meant = load_options(replace(sources, variables=others))
-    if isinstance(meant, NodeOptions) and not set(_protections(meant)) <= set(
-        _protections(options)
-    ):
+    if isinstance(meant, NodeOptions) and _protections(meant) - _protections(options):
         for key in keys:
             remedy = "set the variable, or remove one of the two"
             yield f"{_cancels(key, sources)}, which protects this node: {remedy}"
@@ -57,7 +55,7 @@ def _cancels(key: str, sources: Sources) -> str:
     return f"{sources.origin(key)} is empty, and cancels {key} of the file {sources.path}"
 
 
-def _protections(options: NodeOptions) -> Iterator[str]:
+def _protections(options: NodeOptions) -> set[str]:
     """The names of all that is switched on."""
     tls, auth = options.tls, options.auth
     switches: dict[str, object] = {
@@ -74,4 +72,4 @@ def _protections(options: NodeOptions) -> Iterator[str]:
     for port, own in enumerate((options.admin, options.ingress, options.workers)):
         switches[f"TLS required at {port}"] = (own.tls_mode or tls.mode) is TlsMode.REQUIRE
         switches[f"TLS at {port}"] = (own.tls_mode or tls.mode) is not TlsMode.OFF
-    return (name for name, is_on in switches.items() if is_on)
+    return {name for name, is_on in switches.items() if is_on}
