@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from typing import Final
 
+from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.journal import Entry, MessageType
 
 ENTRY_BYTES_MIN: Final = 256
@@ -46,5 +47,8 @@ def preload_for(
     def names(kind: MessageType) -> set[str]:
         return {name_of(entry) for entry in reads if entry.kind == kind}
 
-    eager = names(MessageType.GET_EAGER_STATE_COMMAND)
+    try:
+        eager = names(MessageType.GET_EAGER_STATE_COMMAND)
+    except MalformedMessage:  # Releases up to 0.9.0 stored eager reads unchecked.
+        return PreloadMode.ALL
     return tuple(sorted(eager and eager - names(MessageType.GET_LAZY_STATE_COMMAND)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from restate_node.protocol.invocation.preload import PreloadMode, preload_for
 from restate_node.protocol.invocation.run_steps import open_steps
 from restate_node.protocol.partition.effects import OperationApplied
 from restate_node.protocol.partition.invocations.journal_prefix import preview
@@ -85,8 +86,10 @@ def test_the_result_of_such_a_step_is_stored_beside_a_stream() -> None:
     assert book.kinds(call)[-1] is MessageType.RUN_COMPLETION
 
 
-def test_the_invoker_finds_the_other_open_steps() -> None:
-    """Goal: an attempt with such a journal runs."""
+def test_the_invoker_reads_such_a_journal() -> None:
+    """Goal: an attempt runs, with the object's state and with the other open steps."""
+    reads = [MALFORMED["a cut read"], sdk.get_state("a", 1)]
+    assert preload_for(reads, journal_codec.state_name) is PreloadMode.ALL
     assert open_steps([BAD_STEP, sdk.run(2)], (), service_control) == [Step(2, "step")]
 
 
