@@ -104,7 +104,10 @@ class LocalSequencer:
             return
         advance = self._sequencer.committed(group)
         if advance.appends:
+            known = self.known_tail.value
             tail = LogletTail(TailState.OPEN, advance.known_global_tail)
+            assert known.state is tail.state, "a sealed sequencer has released records"
+            assert known.offset < tail.offset, "the global tail would move back"
             self.known_tail.set(tail)
             for placed in advance.appends:
                 placed.token(AppendResult(status, placed.first_offset))

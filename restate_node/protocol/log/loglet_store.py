@@ -313,6 +313,7 @@ class LogletState:
         if self._seal_pending and trim.trim_point >= self.staged_tail:
             # The trim would move the staged tail behind the seal, which must be the last write.
             return Reject(Status.SEALING)
+        assert self.local_tail <= self.staged_tail > self.trim_point, "the tails are out of order"
         self.trim_point = trim.trim_point
         self.staged_tail = LogletOffset(max(self.staged_tail, trim.trim_point + 1))
         return PersistTrim(self.persisted())

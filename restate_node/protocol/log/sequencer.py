@@ -239,8 +239,10 @@ class Sequencer(Generic[Token]):
         """Move the global tail past the oldest group."""
         group = self._groups.popleft()
         assert group.first_offset == self.known_global_tail, "the released groups have a gap"
+        assert group.first_offset < group.tail <= self._next_offset, "the group left the window"
         self.known_global_tail = group.tail
         self._window_bytes -= len(group.batch.body)
+        assert self._window_bytes >= 0, "more bytes were released than submitted"
         assert (
             self._groups
             or self._waiting

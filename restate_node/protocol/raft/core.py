@@ -114,6 +114,7 @@ class RaftCore:
         commit = max(restored.hard_state.commit, restored.applied)
         log = RaftLog(restored.snapshot, restored.entries, commit)
         log.applied = log.handed_out = max(log.applied, restored.applied)
+        log.check_positions()
         self._state = RaftState(me, storage_id, options, rng, restored.hard_state, log)
         self._leader: Leader | None = None
         self._candidate: Candidate | None = None
@@ -417,6 +418,7 @@ class RaftCore:
         log.persisted(ready.entries)
         if ready.committed:
             log.applied = max(log.applied, ready.committed[-1].index)
+        log.check_positions()
         if self._leader is not None:
             # The leader's own sync may complete the majority. No reply would follow to commit it.
             self._leader.advance_commit()

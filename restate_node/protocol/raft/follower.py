@@ -26,11 +26,13 @@ from restate_node.types.raft import (
     InstallSnapshot,
     InstallSnapshotReply,
     LeaderMessage,
+    RaftRole,
 )
 
 
 def follow(state: RaftState, message: LeaderMessage) -> None:
     """Process a message from the leader of the current term."""
+    assert state.role is RaftRole.FOLLOWER, "only a follower takes its commit index from another"
     match message:
         case AppendEntries():
             _note_commit(state, message)

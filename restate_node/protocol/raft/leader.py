@@ -284,6 +284,7 @@ class Leader:
         # An entry of an earlier term is not safe on a majority: a candidate whose last entry has a
         # later term can still win, and overwrite it (Raft, figure 8).
         if index > log.committed and log.term(index) == self._state.term:
+            assert self._state.leader == self._state.me, "a former leader commits an entry"
             log.commit_to(index)
 
     def _confirm_reads(self) -> None:

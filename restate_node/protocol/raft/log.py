@@ -174,6 +174,7 @@ class RaftLog:
         if index <= self.committed:
             return False
         self.committed = index
+        self.check_positions()
         return True
 
     def install(self, snapshot: Snapshot) -> None:
@@ -199,6 +200,8 @@ class RaftLog:
         self._voter_values[:keep] = [voters]
         del self._entries[: index - self.base_index]
         self.base_index, self.base_term = index, term
+        assert index <= self.snapshot.meta.index, "no snapshot covers the deleted entries"
+        self.check_positions()
 
     def persisted(self, entries: Sequence[Entry]) -> None:
         """Record that the entries are durable. Entries replaced meanwhile do not count."""
@@ -209,6 +212,14 @@ class RaftLog:
             if self.term(entry.index) == entry.term:
                 self.stable = entry.index
                 return
+
+    def check_positions(self) -> None:
+        """Assert the invariants, after a position has moved."""
+        last = self.last_index
+        assert self.base_index <= self.applied <= self.handed_out <= self.committed <= last, (
+            "the positions of the log are out of order"
+        )
+        assert self.stable <= last, "an entry that the log lacks counts as stored"
 
     def snapshot_meta(self, index: Index) -> SnapshotMeta:
         """The metadata of a snapshot of the state directly after `index`."""

@@ -366,6 +366,9 @@ class LogletWorker:
         self, trim_point: LogletOffset, records: int, reply: Reply, done: bool
     ) -> None:
         if done:
+            assert self._durable_trim_point < trim_point <= self.state.trim_point, (
+                "trims became durable out of order"
+            )
             self._durable_trim_point = trim_point
             self.state.durable(LogletOffset(trim_point + 1))
             self._wake_in_flight_waiters()

@@ -408,6 +408,7 @@ class Replica:
     # ------------------------------------------------------------ applying
 
     def _apply(self, entry: Entry) -> None:
+        assert entry.index == self._applied + 1, f"entry {entry.index} follows {self._applied}"
         self._applied = entry.index
         self._bytes_since_snapshot += len(entry.data)
         outcome = self._execute(entry) if entry.kind is EntryKind.NORMAL else None
@@ -434,6 +435,7 @@ class Replica:
         return outcome
 
     def _restore(self, snapshot: Snapshot) -> None:
+        assert snapshot.meta.index > self._applied, "a snapshot would undo applied entries"
         self.kv.restore(snapshot.data)
         self._applied = self._snapshot_index = snapshot.meta.index
         self._bytes_since_snapshot = 0

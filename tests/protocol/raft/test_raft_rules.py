@@ -418,7 +418,7 @@ def test_a_second_compaction_keeps_the_later_entries() -> None:
     """Goal: only what the snapshot covers is deleted. How: from the base 2 to 3, of 5."""
     stored = entries(1, 1, 1, 2, 2)
     log = RaftLog(snapshot_at(2), stored, Index(3))
-    log.applied = Index(3)
+    log.applied = log.handed_out = Index(3)
     log.compact(Index(3), snapshot_at(3))
     assert tuple(log.between(log.first_index, log.last_index)) == stored[3:]
 
