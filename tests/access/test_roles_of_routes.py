@@ -239,7 +239,11 @@ async def test_a_token_for_one_service(node: NodeProcess, client: Client) -> Non
         (node.ingress, "POST /Other/wait/send", None),
         (node.ingress, f"GET /restate/output/{found}", None),
         (node.ingress, "GET /restate/invocation/Other/wait/k/status", None),
+        (node.ingress, "GET /restate/invocation/Other/wait/unused/output", None),
         (node.ingress, "POST /restate/attach", by_id),
+        (node.ingress, f"GET /restate/invocation/{found}/stream", None),
+        (node.ingress, f"POST /restate/invocation/{found}/stream-address", None),
+        (node.ingress, "POST /restate/invocation/Other/wait/k/stream-address", None),
         (node.ingress, f"POST /restate/awakeables/{awakeable}/resolve", "x"),
         (node.admin, "POST /ui/api/send?service=Other&handler=wait", None),
     ):
@@ -247,6 +251,35 @@ async def test_a_token_for_one_service(node: NodeProcess, client: Client) -> Non
         assert answer.status == 403 and "invoke for Other" in answer.json["message"], request
     unknown = await client.ask(node.ingress, f"GET /restate/output/{INVOCATION}", "limited")
     assert unknown.status == 404
+
+
+@pytest.mark.medium
+@pytest.mark.process
+async def test_a_signed_address_opens_one_stream(node: NodeProcess, client: Client) -> None:
+    """Goal: without a token, only the address as it was given. How: change each of its parts."""
+
+    async def address(query: str = "") -> list[str]:
+        sent = await client.ask(node.ingress, "POST /Mirror/number/send", "invoke", 1)
+        request = f"POST /restate/invocation/{sent.json['invocationId']}/stream-address{query}"
+        return re.split(r"[/.]", (await client.ask(node.ingress, request, "invoke")).json["path"])
+
+    async def read(invocation: str, expiry: str, signature: str) -> tuple[int, bytes]:
+        path = f"/restate/streams/{invocation}/{expiry}.{signature}"
+        answer = await client.ask(node.ingress, f"GET {path}")
+        return answer.status, answer.body
+
+    *_, invocation, expiry, signature = await address()
+    *_, other, early, of_other = await address("?expires-in=1ms")
+    assert (await read(invocation, expiry, signature))[0] == 200
+    for forged in (
+        (other, expiry, signature),
+        (invocation, str(int(expiry) + 1), signature),
+        (invocation, expiry, of_other),
+    ):
+        status, body = await read(*forged)
+        assert status == 403 and b"wrong signature" in body, forged
+    status, body = await read(other, early, of_other)
+    assert status == 403 and b"expired" in body
 
 
 @pytest.mark.medium

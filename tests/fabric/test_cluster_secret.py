@@ -7,17 +7,19 @@ import asyncio
 import msgspec
 import pytest
 
-from restate_node.protocol.challenge_response import MISSING
+from restate_node.protocol.challenge_response import MISSING, AuthResponder
 from restate_node.protocol.handshake import Identity, hello
 from restate_node.types.cluster.cluster_secret import ClusterSecret
-from restate_node.types.ids import LogletId, PlainNodeId
+from restate_node.types.ids import GenerationalNodeId, LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.messages.fabric import (
+    PROTOCOL_VERSION,
     HandshakeRejected,
     Peer,
     RpcCode,
     RpcFailure,
     Swimlane,
+    Welcome,
 )
 from restate_node.types.messages.log import GetLogletInfo, LogletHeader, LogletInfo, Status
 from restate_node.wire.frames import decode_handshake, encode_handshake
@@ -46,6 +48,22 @@ def test_only_nodes_with_the_secret_are_served(secret: ClusterSecret | None) -> 
         with pytest.raises(RpcFailure, match="cluster-secret") as caught:
             await calling
         assert caught.value.code is RpcCode.REFUSED
+
+    tell(story)
+
+
+def test_a_welcome_without_a_proof_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a node sends nothing to a stranger at its peer's address. How: the peer skips the
+    proofs, and welcomes everybody.
+    """
+    welcome = Welcome(PROTOCOL_VERSION, 0, GenerationalNodeId(PlainNodeId(2), 1))
+    monkeypatch.setattr(AuthResponder, "ask", lambda *_: welcome)
+
+    async def story(world: FabricWorld) -> None:
+        world.two.with_secret(None).router.serve(GetLogletInfo, answer)
+        calling = world.one.with_secret(SECRET)
+        with pytest.raises(RpcFailure, match=MISSING):
+            await calling.call(PlainNodeId(2), GetLogletInfo(LogletId(1)), LogletInfo)
 
     tell(story)
 

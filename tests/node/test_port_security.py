@@ -74,6 +74,12 @@ def test_which_ports_refuse_plaintext(
     assert [tls and tls.is_required for tls in ports] == required
 
 
+@pytest.mark.parametrize(("mode", "required"), [("prefer", False), ("require", True)])
+def test_calls_to_nodes_never_use_plaintext(tmp_path: Path, mode: str, required: bool) -> None:
+    """Goal: with `require`, not even to a node that advertises http://."""
+    assert PortSecurity(load(section(tmp_path, f'mode = "{mode}"'))).calls().is_required is required
+
+
 def test_only_allowed_names_reach_the_port_for_nodes(tmp_path: Path) -> None:
     """Goal: a certificate of the same CA is not enough. How: a name of the pattern, and another."""
     lines = 'mode = "require"', "require-client-auth = true", 'allowed-subject-names = ["n*"]'

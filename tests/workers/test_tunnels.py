@@ -28,7 +28,11 @@ MANIFEST = b"""{"protocolMode": "BIDI_STREAM", "minProtocolVersion": 5, "maxProt
 "services": [{"name": "Shop", "ty": "SERVICE", "handlers": [{"name": "work"}]}]}"""
 MANIFEST_TYPE = ("content-type", "application/vnd.restate.endpointmanifest.v1+json")
 ADDRESS, ATTEMPT = EndpointAddress("connect://shop-v1"), RequestHead("POST", "/invoke/Shop/work")
-ENTRIES = (entry("shop", "serve"), entry("mail", "serve", services=("Mail",)))
+ENTRIES = (
+    entry("shop", "serve"),
+    entry("mail", "serve", services=("Mail",)),
+    entry("caller", "invoke"),
+)
 
 
 class ScriptedWorker:
@@ -122,6 +126,7 @@ def test_verdicts() -> None:
             ({}, "ok", "ok"),
             ({"authorization": "Bearer wrong"}, "unauthorized", "unauthorized"),
             ({"authorization": f"Bearer {token('late')}"}, "the token cannot be verified now"),
+            ({"authorization": f"Bearer {token('caller')}"}, "unauthorized"),
             ({"tunnel-name": "shop/v1"}, "bad-tunnel-name", "bad-tunnel-name"),
             ({"environment-id": "env_"}, "bad-tunnel-name", "bad-tunnel-name"),
             ({"authorization": f"Bearer {token('mail')}"}, "ok", "unauthorized"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -184,6 +184,22 @@ def test_nodes_show_each_other_certificates(runner: asyncio.Runner, tmp_path: Pa
                 await exchanged(DataPlane(), f"http://{address}/")
 
     runner.run(scenario())
+
+
+async def test_a_handshake_needs_both_certificates(tmp_path: Path) -> None:
+    """Goal: without allowed names, the client needs any certificate of the authority, and the
+    server one for its host. How: leave out the one, and sign the other for another host.
+    """
+    authority = Authority(tmp_path)
+    node = CertificateStore(replace(options(authority), require_client_auth=True)).newest
+    elsewhere = CertificateStore(options(authority, "n2", "elsewhere.test")).newest
+    async with serving(ServerTls(lambda: node.for_nodes, True)) as address:
+        assert await said(address, node.calling) == b"hello"
+        with suppress(OSError):
+            assert await said(address, ssl.create_default_context(cafile=authority.file)) == b""
+    async with serving(ServerTls(lambda: elsewhere.for_nodes, True)) as address:
+        with pytest.raises(ssl.SSLCertVerificationError, match="mismatch"):
+            await said(address, node.calling)
 
 
 def test_certificates_are_replaced_while_the_node_runs(tmp_path: Path) -> None:
