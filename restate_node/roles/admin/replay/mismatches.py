@@ -21,6 +21,7 @@ from restate_node.runtime.terminal import visible
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT
 from restate_node.types.execution.invocations import id_text, parse_id_text
+from restate_node.types.execution.jobs import TASK_KEY
 from restate_node.types.execution.replay_models import CheckDeployment, CheckReport, MismatchGroup
 from restate_node.types.execution.replays import (
     InconclusiveReason,
@@ -51,12 +52,19 @@ async def pause_misfits(
     report, wanted = CheckReport(), CheckDeployment(source=deployment, skip=tuple(skip))
     resumed, held = 0, list[str]()
 
+    def is_job(journal: Journal) -> bool:
+        """A job ends after its only step, in any code."""
+        service = checks.deployment(deployment).services.get(journal.target.service)
+        handler = service and service.handlers.get(journal.target.handler)
+        return handler is not None and TASK_KEY in handler.metadata
+
     async def resume(journal: Journal, verdict: Verdict) -> Verdict:
         nonlocal resumed
         doubt = verdict.doubt if isinstance(verdict, Mismatch) and not verdict.needs_pause else None
         if journal.paused_by not in (CHECK, CHECK_OF_WAIT) or not (verdict is None or doubt):
             return verdict
-        if doubt == InconclusiveReason.END or journal.paused_by == CHECK_OF_WAIT:
+        may_skip_work = doubt == InconclusiveReason.END and not is_job(journal)
+        if may_skip_work or journal.paused_by == CHECK_OF_WAIT:
             held.append(id_text(journal.invocation))
         else:
             await controls.resume(journal.invocation, by=CHECK)
