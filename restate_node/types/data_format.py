@@ -107,6 +107,8 @@ class Feature(Enum):
     EARLY_SENDS = Format.NINTH, "jobs of tasks that are not registered yet (`types.execution.jobs`)"
     LARGE_PROBES = Format.NINTH, "probes above the size of a jumbo frame (`gossip.links`)"
     DEMOTIONS = Format.NINTH, "nodes with broken links give up their work (`gossip.demotion`)"
+    RETRY_TIMES = Format.TENTH, "the due time of a long retry (`progress.RETRY_AT`)"
+    CANCELLED_JOBS = Format.TENTH, "a cancelled job ends without a slot (`wal.EndCancelledJob`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

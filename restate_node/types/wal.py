@@ -290,6 +290,17 @@ class Terminate(StrictStruct, frozen=True, tag="terminate"):
     invocation: RawInvocationId
 
 
+class EndCancelledJob(StrictStruct, frozen=True, tag="end-cancelled-job"):
+    """End a cancelled invocation that waits for a slot, unless it has got one since. It is a job,
+    which has nothing to undo. The leader has looked that up: replicas may have different schemas.
+    """
+
+    since = Feature.CANCELLED_JOBS.since
+    invocation: RawInvocationId
+    run: int
+    random_seed: int
+
+
 class ApplyControl(StrictStruct, frozen=True, tag="operate"):
     """An operator's request. `ticket` identifies the caller that gets the result."""
 
@@ -488,6 +499,7 @@ Command: TypeAlias = (
     | Respond
     | AttachTo
     | Terminate
+    | EndCancelledJob
     | ApplyControl
     | ApplyControlAs
     | Repin

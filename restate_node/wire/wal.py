@@ -21,7 +21,7 @@ import msgspec
 from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
-from restate_node.types.execution.progress import COUNTS, BackingOff
+from restate_node.types.execution.progress import COUNTS, RETRY_AT, BackingOff
 from restate_node.types.execution.schedules import Detach, Update
 from restate_node.types.execution.workflow_transfer import KeptText
 from restate_node.types.messages.invocations import ControlAction
@@ -111,6 +111,8 @@ def _may_stop_or_restart(command: Command) -> bool:
 def _lowest_format(command: Command) -> Format:
     """The format that introduced the command, or the newest feature that it contains."""
     if type(command) is AttemptProgress:
+        if command.events and command.events[-1].kind == RETRY_AT:
+            return Feature.RETRY_TIMES.since
         if command.events and any(event.kind == COUNTS for event in command.events):
             return Feature.FAILURE_COUNTS.since
         if type(command.end) is BackingOff:

@@ -30,6 +30,7 @@ DELETED_CLASSES = {
     "protocol.workers.code_versions": "Code CodeHistory CodeVersion Process",
     "protocol.workers.draining": "Fate",
     "roles.admin.invocation_list": "InvocationFilter ListedInvocation",
+    "roles.worker.invoker.job_gate": "ReleaseWait",
 }
 """Internal classes that have no successor, by their modules in the releases."""
 

@@ -244,7 +244,8 @@ class FindingCode(Enum):
     )
     HANDLER_FAILS = (
         "Invocations have been retried without progress for ten seconds or more.",
-        "Fix the handler, or what it calls. The invocations continue at their next attempt.",
+        "Fix the handler, or what it calls. The invocations continue at their next attempt. If "
+        "workers crash, see [A job that kills its process](steps.md#a-job-that-kills-its-process).",
     )
     KEY_HELD = (
         "Calls of an object wait for a key, because the invocation that holds it is paused, fails, "

@@ -45,6 +45,10 @@ _STALLS: Final = {
 }
 _OF_OUTAGE: Final = Severity.WARNING, Severity.ERROR
 FIX_CAUSE: Final = "Fix the other findings first: this invocation may only wait because of them."
+FIND_CRASH: Final = (
+    "Check whether the workers run out of memory, or what else ends them. Give a task "
+    "time_limit_s, so that a job ends only its own process, or cancel the call."
+)
 FINDINGS_MAX: Final = 5
 """The most findings of one kind. The oldest come first."""
 
@@ -275,6 +279,12 @@ def handlers(cluster: ClusterAnalysis) -> Iterator[Finding]:
                 f"{counted(count, 'job')} of {first.handler} {waits} for other workers: {reason}."
             )
             action = "Deploy workers with the code of the caller, or cancel the jobs."
+        elif first.is_suspect:
+            text = (
+                f"Workers have crashed several times while they ran {first.handler}: "
+                f"{counted(count, 'call')} {waits} for a retry."
+            )
+            action = FIND_CRASH
         else:
             text = (
                 f"Attempts of {first.handler} have failed for {span(first.for_ms)} "
@@ -295,7 +305,8 @@ def paused(cluster: ClusterAnalysis) -> Iterator[Finding]:
     for group in _groups((o for o in all_ if not _has_mismatch(o)), lambda o: o.handler):
         failed, count = [one for one in group if one.error_code], _count(group)
         first = (failed or group)[0]
-        cause = f"after failures ({_why(first)})" if failed else "by an operator"
+        after = "crashes of workers" if first.is_suspect else "failures"
+        cause = f"after {after} ({_why(first)})" if failed else "by an operator"
         yield FindingCode.INVOCATIONS_PAUSED.finding(
             Severity.WARNING if failed else Severity.NOTE,
             (first.handler, first.example),
@@ -307,7 +318,7 @@ def paused(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _resumption(first: FailureGroup, count: int) -> Remediation:
-    action = "When the cause is gone, run"
+    action = f"{FIND_CRASH} " * first.is_suspect + "When the cause is gone, run"
     if count == 1:
         return Remediation(action, f"restatectl invocations resume {first.example}")
     service, _, handler = first.handler.partition("/")

@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from restate_node.protocol.invocation.crashes import SUSPICION_MAX
 from restate_node.types.diagnosis.facts import FailureGroup, FailureSource
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
 from restate_node.types.execution.failure_messages import differences
@@ -31,8 +32,15 @@ _BLAMES: Final[dict[str, FailureSource]] = {
 }
 
 
-def blame_of(error_code: str) -> FailureSource:
+def is_suspect(suspicion: int) -> bool:
+    """Whether an invocation has met so many crashes that it may be their cause."""
+    return suspicion >= SUSPICION_MAX
+
+
+def blame_of(error_code: str, suspicion: int = 0) -> FailureSource:
     """What a failure with this code comes from."""
+    if is_suspect(suspicion):
+        return FailureSource.HANDLER
     return _BLAMES.get(error_code, FailureSource.HANDLER)
 
 
@@ -84,7 +92,7 @@ class FailureCounter:
         """An attempt has failed, and the next one follows after the delay. `called` are the
         deployment and the handler.
         """
-        cause = _CounterKey(blame_of(failure.error_code), *called)
+        cause = _CounterKey(blame_of(failure.error_code, failure.suspicion), *called)
         if self.causes.get(invocation) != cause:
             self.forget(invocation)
             self._expire(cause, now_ms)
@@ -124,6 +132,7 @@ class FailureCounter:
                 group.last.error_code.value,
                 shortened(group.last.error_code, group.last.message),
                 cause.deployment,
+                is_suspect=is_suspect(group.last.suspicion),
             )
         return found
 

@@ -3,7 +3,8 @@
     its task is not registered ─┬─▶ it waits for a release, and uses no attempt
     a worker has declined it  ──┘
 
-Driven by `roles.worker.invoker.job_gate` and `roles.worker.invoker.job_pacer`.
+Driven by `next_attempt`, `roles.worker.invoker.job_gate` and
+`roles.worker.invoker.job_pacer`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,12 @@ from restate_node.types.execution.attempts import (
     FailureCounts,
 )
 from restate_node.types.execution.invocations import Failure, Outcome, TerminationKind
-from restate_node.types.execution.jobs import ATTEMPT_HEADER, NO_WORKER, TIMED_OUT_HEADER, JobStatus
+from restate_node.types.execution.jobs import (
+    ATTEMPT_HEADER,
+    NO_WORKER,
+    TIMED_OUT_HEADER,
+    JobStatus,
+)
 from restate_node.types.execution.rules import Rate
 from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.targets import Target
@@ -49,6 +55,7 @@ class StartWindow:
     def pause_ms(self, rate: Rate | None, now_ms: int) -> int:
         """The least time until a further job has room. 0 if it has room now."""
         if rate is None:
+            self._starts_ms.clear()
             return 0
         size = max(rate.burst, rate.count * 1000 // PERIOD_MS[rate.per])
         length_ms, starts = size * PERIOD_MS[rate.per] // rate.count, self._starts_ms

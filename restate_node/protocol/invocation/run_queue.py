@@ -23,6 +23,9 @@ OLDEST_SEARCHED_MAX: Final = 256
 """How many runs of a line are searched for the oldest. A new leader queues runs by their random
 ids, so this sample gives a good estimate.
 """
+NAMED_LINES_MAX: Final = 1024
+"""Callers choose the names of jobs. Beyond so many lines, new names share that of their handler."""
+NAME_CHARACTERS_MAX: Final = 256
 
 HandlerName: TypeAlias = tuple[str, str]
 """Service and handler."""
@@ -34,6 +37,14 @@ def resumed_line(name: HandlerName) -> HandlerName:
     """
     service, handler = name
     return service, f"{handler}/resumed"
+
+
+def named_line(name: HandlerName, job_name: str) -> HandlerName:
+    """The line for the jobs of one name, if their handler runs several functions, as a queue of
+    Django does. Jobs that wait for other code keep their slots, and so fill only their own line.
+    """
+    service, handler = name
+    return service, f"{handler}:{job_name[:NAME_CHARACTERS_MAX]}"
 
 
 class QueuedRun(msgspec.Struct, frozen=True, gc=False):
@@ -60,6 +71,10 @@ class RunQueue:
     def has(self, name: HandlerName) -> bool:
         """Whether a run of this handler waits."""
         return name in self._lines
+
+    def has_room_for(self, name: HandlerName) -> bool:
+        """Whether a run may wait in this `named_line`."""
+        return name in self._lines or len(self._lines) < NAMED_LINES_MAX
 
     def find(self, invocation: RawInvocationId) -> QueuedRun | None:
         """The waiting run of an invocation."""

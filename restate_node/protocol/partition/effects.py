@@ -109,6 +109,12 @@ class RetryNow(msgspec.Struct, frozen=True, gc=False):
     run: int
 
 
+class CancelledInLine(msgspec.Struct, frozen=True, gc=False):
+    """The invocation needs a slot of its scope to see its cancellation."""
+
+    invocation: RawInvocationId
+
+
 class EntriesStored(msgspec.Struct, frozen=True, gc=False):
     """Entries of a run were stored. The journal now has `entries` entries, of which `commands` are
     commands. The notifications are the new ones, in the order in which a handler must see them.
@@ -177,6 +183,7 @@ RareEffect: TypeAlias = (
     | ArgumentMissing
     | StopRun
     | RetryNow
+    | CancelledInLine
     | RulesApplied
     | MessageSent
     | DuplicatesDropped

@@ -13,10 +13,11 @@ import xxhash
 from msgspec.structs import replace
 
 from restate_node.types.execution.invocations import Header, Invocation, RawInvocationId, raw_id
+from restate_node.types.execution.jobs import SCHEDULE_HEADER
 from restate_node.types.execution.schedules import PreviousRun, Run, ScheduleRecord, utc_of
 from restate_node.types.execution.targets import TargetKind
 
-NAME_HEADER: Final = "x-restate-schedule"
+NAME_HEADER: Final = SCHEDULE_HEADER
 MOMENT_HEADER: Final = "x-restate-schedule-moment"
 CONTENT_TYPE: Final = "application/json"
 

@@ -104,6 +104,8 @@ class FailureGroup(_Facts, frozen=True):
     """The release reconciler has paused the example."""
     is_misfit: bool = False
     """A check of changed code has paused the example."""
+    is_suspect: bool = False
+    """The example has run on several workers when they crashed."""
 
 
 class AwaitedWorkers(_Facts, frozen=True):

@@ -7,13 +7,18 @@ Applications import this module, so it MUST need only the standard library.
 """
 
 import hashlib
-from typing import Final, Literal, TypeAlias
+from collections.abc import Mapping
+from typing import Any, Final, Literal, TypeAlias
 
 JobStatus: TypeAlias = Literal["waiting", "started", "succeeded", "failed", "cancelled"]
 
 SCOPE_CHARACTERS_MAX: Final = 36
 TASK_KEY: Final = "restate-node.task"
 """The metadata of each handler of a `Tasks` has this key."""
+DECLARATION_KEY: Final = "restate-node.declaration"
+"""JSON with the `limits`, `cron` and `time_zone` of a task, as far as it has them. Workers up to
+0.9.0 declare nothing, and store their own limits and schedules when they start.
+"""
 STATUS_PARAMETER: Final = "job"
 """With this query parameter, the ingress adds a `JobStatus` of the same name to a status."""
 INPUT_ROUTE: Final = "/internal/invocations/{invocation}/input"
@@ -33,17 +38,37 @@ SIGNATURE_HEADER: Final = "job-signature"
 """A digest of the parameters that the task has in the code of the caller."""
 UNSET_HEADER: Final = "job-unset-fields"
 """The fields of the Pydantic models among the arguments that the caller has not set."""
+CHANGES_HEADER: Final = "job-changed-fields"
+"""The fields of the dataclasses among the arguments that their classes would not restore."""
 NAME_HEADER: Final = "job-name"
 """The name of the job in lists, if its handler runs several functions."""
+SCHEDULE_HEADER: Final = "x-restate-schedule"
+"""The name of the schedule that has sent the job."""
 EXPIRY_HEADER: Final = "job-expires-at"
 """The time at which the job expires, in seconds since 1970."""
 
-# ---------------------------------------------------------------- headers of a retry
+# ---------------------------------------------------------------- headers of an attempt
 
+RESULT_BYTES_HEADER: Final = "x-restate-job-result-max"
+"""The node fails a job whose result has more bytes."""
 ATTEMPT_HEADER: Final = "x-restate-job-attempt"
 """The number of this attempt. The first attempt lacks it."""
 TIMED_OUT_HEADER: Final = "x-restate-job-timed-out"
 """The timeout of its step has ended the previous attempt."""
+
+
+def rule_of(service: str, handler: str, limits: Mapping[str, Any]) -> dict[str, Any]:
+    """The document for `PUT /limits/rules`, from the `limits` of a declaration."""
+    return {
+        "pattern": scope_of(service, handler),
+        "limits": {"concurrency": None, "rate": None, **limits},
+        "description": rule_description(service, handler),
+    }
+
+
+def rule_description(service: str, handler: str) -> str:
+    """Marks a rule as that of a task. Workers disable no other rule."""
+    return f"Declared by the task {service}/{handler}."
 
 
 def scope_of(service: str, handler: str) -> str:

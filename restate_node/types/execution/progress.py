@@ -92,3 +92,7 @@ COUNTS: Final = "Counts"
 """A `JournalEvent` of this kind adds no event. It has the `FailureCounts` of the last one. Since
 format 4.
 """
+RETRY_AT: Final = "RetryAt"
+"""Nor does one of this kind. It has the time at which the retry of the last failure is due, in
+milliseconds since 1970. Since format 10.
+"""

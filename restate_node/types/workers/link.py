@@ -5,6 +5,7 @@
     SERVE ─────────────────────────────────────────▶   only a process that runs handlers
               ◀──────────── GET /discover, POST /invoke/…   as to a service over HTTP/2
     paths of the ingress, ADMIN…, IDLE, METRICS ───▶
+    DECLARATIONS ──────────────────────────────────▶   the limits and schedules of current tasks
     LEAVE ─────────────────────────────────────────▶   it gets no further attempts
               ◀──────────── LEASE                      open while it has steps of an invocation
 
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 MAGIC: Final = b"RSTL"
 """The first bytes on TCP. They tell a link from the tunnel of an SDK."""
@@ -69,6 +70,8 @@ LEAVE: Final = "link:leave"
 IDLE: Final = "link:idle"
 """Answered when the invocations of the application are completed or paused."""
 METRICS: Final = "link:metrics"
+DECLARATIONS: Final = "link:declarations"
+"""`DeclarationsRequest`. The answer is 304 if the worker knows the present ones."""
 ADMIN: Final = "link:admin"
 """Precedes a path of the admin API."""
 LOG: Final = "link:log"
@@ -223,3 +226,31 @@ def why_no_version(version: object) -> str | None:
         f"{ascii(version)[:80]} is not a version: give up to {VERSION_CHARACTERS_MAX} printable "
         "characters, such as the id of a commit"
     )
+
+
+@dataclass(frozen=True, slots=True)
+class DeclarationsRequest:
+    """Asks what the current version of a service declares for its tasks."""
+
+    service: str
+    known: str = ""
+    """The tag of the last answer that the worker has stored. Empty at its start."""
+    has_settled: bool = False
+    """That answer was of a fallback, which has lasted long enough."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeclarationsResponse:
+    """The dictionaries are by the name of the task."""
+
+    tag: str
+    revision: int
+    """That of the service. Each change of its current version adds one."""
+    tasks: dict[str, Any]
+    """See `types.execution.jobs.DECLARATION_KEY`."""
+    rules: dict[str, Any]
+    """The rules that must change, for `PUT /limits/rules`."""
+    is_fallback: bool = False
+    """A newer version may return, so nothing is removed or raised yet."""
+    held: tuple[str, ...] = ()
+    """The tasks whose rule stays stricter for that reason."""

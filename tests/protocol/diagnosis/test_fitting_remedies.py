@@ -30,6 +30,9 @@ UNREACHED = [node(n, work=f.WorkFacts(failing(f.FailureSource.DEPLOYMENT, 9000))
 NO_WORKER = node(
     2, work=f.WorkFacts(awaited_workers=(f.AwaitedWorkers("a", "Cart", 1, 9000, False),))
 )
+SUSPECT = f.FailureGroup(
+    f.FailureSource.HANDLER, "Jobs/resize", 1, "inv_1", 20_000, "RT0010", is_suspect=True
+)
 PARKED = stuck(2, f.BlockedReason.TRIM_GAP)
 STALLED = replica(2, 0, progress=BEHIND, earlier=BEHIND)
 OVERLAP = work(schedules=(f.MissedRuns("daily", DAY_MS, "inv_1"),))
@@ -56,6 +59,8 @@ TABLE: list[tuple[list[Change], str, str, str]] = [
     ([with_member, layout(replicas=5)], "too-few-replicas", "replication 3", "To wait"),
     (UNREACHED[2:], "deployment-fails", "network from N3", "N1"),
     (UNREACHED, "deployment-fails", "Start the service", "network"),
+    ([work(retried=(SUSPECT,))], "handler-fails", "time_limit_s", "Start the service"),
+    ([work(paused=(SUSPECT,))], "invocations-paused", "out of memory", "after failures"),
     ([held("backing-off", 9000)], "key-held", "kill", "other findings"),
     ([held("backing-off", 9000), UNREACHED[2]], "key-held", "other findings", "kill"),
     ([held("running", DAY_MS), NO_WORKER], "key-held", "other findings", "kill"),

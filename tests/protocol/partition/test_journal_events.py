@@ -6,12 +6,17 @@ import json
 
 import pytest
 
-from restate_node.protocol.partition.invocations.journal_events import failure_of_pause
+from restate_node.protocol.partition.invocations.journal_events import (
+    failure_of_pause,
+    last_transient_error,
+)
 from restate_node.protocol.partition.rows.journal_table import events_of
 from restate_node.types import wal
-from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.execution.progress import JournalEvent, Paused, RunEnd
+from restate_node.types.data_format import Format
+from restate_node.types.execution.invocations import CANCELLED, RawInvocationId
+from restate_node.types.execution.progress import RETRY_AT, JournalEvent, Paused, RunEnd
 from restate_node.types.messages.invocations import ControlAction
+from restate_node.wire.wal import encode_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -75,3 +80,30 @@ def test_one_pause_is_one_event() -> None:
     pause(book, call)
     pause(book, call)
     assert len(list(events_of(book.rows, call))) == book.record(call).events == 1
+
+
+@pytest.mark.parametrize("action", [ControlAction.RESUME, ControlAction.CANCEL])
+def test_the_due_time_of_a_retry(action: ControlAction) -> None:
+    """Goal: it adds no event, needs format 10, and an operator ends it. How: store two times."""
+    book = Ledger()
+    failed(book, call := book.call(sdk.service()))
+    for at_ms in (5, 7):
+        due = (JournalEvent(RETRY_AT, str(at_ms)),)
+        book.write(7, wal.AttemptProgress(call, book.record(call).run, events=due))
+    assert encode_record(book.log[-1])[0] == Format.TENTH
+    [event] = events_of(book.rows, call)
+    assert json.loads(event.content)["retry_at_ms"] == 7
+    book.write(7, wal.ApplyControl(b"t", call, action))
+    assert "retry_at_ms" not in last_transient_error(book.rows, call, book.record(call))
+
+
+def test_only_the_job_that_the_leader_has_seen_ends() -> None:
+    """Goal: a late record ends no other run or invocation. How: another run, another seed."""
+    book = Ledger()
+    record = book.record(call := book.call(sdk.service()))
+    book.write(7, wal.EndCancelledJob(call, record.run + 1, record.random_seed))
+    book.write(7, wal.EndCancelledJob(call, record.run, record.random_seed + 1))
+    assert book.outcome(call) is None
+    book.write(7, wal.EndCancelledJob(call, record.run, record.random_seed))
+    assert book.outcome(call) == CANCELLED
+    assert encode_record(book.log[-1])[0] == Format.TENTH

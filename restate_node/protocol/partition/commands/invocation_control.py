@@ -7,8 +7,17 @@ from typing import Final, assert_never
 from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.restart import restart
 from restate_node.protocol.partition.commands.workflow_restart import send_workflow
-from restate_node.protocol.partition.effects import OperationApplied, RetryNow, StopRun
-from restate_node.protocol.partition.invocations.journal_events import paused_by_hand
+from restate_node.protocol.partition.effects import (
+    CancelledInLine,
+    OperationApplied,
+    RetryNow,
+    StopRun,
+)
+from restate_node.protocol.partition.invocations.journal_events import (
+    paused_by_hand,
+    wait_before_stranding,
+    write_retry_time,
+)
 from restate_node.protocol.partition.invocations.lifecycle import (
     complete,
     delete_journal,
@@ -22,6 +31,7 @@ from restate_node.protocol.partition.invocations.operations import (
     is_restarted,
     note_operation,
     note_restart,
+    paused_by,
     restarted_as,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
@@ -38,6 +48,7 @@ from restate_node.protocol.partition.rows.journal_table import (
     read_notification,
     write_event,
 )
+from restate_node.types.execution.incidents import CHECKS
 from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,
@@ -61,6 +72,7 @@ from restate_node.types.wal import (
     ApplyBatchControl,
     ApplyControl,
     ApplyControlAs,
+    EndCancelledJob,
     Restart,
     Terminate,
 )
@@ -130,6 +142,16 @@ def terminated(context: ApplyContext, command: Terminate) -> None:
         terminate(context, command.invocation, record, KILLED)
 
 
+def end_cancelled_job(context: ApplyContext, command: EndCancelledJob) -> None:
+    """End the job as cancelled, if it is still as the leader has seen it."""
+    record = read_invocation(context.rows, command.invocation)
+    if record is not None and (record.run, record.random_seed) == (
+        command.run,
+        command.random_seed,
+    ):
+        terminate(context, command.invocation, record, CANCELLED)
+
+
 def terminate(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> None:
@@ -155,9 +177,12 @@ def cancel(
     if not record.has_begun:
         terminate(context, invocation, record, CANCELLED)
         return ControlStatus.DONE
+    context.put(*write_retry_time(context.rows, invocation, record, None))
     record = notify(context, invocation, record, signal)
     if record.stage in (Stage.PAUSED, Stage.READY):
-        run(context, invocation, record)
+        record = run(context, invocation, record)
+    if record.stage is Stage.READY:
+        context.effects.append(CancelledInLine(invocation))
     return ControlStatus.ACCEPTED
 
 
@@ -222,17 +247,30 @@ def _resume(
     """Run it again. The deployment can change only while no attempt runs, because a running attempt
     continues where it is."""
     invocation, elsewhere = command.invocation, command.deployment
-    if record.stage is Stage.INVOKED:
-        if elsewhere is not None:
-            return ControlStatus.PIN_FIXED
-        context.effects.append(RetryNow(invocation, record.run))
-        return ControlStatus.ALREADY
     if elsewhere is not None:
-        if record.pinned is None:
+        if record.stage is Stage.INVOKED or record.pinned is None:
             return ControlStatus.PIN_FIXED
         record = record.with_(pinned=PinnedDeployment(elsewhere, record.pinned.protocol_version))
+    if isinstance(command, ApplyControlAs) and command.by in CHECKS:
+        record = _with_former_wait(context, invocation, record)
+    else:
+        context.put(*write_retry_time(context.rows, invocation, record, None))
+    if record.stage is Stage.INVOKED:
+        context.effects.append(RetryNow(invocation, record.run))
+        return ControlStatus.ALREADY
     run(context, invocation, record)
     return ControlStatus.DONE
+
+
+def _with_former_wait(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+) -> InvocationRecord:
+    """One release has paused the invocation, and another resumes it. Its retry keeps its time."""
+    wait = wait_before_stranding(context.rows, invocation, record, context.now_ms)
+    if wait is None or paused_by(record) not in CHECKS:
+        return record
+    context.put(write_event(invocation, record.events, wait))
+    return record.with_(events=record.events + 1)
 
 
 def _purge(context: ApplyContext, command: ApplyControl, record: InvocationRecord) -> ControlStatus:
@@ -272,4 +310,5 @@ COMMANDS: Final[Commands] = {
     Restart: operate,
     ApplyBatchControl: operate_in_batch,
     Terminate: terminated,
+    EndCancelledJob: end_cancelled_job,
 }

@@ -23,7 +23,7 @@ from restate_node.protocol.partition.invocations.incidents import (
     announce_timeout,
     take_passed_event,
 )
-from restate_node.protocol.partition.invocations.journal_events import last_event
+from restate_node.protocol.partition.invocations.journal_events import last_event, write_retry_time
 from restate_node.protocol.partition.invocations.lifecycle import (
     add_notification,
     arrivals,
@@ -51,6 +51,7 @@ from restate_node.types.execution.invocations import Failure, RawInvocationId, S
 from restate_node.types.execution.journal import Entry, MessageType, is_notification
 from restate_node.types.execution.progress import (
     COUNTS,
+    RETRY_AT,
     BackingOff,
     Completed,
     Failed,
@@ -134,7 +135,9 @@ def _keep_events(
 ) -> InvocationRecord:
     invocation = command.invocation
     for event in command.events:
-        if event.kind != COUNTS:
+        if event.kind == RETRY_AT:
+            context.put(*write_retry_time(context.rows, invocation, record, int(event.content)))
+        elif event.kind != COUNTS:
             row = EventRecord(record.entries - 1, context.now_ms, event.kind, event.content)
             context.put(write_event(invocation, record.events, row))
             record = replace(record, events=record.events + 1)

@@ -9,10 +9,16 @@ from __future__ import annotations
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
-from restate_node.protocol.partition.rows.journal_table import CountedEvent, EventRecord, read_event
-from restate_node.protocol.partition.rows.tables import CorruptTable, TableReader
+from restate_node.protocol.partition.rows.journal_table import (
+    CountedEvent,
+    EventRecord,
+    read_event,
+    write_event,
+)
+from restate_node.protocol.partition.rows.tables import CorruptTable, Mutation, TableReader
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, ErrorCode, FailureCounts
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 
@@ -20,6 +26,7 @@ TRANSIENT_ERROR: Final = "TransientError"
 PAUSED: Final = "Paused"
 KIND: Final = "ty"
 LAST_FAILURE: Final = "last_failure"
+RETRY_TIME: Final = "retry_at_ms"
 
 
 def last_event(
@@ -39,6 +46,7 @@ def paused_by_hand(
     if last is not None and last.kind == TRANSIENT_ERROR and last.after_index == after_index:
         failure = _content(invocation, last)
         del failure[KIND]
+        failure.pop(RETRY_TIME, None)
         content[LAST_FAILURE] = failure
     return EventRecord(after_index, now_ms, PAUSED, msgspec.json.encode(content).decode())
 
@@ -98,6 +106,30 @@ def last_transient_error(
     """The content of the last event, if that is a failed attempt."""
     last = last_event(tables, invocation, record)
     return _content(invocation, last) if last and last.kind == TRANSIENT_ERROR else None
+
+
+def write_retry_time(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, at_ms: int | None
+) -> tuple[Mutation, ...]:
+    """Store with the last failure when its retry is due. None makes the retry due now."""
+    last = last_event(tables, invocation, record)
+    if last is None or last.kind != TRANSIENT_ERROR:
+        return ()
+    content = _content(invocation, last)
+    if content.pop(RETRY_TIME, None) == at_ms:
+        return ()
+    text = msgspec.json.encode(content if at_ms is None else content | {RETRY_TIME: at_ms})
+    return (write_event(invocation, record.events - 1, replace(last, content=text.decode())),)
+
+
+def wait_before_stranding(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, now_ms: int
+) -> CountedEvent | None:
+    """The failure before the events of `paused_as_stranded`, if its retry is not due yet."""
+    event = last_event(tables, invocation, record.with_(events=max(0, record.events - 2)))
+    if event is None or event.kind != TRANSIENT_ERROR:
+        return None
+    return event if _content(invocation, event).get(RETRY_TIME, 0) > now_ms else None
 
 
 def failure_counts(

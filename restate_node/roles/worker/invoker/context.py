@@ -46,12 +46,18 @@ from restate_node.types.wal import (
     AnnounceTimeout,
     AttemptProgress,
     DiscardUncommitted,
+    EndCancelledJob,
     WriteStream,
 )
 from restate_node.workers.pool import WorkerPool
 
 RunReport: TypeAlias = (
-    AttemptProgress | WriteStream | AmendStream | DiscardUncommitted | AnnounceTimeout
+    AttemptProgress
+    | WriteStream
+    | AmendStream
+    | DiscardUncommitted
+    | AnnounceTimeout
+    | EndCancelledJob
 )
 
 
@@ -107,7 +113,7 @@ class RunContext:
         self.loop = asyncio.get_running_loop()
         self.timeouts = Timeouts(self.loop)
         self.destinations = DestinationResolver(services.schema, services.defaults)
-        self.pacer = JobPacer(store, clock)
+        self.pacer = JobPacer(store, services.schema, clock)
         self.session_options = SessionOptions(services.options.message_size_limit_bytes)
         self._logger = structlog.get_logger().bind()
 

@@ -16,7 +16,7 @@ from restate_node.protocol.partition.invocations.journal_events import (
     TRANSIENT_ERROR,
 )
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode, FailureCounts
-from restate_node.types.execution.progress import COUNTS, JournalEvent
+from restate_node.types.execution.progress import COUNTS, RETRY_AT, JournalEvent
 from restate_node.types.execution.step_codes import both_ends
 from restate_node.wire.journal_rendering import command_type
 
@@ -31,6 +31,11 @@ def transient_error(failure: AttemptFailure) -> JournalEvent:
 def new_counts(counts: FailureCounts) -> JournalEvent:
     """The counts of the last failure have changed."""
     return JournalEvent(COUNTS, msgspec.json.encode(counts).decode())
+
+
+def retry_at(at_ms: int) -> JournalEvent:
+    """The retry of the last failure is due at this time. It MUST be the last event of a report."""
+    return JournalEvent(RETRY_AT, str(at_ms))
 
 
 def paused(failure: AttemptFailure | None) -> JournalEvent:
@@ -56,10 +61,11 @@ def describe_failure(failure: AttemptFailure) -> dict[str, Any]:
 
 
 def failure_of_event(content: dict[str, Any]) -> AttemptFailure:
-    """What `describe_failure` has kept of a failure, as far as counts depend on it."""
+    """What `describe_failure` has kept of a failure, without the type of its command."""
     return AttemptFailure(
         content["error_code"],
         content["error_message"],
+        stacktrace=content.get("error_stacktrace", ""),
         related_command_index=content.get("related_command_index"),
         related_command_name=content.get("related_command_name"),
         error_code=ErrorCode(content["restate_doc_error_code"]),

@@ -13,11 +13,11 @@ from typing import Final
 
 import structlog
 
+from restate_node.protocol.invocation.next_attempt import FailedAttempt
 from restate_node.protocol.invocation.retry import NextStep, describe_next
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.incidents import Incident, IncidentStatus
 from restate_node.types.execution.invocations import RawInvocationId, id_text
-from restate_node.types.execution.targets import Target
 
 logger = structlog.get_logger(__name__)
 
@@ -81,12 +81,12 @@ class FailureLog:
 
 def log_failed_attempt(
     invocation: RawInvocationId,
-    target: Target,
+    failed: FailedAttempt,
     deployment: str | None,
-    failure: AttemptFailure,
     attempts: int,
     step: NextStep,
 ) -> None:
+    target, failure = failed.target, failed.failure
     logger.warning(
         "attempt failed",
         handler=f"{target.service}/{target.handler}",

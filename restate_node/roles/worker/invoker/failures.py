@@ -2,7 +2,8 @@
 
 The counts are stored with the event of the last failure, and a new run continues them. So neither
 a new leader nor a suspension gives a handler that keeps failing a new set of attempts. A pause adds
-an event of its own, so an invocation that is resumed begins at zero.
+an event of its own, so an invocation that is resumed begins at zero. The due time of a long retry
+is stored with that event, too.
 
 Drives `protocol.invocation.retry_progress`, and the counts of `protocol.invocation.retry`.
 """
@@ -13,10 +14,12 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from restate_node.protocol.invocation.next_attempt import Retry, stored_retry
 from restate_node.protocol.invocation.retry import RetryPolicy, counted, is_limited, recovered
 from restate_node.protocol.invocation.retry_progress import ProgressStatus, ProgressTracker
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocations.journal_events import (
+    RETRY_TIME,
     failure_counts,
     last_transient_error,
 )
@@ -45,6 +48,7 @@ class FailureTracker:
         self._context = context
         stored = last_transient_error(context.store, invocation, record)
         self._last = None if stored is None else failure_of_event(stored)
+        self._retry_at_ms: int = 0 if stored is None else stored.get(RETRY_TIME, 0)
         self._progress: ProgressTracker | None = None
         self._has_new_entries = False
         self.counts = failure_counts(context.store, invocation, record) or NO_FAILURES
@@ -65,6 +69,11 @@ class FailureTracker:
     def last(self) -> AttemptFailure | None:
         """The last failure, unless an attempt has got further since."""
         return self._last if self.is_failing else None
+
+    def stored_wait(self, scope: str | None) -> tuple[AttemptFailure, Retry] | None:
+        """The failure whose due time an earlier run has stored, and the rest of that wait."""
+        left_ms, last = self._retry_at_ms - self._context.clock.unix_ms(), self.last
+        return (last, stored_retry(scope, left_ms)) if last and left_ms > 0 else None
 
     def counted_in_advance(self) -> tuple[JournalEvent, ...]:
         """The events that count an attempt which may end this node. Later ones replace them."""
@@ -90,24 +99,26 @@ class FailureTracker:
         self.counts = FailureCounts(in_step=self.counts.in_step)
         return self._stored_counts()
 
-    def add(
-        self, failure: AttemptFailure, *, is_interruption: bool
-    ) -> tuple[bool, tuple[JournalEvent, ...]]:
-        """Count a failure. Returns whether the handler's policy limits its retries, and the events
-        to store. Equal failures at one place of the journal share an event.
-        """
+    def judge(self, failure: AttemptFailure, *, is_free: bool) -> tuple[bool, FailureCounts]:
+        """Whether the handler's policy limits a new failure's retries, and the counts with it."""
         course = ProgressStatus.UNKNOWN if self._progress is None else self._progress.course
-        last = self.last
-        limited = not is_interruption and is_limited(failure, course)
-        has_new_entries = self._has_new_entries
-        self.counts = counted(
-            self.counts, last, failure, limited=limited, has_new_entries=has_new_entries
+        limited = not is_free and is_limited(failure, course)
+        counts = counted(
+            self.counts, self.last, failure, limited=limited, has_new_entries=self._has_new_entries
         )
+        # A crash may have been counted in advance.
+        return limited or bool(failure.suspicion and counts.against_policy), counts
+
+    def add(self, failure: AttemptFailure, counts: FailureCounts) -> tuple[JournalEvent, ...]:
+        """Count a failure as `judge` has. Returns the events to store. Equal failures at one place
+        of the journal share an event.
+        """
+        last = None if self._has_new_entries else self.last
+        self.counts = counts
         self.total += 1
         self._last, self._progress, self._has_new_entries = failure, None, False
-        is_repeated = last is not None and not has_new_entries and _gist(last) == _gist(failure)
-        new = () if is_repeated else (transient_error(failure),)
-        return limited, new + self._stored_counts()
+        is_repeated = last is not None and _gist(last) == _gist(failure)
+        return (() if is_repeated else (transient_error(failure),)) + self._stored_counts()
 
     @property
     def _are_counts_stored(self) -> bool:

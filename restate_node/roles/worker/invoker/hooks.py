@@ -7,6 +7,7 @@ Drives `protocol.invocation.hooks`.
 from __future__ import annotations
 
 from random import Random
+from typing import Final
 
 from msgspec.structs import asdict
 
@@ -16,12 +17,23 @@ from restate_node.roles.worker.invoker.context import InvokerServices, RunContex
 from restate_node.types.execution.invocations import Success, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import Output
+from restate_node.types.execution.progress import Completed, Failed, Paused, Suspended
 from restate_node.types.execution.targets import Target
 from restate_node.types.wal import AttemptProgress, AttemptProgressWithHook, Hook
 
+_MAY_FAIL: Final = (Completed, Failed, Paused)
 
-def with_hook(report: AttemptProgress, target: Target, context: RunContext) -> AttemptProgress:
-    """The report that pauses or ends an invocation, with its hook if it may need one."""
+
+def with_hook(
+    report: AttemptProgress, target: Target, context: RunContext, *, is_on_worker: bool
+) -> AttemptProgress:
+    """The last report of a run, with the invocation's hook if it may need one."""
+    if type(report.end) is Suspended and is_on_worker:
+        # A move to new code needs this wait. Rows keep it only from `Feature.LAST_WAITS` on, and
+        # this form of the report raises the partition to that format.
+        return AttemptProgressWithHook(**asdict(report))
+    if type(report.end) not in _MAY_FAIL:
+        return report
     services = context.services
     name = hook_name(services.schema.value, services.defaults.value, target)
     if not name or _shows_success(report, context):

@@ -24,17 +24,27 @@ from restate_node.protocol.invocation.run_queue import (
     HandlerName,
     QueuedRun,
     RunQueue,
+    named_line,
     resumed_line,
 )
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation
-from restate_node.protocol.partition.rows.invocation_table import read_invocation, running
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    read_invocation,
+    running,
+)
+from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.invocations import Invocation, RawInvocationId
+from restate_node.types.execution.jobs import NAME_HEADER
 from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
 from restate_node.types.monitoring import metrics
+from restate_node.types.wal import EndCancelledJob
 
 NEAR_RUNS_MAX: Final = 256
 """A partition that runs more sends new callees to all partitions."""
@@ -83,9 +93,19 @@ class Invoker:
         while True:
             await schema.changed(revision)
             revision = schema.revision
+            self.follow_limits()
             for run in [run for run in self._runs.values() if run.waits_for_release]:
                 run.go_on()
                 await asyncio.sleep(0)
+
+    def follow_limits(self) -> None:
+        """Let the jobs that wait for a worker pass the changed limits of their task."""
+        if not (affected := self._context.pacer.follow_limits()):
+            return
+        for run in list(self._runs.values()):
+            is_affected = self._tasks[run.invocation][0] in affected
+            if is_affected and (self._waits_for_start(run) or run.waits_for_release):
+                self._restart(run)
 
     def close(self) -> None:
         """Stop all runs. Their progress is stored in the tables."""
@@ -107,9 +127,13 @@ class Invoker:
         has_slot = self._slots.is_free_for(self._slots.holder(service))
         return has_slot and len(self._runs) < NEAR_RUNS_MAX
 
-    def is_full_for(self, service: str, handler: str) -> bool:
+    def is_full_for(self, call: Invocation) -> bool:
         """Whether a new call would add to a backlog for which the node has no more memory."""
-        return self._slots.are_queues_full and self._queue.has((service, handler))
+        if not self._slots.are_queues_full:
+            return False
+        handler = call.target.service, call.target.handler
+        name = next((one.value for one in call.headers if one.name == NAME_HEADER), None)
+        return self._queue.has(self._line_of(handler, name)) or self._queue.has(handler)
 
     def find(self, invocation: RawInvocationId) -> InvocationRun | None:
         """The run of an invocation, for introspection."""
@@ -177,10 +201,18 @@ class Invoker:
         run = self._runs.get(effect.invocation)
         if run is not None and run.number == effect.run:
             run.stored(effect)
-            if not effect.is_report and (run.waits_for_worker or self._is_paced(run)):
-                self._requeue_if_cancelled(run, effect)
-            elif not effect.is_report and run.waits_for_release:  # It may be cancelled.
+            if effect.is_report:
+                return
+            if self._waits_for_start(run) and self._cancels(effect):
+                self._restart(run)  # See `DispatchInfo.is_cancelled`.
+            elif run.next_retry_ms is not None and self._cancels(effect):
                 run.go_on()
+        elif self._queue.size and self._cancels(effect) and self._queue.find(effect.invocation):
+            self._end_if_job(effect.invocation, Stage.INVOKED)
+
+    def end_if_job(self, invocation: RawInvocationId) -> None:
+        """End a cancelled job that waits for a slot of its scope."""
+        self._end_if_job(invocation, Stage.READY)
 
     def go_on(self, invocation: RawInvocationId, number: int) -> None:
         """Begin the next attempt of a run now."""
@@ -190,17 +222,40 @@ class Invoker:
 
     # ------------------------------------------------------------ inside
 
-    def _is_paced(self, run: InvocationRun) -> bool:
-        return self._tasks[run.invocation][0] in self._context.pacer.delayed
+    def _waits_for_start(self, run: InvocationRun) -> bool:
+        return run.waits_for_worker or self._tasks[run.invocation][0] in self._context.pacer.delayed
 
-    def _requeue_if_cancelled(self, run: InvocationRun, effect: EntriesStored) -> None:
-        """See `DispatchInfo.is_cancelled`. The new run keeps the slot."""
+    def _cancels(self, effect: EntriesStored) -> bool:
         arrived = map(self._context.services.journal.notification_id, effect.notifications)
-        if SignalIndex(CANCEL_SIGNAL) in arrived:
-            task, holder = self._tasks[run.invocation]
-            task.cancel()
-            self._start(run.invocation, run.number, holder, is_inherited=False)
-            self._slots.release((holder,))
+        return SignalIndex(CANCEL_SIGNAL) in arrived
+
+    def _restart(self, run: InvocationRun) -> None:
+        """Replace a run whose attempt has not begun. The new run keeps the slot."""
+        task, holder = self._tasks[run.invocation]
+        task.cancel()
+        self._start(run.invocation, run.number, holder, is_inherited=False)
+        self._slots.release((holder,))
+
+    def _end_if_job(self, invocation: RawInvocationId, waiting: Stage) -> None:
+        context = self._context
+        record = read_invocation(context.store, invocation)
+        if (
+            record is not None
+            and record.stage is waiting
+            and context.services.cluster_format.has(Feature.CANCELLED_JOBS)
+            and job_gate.is_job(invocation, record, context)
+        ):
+            end = EndCancelledJob(invocation, record.run, record.random_seed)
+            context.log.report(end, lambda: None)
+
+    def _line_of(self, handler: HandlerName, job_name: str | None) -> HandlerName:
+        line = named_line(handler, job_name) if job_name else handler
+        return line if self._queue.has_room_for(line) else handler
+
+    def _job_name(self, invocation: RawInvocationId, record: InvocationRecord) -> str | None:
+        if not job_gate.is_job(invocation, record, self._context):
+            return None
+        return job_gate.headers_of(self._context.store, invocation).get(NAME_HEADER)
 
     def _process_of(self, invocation: RawInvocationId) -> str | None:
         run = self._runs.get(invocation)
@@ -220,7 +275,10 @@ class Invoker:
             return
         if (record := read_invocation(self._context.store, invocation)) is None:
             return
-        handler = resumed_line(handler) if record.entries > 1 else handler
+        if record.entries > 1:
+            handler = resumed_line(handler)
+        else:
+            handler = self._line_of(handler, self._job_name(invocation, record))
         if self._slots.is_free_for(holder := self._slots.holder(*handler)):
             self._start(invocation, number, holder, is_inherited)
         else:

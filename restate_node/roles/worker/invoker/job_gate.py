@@ -6,44 +6,44 @@ Drives `protocol.invocation.jobs`.
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation import jobs
+from restate_node.protocol.invocation.next_attempt import JobFacts
 from restate_node.protocol.partition.invocations.termination import stop_of
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.journal_table import peek_entry
 from restate_node.protocol.partition.rows.tables import TableReader
-from restate_node.roles.worker.invoker.context import Run, RunContext
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.failures import FailureTracker
 from restate_node.roles.worker.invoker.spans import HEADERS_SEARCHED_BYTES
-from restate_node.types.backoff import jittered
-from restate_node.types.execution.attempts import AttemptFailure
+from restate_node.runtime.services import Headers
 from restate_node.types.execution.invocations import CANCELLED, Failure, RawInvocationId
-from restate_node.types.execution.jobs import EARLY_HEADER, NAME_HEADER, POSITIONS_HEADER, scope_of
+from restate_node.types.execution.jobs import (
+    EARLY_HEADER,
+    NAME_HEADER,
+    POSITIONS_HEADER,
+    RESULT_BYTES_HEADER,
+    scope_of,
+)
+from restate_node.types.execution.targets import Target
 from restate_node.wire.service_commands import input_headers
 
 
-class ReleaseWait(NamedTuple):
-    """A pause of a job that no worker can run yet."""
+def is_job(invocation: RawInvocationId, record: InvocationRecord, context: RunContext) -> bool:
+    """Whether the invocation is of a task, also of one that is not registered."""
+    to = context.destinations.find(record.target, record.pinned)
+    if isinstance(to, Destination):
+        return to.handler.is_task
+    return _lacks_task(invocation, record, context)
 
-    reason: AttemptFailure
-    pause_ms: int
-    frees_slots: bool
-    """Whether the job gives up its slots, because other jobs of its scope may fit the code."""
 
-
-def is_paced(run: Run, record: InvocationRecord, context: RunContext) -> bool:
-    """Whether the run is of a job for workers, in its task's own scope, that is not cancelled."""
-    target = record.target
-    if target.scope != scope_of(target.service, target.handler):
-        return False
-    if run.is_inherited and record.commands > 1:  # Its step may still run.
-        return False
-    if stop_of(context.store, run.invocation, record) is not None:
-        return False
-    if isinstance(to := context.destinations.find(target, record.pinned), Destination):
-        return to.handler.is_task and to.has_workers
-    return _lacks_task(run.invocation, record, context)
+async def has_waited_for_turn(
+    target: Target, to: Destination, context: RunContext, *, is_running: bool
+) -> bool:
+    """Keep the limits of a job in its task's own scope. After a wait, the destination is stale."""
+    scope = scope_of(target.service, target.handler)
+    is_limited = to.handler.is_task and target.scope == scope
+    return is_limited and await context.pacer.wait_for_turn(scope, is_running=is_running)
 
 
 def refusal(
@@ -59,25 +59,28 @@ def refusal(
     return jobs.NOT_PUBLIC if EARLY_HEADER in headers_of(store, invocation) else None
 
 
-def release_wait(
-    invocation: RawInvocationId,
-    record: InvocationRecord,
-    failure: AttemptFailure,
-    earlier_waits: int,
-    context: RunContext,
-) -> ReleaseWait | Failure | None:
-    """What follows a failed attempt of a job that needs other code: a wait, or its cancellation.
-    None for any other failure.
-    """
-    is_declined = jobs.is_declined(failure)
-    if not (is_declined or _lacks_task(invocation, record, context)):
+def job_headers(failures: FailureTracker | None, context: RunContext) -> Headers:
+    """What the attempt of a job gets beyond the usual headers."""
+    limit = RESULT_BYTES_HEADER, str(context.services.options.message_size_limit_bytes)
+    if failures is None or failures.last is None:
+        return (limit,)
+    return (limit, *jobs.retry_headers(failures.counts, failures.last))
+
+
+def facts_of(
+    invocation: RawInvocationId, record: InvocationRecord, code_waits: int, context: RunContext
+) -> JobFacts | None:
+    """For the decision after a failed attempt. None unless the invocation is a job."""
+    if not is_job(invocation, record, context):
         return None
-    if stop_of(context.store, invocation, record) is not None:
-        return CANCELLED
-    frees_slots = is_declined and record.target.scope is not None
-    pause_s = jobs.SCOPED_PAUSE_S if frees_slots else jobs.BACKOFF.exact_pause_s(earlier_waits)
-    reason = failure if is_declined else jobs.unregistered(record.target)
-    return ReleaseWait(reason, round(1000 * jittered(pause_s, context.rng)), frees_slots)
+    to = context.destinations.find(record.target, record.pinned)
+    usual = context.services.defaults.value.retry
+    return JobFacts(
+        is_cancelled=stop_of(context.store, invocation, record) is not None,
+        lacks_task=not isinstance(to, Destination),
+        code_waits=code_waits,
+        has_own_policy=isinstance(to, Destination) and to.handler.retry != usual,
+    )
 
 
 def headers_of(store: TableReader, invocation: RawInvocationId) -> dict[str, str]:

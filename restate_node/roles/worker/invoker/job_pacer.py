@@ -1,67 +1,157 @@
-"""Keeps the rate of a task among jobs that have waited for a worker.
+"""Keeps the limits of a task among the jobs that already have a slot.
 
 Flow control counts a job when it gives the job a slot. While no worker takes jobs, as in a deploy,
-the jobs with a slot pile up, and the next worker would start them all at once. So only the jobs of
-one second may wait for a worker. The others wait here, in their order.
+the jobs with a slot pile up, and the next worker would start them all at once. Their task may also
+get its limits only with that worker. So only as many jobs may ask for a worker as the limits allow
+now. The others wait here, in their order.
 
-Drives `protocol.invocation.jobs.StartWindow`.
+The limits are those of the rule, which an operator may change or delete. But workers store the rule
+only after their version is registered. Until they have, the declared limits apply, too.
+
+Drives `protocol.invocation.jobs.StartWindow` and `protocol.workers.declarations`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from typing import Final
+from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.jobs import StartWindow
 from restate_node.protocol.partition.flow.rule_table import find_rule
 from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.protocol.workers.declarations import NO_LIMITS, declared_limits, stricter
 from restate_node.runtime.ports import Clock
-from restate_node.types.execution.rules import Rate
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch
+from restate_node.types.execution.rules import Limits
+from restate_node.types.execution.schema import Schema
 
 POLL_MS: Final = 250
-"""The first job in line notices a changed rule within this time."""
+"""The first job in line notices changed limits within this time."""
+UNSTORED_MS_MAX: Final = 20_000
+"""How long workers get to store a declaration. A new leader cannot tell whether they have, so it
+grants that time again.
+"""
+
+_Run: TypeAlias = object
+"""The asyncio task of a run."""
+
+
+class _Line:
+    """The jobs of one task."""
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        """Those under which the runs have had their turn."""
+        self.turn = asyncio.Lock()
+        self.delayed = set[_Run]()
+        self.passed = set[_Run]()
+        """The runs that have had their turn, until they end."""
+        self.window = StartWindow()
+        self.has_shrunk = asyncio.Event()
+
+    def pause_ms(self, limits: Limits, now_ms: int) -> int:
+        """How long the first job in line waits before it asks again. 0 if it may go."""
+        if limits.concurrency is not None and len(self.passed) >= limits.concurrency:
+            return POLL_MS
+        return min(self.window.pause_ms(limits.rate, now_ms), POLL_MS)
 
 
 class JobPacer:
     """Serves one leadership term. It knows a run by the asyncio task that calls it."""
 
-    def __init__(self, store: TableReader, clock: Clock) -> None:
+    def __init__(self, store: TableReader, schema: Watch[Schema], clock: Clock) -> None:
         self._store = store
+        self._schema = schema
         self._clock = clock
-        self._lines = defaultdict[str, asyncio.Lock](asyncio.Lock)
-        self._windows = defaultdict[str, StartWindow](StartWindow)
-        self._passed: dict[object, StartWindow | None] = {}
-        """The runs that have had their turn. None for those that have also reached a worker."""
-        self.delayed = set[object]()
-        """The tasks of the runs that wait for their turn."""
+        self._lines: dict[str, _Line] = {}
+        self._starting: dict[_Run, _Line] = {}
+        """The runs that have had their turn, and have not reached a worker."""
+        self._read: Schema | None = None
+        self._declared: dict[str, Limits] = {}
+        self._unstored: dict[str, int] = {}
+        """The scopes whose rule may still be that of former code, and until when."""
+        self.delayed = set[_Run]()
+        """The runs that wait for their turn."""
+        self.follow_limits()
 
-    async def wait_for_turn(self, scope: str) -> None:
-        """Wait until the calling run may ask for a worker. A run waits only once."""
+    async def wait_for_turn(self, scope: str, *, is_running: bool) -> bool:
+        """Wait until the calling run may ask for a worker. Returns whether it had to wait.
+
+        A run keeps its turn for further attempts, unless too many have one. A job that `is_running`
+        on a worker only counts.
+        """
         run = asyncio.current_task()
-        if run is None or run in self._passed or self._rate(scope) is None:
-            return
-        window, now_ms = self._windows[scope], self._clock.unix_ms
+        assert run is not None, "a run calls this"
+        line = self._lines.get(scope) or self._lines.setdefault(scope, _Line(self._limits(scope)))
+        if run not in line.passed:
+            run.add_done_callback(lambda _: self._leave(run, line))
+        elif len(line.passed) <= (self._limits(scope).concurrency or len(line.passed)):
+            return False
+        if is_running:
+            line.passed.add(run)
+            return False
+        self._leave(run, line)
+        has_waited = bool(line.delayed)
+        line.delayed.add(run)
         self.delayed.add(run)
         try:
-            async with self._lines[scope]:
-                while pause_ms := window.pause_ms(self._rate(scope), now_ms()):  # noqa: ASYNC110
-                    await asyncio.sleep(min(pause_ms, POLL_MS) / 1000)
+            async with line.turn:
+                while pause_ms := line.pause_ms(self._limits(scope), self._clock.unix_ms()):
+                    has_waited = True
+                    line.has_shrunk.clear()
+                    await wait_at_most(pause_ms / 1000, line.has_shrunk.wait())
         finally:
+            line.delayed.remove(run)
             self.delayed.remove(run)
-        window.waiting += 1
-        self._passed[run] = window
-        run.add_done_callback(self._ended)
+        line.passed.add(run)
+        line.window.waiting += 1
+        self._starting[run] = line
+        return has_waited
 
     def reached_worker(self) -> None:
-        """Count the start of the calling run, if it has waited for its turn."""
-        if (window := self._passed.get(run := asyncio.current_task())) is not None:
-            self._passed[run] = None
-            window.started(self._clock.unix_ms())
+        """Count the start of the calling run, if it has had its turn."""
+        if (line := self._starting.pop(asyncio.current_task(), None)) is not None:
+            line.window.started(self._clock.unix_ms())
 
-    def _ended(self, run: object) -> None:
-        if (window := self._passed.pop(run)) is not None:
-            window.waiting -= 1
+    def follow_limits(self) -> set[_Run]:
+        """Call this after a change of the registry or the rules. Returns the runs of the tasks with
+        lower limits. Those that have not begun MUST wait for a new turn.
+        """
+        self._read_declarations()
+        affected = set[_Run]()
+        for scope in list(self._unstored):
+            rule, declared = self._sources(scope)
+            if stricter(rule, declared) == rule:
+                del self._unstored[scope]
+        for scope, line in self._lines.items():
+            former, line.limits = line.limits, self._limits(scope)
+            if stricter(former, line.limits) != former:
+                affected |= line.passed | line.delayed
+        return affected
 
-    def _rate(self, scope: str) -> Rate | None:
-        return find_rule(self._store, (scope,)).limits.rate
+    def _leave(self, run: _Run, line: _Line) -> None:
+        if self._starting.pop(run, None) is not None:
+            line.window.waiting -= 1
+        line.passed.discard(run)
+        line.has_shrunk.set()
+
+    def _read_declarations(self) -> None:
+        if self._read is not (schema := self._schema.value):
+            former, self._declared, self._read = self._declared, declared_limits(schema), schema
+            until_ms = self._clock.unix_ms() + UNSTORED_MS_MAX
+            for scope, limits in self._declared.items():
+                if former.get(scope) != limits:
+                    self._unstored[scope] = until_ms
+
+    def _sources(self, scope: str) -> tuple[Limits, Limits]:
+        return find_rule(self._store, (scope,)).limits, self._declared.get(scope, NO_LIMITS)
+
+    def _limits(self, scope: str) -> Limits:
+        self._read_declarations()
+        rule, declared = self._sources(scope)
+        if self._clock.unix_ms() < self._unstored.get(scope, 0):
+            return stricter(rule, declared)
+        if self._unstored.pop(scope, None) and scope in self._lines:
+            self._lines[scope].limits = rule
+        return rule

@@ -7,40 +7,37 @@
 
 The next attempt begins only when all reports of the former one are stored, because it replays them.
 
-Drives `protocol.invocation.run_state` and `protocol.invocation.retry`.
+Drives `protocol.invocation.run_state` and `protocol.invocation.next_attempt`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from hmac import compare_digest
 from typing import Final, TypeAlias
 
 import structlog
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.crashes import Crash, unseen_crash
 from restate_node.protocol.invocation.interruptions import Interrupted
-from restate_node.protocol.invocation.jobs import retry_headers
-from restate_node.protocol.invocation.retry import (
-    Kill,
-    PauseInvocation,
-    RetryAfter,
-    RetryPolicy,
-    next_step,
+from restate_node.protocol.invocation.next_attempt import (
+    AwaitCode,
+    EndCancelled,
+    FailedAttempt,
+    Retry,
+    next_attempt,
 )
+from restate_node.protocol.invocation.retry import PauseInvocation, RetryPolicy
 from restate_node.protocol.invocation.run_state import (
     PREPARING,
-    SLOT_KEPT_MS_MAX,
     RecordFailure,
     Restart,
     RunMachine,
     failure_for_callers,
-    frees_slots,
 )
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.invocations.incidents import is_event
@@ -50,9 +47,10 @@ from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan, with_trace
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
+from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
-from restate_node.roles.worker.invoker.events import paused
+from restate_node.roles.worker.invoker.events import paused, retry_at
 from restate_node.roles.worker.invoker.failure_log import internal_failure, log_failed_attempt
 from restate_node.roles.worker.invoker.failures import (
     FailureTracker,
@@ -74,14 +72,12 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceError,
 )
-from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import AttemptFailure, SessionStart
-from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.execution.invocations import CANCELLED, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.progress import (
     BackingOff,
-    Completed,
     Failed,
     JournalEvent,
     Paused,
@@ -95,7 +91,6 @@ from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import (
     AnnounceTimeout,
     AttemptProgress,
-    AttemptProgressWithHook,
     DiscardUncommitted,
 )
 from restate_node.types.workers.link import HOOK_HEADER
@@ -106,8 +101,8 @@ logger = structlog.get_logger(__name__)
 
 SECRET_BYTES: Final = 16
 _TROUBLES: Final = (Interrupted, AttemptFailure, Crash)
-_MAY_FAIL: Final = (Completed, Failed, Paused)
 
+_Events: TypeAlias = tuple[JournalEvent, ...]
 _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
 """None: a worker has handed the attempt back, or the run has ended without one."""
 
@@ -122,7 +117,7 @@ class InvocationRun:
     _target: Target | None = None
     _span: AttemptSpan | None = None
     _failures: FailureTracker | None = None
-    _go_on: asyncio.Event | None = None
+    _back_off: BackOff | None = None
     _secret = ""
     """The secret in the address at which the newest attempt writes to the stream."""
     _stream: AttemptStream | None = None
@@ -136,9 +131,7 @@ class InvocationRun:
     """Whether its last trouble was an interruption, such as the loss of a relay."""
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
-    _job_waits = 0
-    waits_for_release = False
-    """The invocation is a job that no worker can run yet."""
+    _code_waits = 0
     is_inherited = False
     """An earlier leader may have made attempts of this run."""
 
@@ -182,6 +175,12 @@ class InvocationRun:
         return bool(attempt and not attempt.is_open and pool and pool.serves(attempt.uri))
 
     @property
+    def waits_for_release(self) -> bool:
+        """Whether it is a job that no worker can run yet."""
+        back_off = None if self.machine.end else self._back_off
+        return back_off is not None and isinstance(back_off.wait, AwaitCode)
+
+    @property
     def waits_for_lease(self) -> bool:
         """Whether it is between two attempts on workers, and not in the pause of a retry."""
         return self._dispatcher is not None and self.machine.state is PREPARING
@@ -212,7 +211,7 @@ class InvocationRun:
         except StaleRunError:
             return
         finally:
-            if (self.retry_count or self._job_waits) and type(self.machine.end) is not BackingOff:
+            if self._failures is not None and type(self.machine.end) is not BackingOff:
                 self._context.services.failing.forget(self.invocation)
 
     # ------------------------------------------------------------ what the log says
@@ -235,13 +234,10 @@ class InvocationRun:
             progress = self._span.reported(progress)
         elif self._parent is not None:
             progress = with_trace(progress, self._parent, self._context.rng)
-        if type(progress.end) in _MAY_FAIL:
-            assert self._target is not None, "an attempt precedes each report"
-            progress = with_hook(progress, self._target, self._context)
-        elif type(progress.end) is Suspended and self.attempt and self.attempt.is_connected:
-            # A move to new code needs this wait. Rows keep it only from `Feature.LAST_WAITS` on,
-            # and this form of the report raises the partition to that format.
-            progress = AttemptProgressWithHook(**asdict(progress))
+        if progress.end is not None:
+            assert self._target is not None, "an attempt precedes each end"
+            is_on_worker = self.attempt is not None and self.attempt.is_connected
+            progress = with_hook(progress, self._target, self._context, is_on_worker=is_on_worker)
         self._context.log.report(progress, self.reports.written)
         self.machine.reported(progress)
         self.reports.add(len(progress.entries))
@@ -262,8 +258,8 @@ class InvocationRun:
 
     def go_on(self) -> None:
         """Begin the next attempt now."""
-        if self._go_on is not None:
-            self._go_on.set()
+        if self._back_off is not None:
+            self._back_off.end()
 
     # ------------------------------------------------------------ the stream
 
@@ -312,12 +308,12 @@ class InvocationRun:
 
     async def _try(self) -> _Outcome:
         record = self._journal.begin_attempt()
-        if record.target.scope and job_gate.is_paced(self, record, self._context):
-            await self._context.pacer.wait_for_turn(record.target.scope)
-            record = self._journal.begin_attempt()
         self._target = record.target
         if record.events and self._failures is None:
             self._failures = FailureTracker(self.invocation, record, self._context)
+            if (left := self._failures.stored_wait(record.target.scope)) is not None:
+                self.is_inherited = False  # No attempt has followed that failure.
+                return await self._wait(record.target, *left, ())
         if self._stream is not None or type(record) is ExtendedRecord:
             self._drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
@@ -357,6 +353,17 @@ class InvocationRun:
             if is_single and self._has_lost_step(leases, record.target.service):
                 return unseen_crash(self._suspicion)
             destination = chosen
+            is_idle_job = handler.is_task and not self._has_holder
+            if (
+                is_idle_job
+                and leases.is_cancelled(self.invocation)
+                and self._journal.may_have_open_step()
+            ):
+                return self._note((), Failed(CANCELLED))
+        if record.target.scope and await job_gate.has_waited_for_turn(
+            record.target, destination, self._context, is_running=self._has_holder
+        ):
+            return None
         dispatch = leases.resumed_dispatch if record.entries > 1 else leases.dispatch
         result = await self._drive(record, destination, dispatch)
         if not isinstance(result, ServiceError):
@@ -370,8 +377,13 @@ class InvocationRun:
         if not isinstance(loss, Crash):
             return loss
         # The holder of the lease may have been running a step of an earlier attempt.
-        has_joined = bool(dispatcher.dispatch.holder) and self._journal.may_have_open_step()
+        has_joined = self._has_holder and self._journal.may_have_open_step()
         return replace(loss, has_started=self._was_answered or has_joined)
+
+    @property
+    def _has_holder(self) -> bool:
+        """Whether the next attempt goes to a worker that may still run a step."""
+        return self._dispatcher is not None and bool(self._dispatcher.dispatch.holder)
 
     def _has_lost_step(self, leases: TermLeases, service: str) -> bool:
         """Whether the worker of an open step has crashed while this run had no link to it."""
@@ -401,8 +413,8 @@ class InvocationRun:
         headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
         if is_event(self.invocation, record):
             headers += ((HOOK_HEADER, "1"),)
-        if (failures := self._failures) and failures.last and destination.handler.is_task:
-            headers += retry_headers(failures.counts, failures.last)
+        if destination.handler.is_task:
+            headers += job_gate.job_headers(self._failures, self._context)
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
         self.machine.attempt_began(self._context.clock.unix_ms())
@@ -449,7 +461,7 @@ class InvocationRun:
         """See `Run`."""
         services = self._context.services
         redirect = None
-        may_overflow = destination.may_overflow and not (self._suspicion or self._job_waits)
+        may_overflow = destination.may_overflow and not (self._suspicion or self._code_waits)
         if may_overflow and self.attempt and self._target:
             redirect = partial(self.attempt.redirect, self._target, head)
         if self._dispatcher is not None:
@@ -517,25 +529,8 @@ class InvocationRun:
         if isinstance(decision, Restart):
             await asyncio.sleep(decision.pause_s)
             await self.reports.all_stored()
-        elif not await self._wait_for_release(decision.failure):
+        else:
             await self._wait_after_failure(*decision)
-
-    async def _wait_for_release(self, failure: AttemptFailure) -> bool:
-        """Pause a job that needs other code, without counting the failure. False for others."""
-        context, record = self._context, self._journal.read_record()
-        wait = job_gate.release_wait(self.invocation, record, failure, self._job_waits, context)
-        if isinstance(wait, Failure):
-            self._note((), Failed(wait))
-        elif wait is not None:
-            self._job_waits += 1
-            self._show_failing(record.target, wait.reason, wait.pause_ms)
-            self.machine.failed(wait.reason)
-            self.waits_for_release = True
-            target = record.target if wait.frees_slots else replace(record.target, scope=None)
-            await self._back_off(target, wait.pause_ms, (), 0)
-            self.waits_for_release = False
-            self.machine.recovered()
-        return wait is not None
 
     def _show_failing(self, target: Target, failure: AttemptFailure, until_next_ms: int) -> None:
         """Let `doctor` count the invocation until its next attempt."""
@@ -544,56 +539,58 @@ class InvocationRun:
 
     async def _wait_after_failure(self, failure: AttemptFailure, is_free: bool) -> None:
         """Note the failure. Then report the end of the run, or wait for the next attempt."""
-        record = self._journal.read_record()
-        self._failures = self._failures or FailureTracker(self.invocation, record, self._context)
-        limited, events = self._failures.add(failure, is_interruption=is_free)
-        self.machine.failed(failure)
-        counts, jitter = self._failures.counts, self._context.rng.random()
-        if failure.suspicion and counts.against_policy:  # It may have been counted in advance.
-            limited = True
-        step = next_step(
-            self._policy(record), counts.against_policy, failure, jitter, limited=limited
-        )
-        self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
-        target = record.target
-        log_failed_attempt(self.invocation, target, self.deployment, failure, counts.attempts, step)
-        match step:
-            case RetryAfter(delay_ms):
-                self._show_failing(target, failure, delay_ms)
-                await self._back_off(target, delay_ms, events, counts.attempts)
-            case PauseInvocation():
-                self._drop_drafts()
-                self._note((*events, paused(failure)), Paused())
-            case Kill():
-                self._note(events, Failed(failure_for_callers(failure)))
+        context, record = self._context, self._journal.read_record()
+        self._failures = self._failures or FailureTracker(self.invocation, record, context)
+        limited, counts = self._failures.judge(failure, is_free=is_free)
+        job = job_gate.facts_of(self.invocation, record, self._code_waits, context)
+        target, policy = record.target, self._policy(record)
+        failed = FailedAttempt(target, failure, policy, counts.against_policy, limited, job)
+        match step := next_attempt(failed, context.rng.random()):
+            case EndCancelled():
+                self._note((), Failed(CANCELLED))
+            case AwaitCode():
+                self._code_waits += 1
+                await self._wait(target, step.reason, step, ())
+                self.machine.recovered()
+            case _:
+                events = self._failures.add(failure, counts)
+                self.machine.failed(failure)
+                self._observer.attempt_failed(is_retried=isinstance(step, Retry))
+                log_failed_attempt(self.invocation, failed, self.deployment, counts.attempts, step)
+                if isinstance(step, Retry):
+                    await self._wait(target, failure, step, events)
+                elif isinstance(step, PauseInvocation):
+                    self._drop_drafts()
+                    self._note((*events, paused(failure)), Paused())
+                else:
+                    self._note(events, Failed(failure_for_callers(failure)))
 
-    def _note(self, events: tuple[JournalEvent, ...], end: RunEnd | None) -> None:
+    def _note(self, events: _Events, end: RunEnd | None) -> None:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
 
     def _policy(self, record: InvocationRecord) -> RetryPolicy:
         """The retry policy of the invocation. `testing.timer_tracker` observes this method."""
         return retry_policy(record, self._context.services)
 
-    async def _back_off(
-        self, target: Target, delay_ms: int, events: tuple[JournalEvent, ...], attempts: int
+    async def _wait(
+        self, target: Target, reason: AttemptFailure, wait: Retry | AwaitCode, events: _Events
     ) -> None:
-        """Wait for the retry. In a scope, end the run for a long wait, once no step runs on."""
-        now_ms, leases = self._context.clock.unix_ms, self._context.leases
-        until_ms = min(now_ms() + delay_ms, sys.maxsize)
-        is_leased = leases is not None and self.invocation in leases.unreleased
-        self._go_on = asyncio.Event()
-        while not self._go_on.is_set():
-            is_long = frees_slots(target.scope, delay_ms)
-            if is_long and not is_leased:
-                self._note(events, BackingOff(until_ms, self.retry_count, attempts))
-                return
-            self.machine.backs_off(until_ms)
-            if events:
-                self._note(events, None)
-            pause_ms = SLOT_KEPT_MS_MAX if is_long else delay_ms
-            await wait_at_most(pause_ms / 1000, self._go_on.wait())
-            if not is_long:
-                break
-            events, delay_ms = (), until_ms - now_ms()
-            is_leased = leases is not None and leases.is_held(self.invocation, target.service)
-        await self.reports.all_stored()
+        """Wait for the next attempt. To free its slots, the run ends, once no step runs on."""
+        back_off = self._back_off = BackOff(self.invocation, wait, self._context)
+        self.machine.failed(reason)
+        self._show_failing(target, reason, wait.delay_ms)
+        if events and back_off.is_stored:
+            events += (retry_at(back_off.until_ms),)
+        attempts = self._failures.counts.attempts if self._failures else 0
+        end = BackingOff(back_off.until_ms, self.retry_count, attempts)
+        if back_off.ends_run_at_once:
+            self._note(events, end)
+            return
+        self.machine.backs_off(back_off.until_ms)
+        if events:
+            self._note(events, None)
+        if await back_off.spend(target.service):
+            self._back_off = None
+            await self.reports.all_stored()
+        else:
+            self._note((), end)

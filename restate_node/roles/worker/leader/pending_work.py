@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from restate_node.protocol.invocation.failure_counter import blame_of, shortened
+from restate_node.protocol.invocation.failure_counter import blame_of, is_suspect, shortened
 from restate_node.protocol.partition.flow.tree import Queue, QueueTree, read_ticket
 from restate_node.protocol.partition.invocation_groups import InvocationGroup, SortOrder, in_order
 from restate_node.protocol.partition.invocations.journal_events import failure_of_pause
@@ -129,6 +129,7 @@ class PendingWorkCollector:
                         shortened(code, failure.get("error_message", "")),
                         is_stranded=by == RECONCILER,
                         is_misfit=by == CHECK,
+                        is_suspect=is_suspect(failure.get("crash_suspicion", 0)),
                     )
                 )
                 yield oldest

@@ -188,7 +188,7 @@ class LeaderRequests:
             return
         key = partition_key_of_id(call.id)
         self._admit(key)
-        if self._invoker.is_full_for(call.target.service, call.target.handler):
+        if self._invoker.is_full_for(call):
             text = f"too many calls of {call.target.service} wait for their turn; retry"
             raise RpcFailure(RpcCode.OVERLOADED, text)
         joins = call.target.kind is not TargetKind.WORKFLOW_RUN

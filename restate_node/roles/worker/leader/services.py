@@ -22,6 +22,7 @@ from restate_node.protocol.partition.effects import (
     ArgumentMissing,
     BacklogAppended,
     BacklogDrained,
+    CancelledInLine,
     ComparisonReached,
     DuplicatesDropped,
     DurabilityAdvanced,
@@ -194,6 +195,9 @@ class LeaderServices:
                 self.invoker.go_on(invocation, run)
             case RulesApplied(version):
                 self.rules.applied.set(version)
+                self.invoker.follow_limits()
+            case CancelledInLine(invocation):
+                self.invoker.end_if_job(invocation)
             case DuplicatesDropped(count):
                 self._observer.duplicates_dropped(count)
             case BacklogAppended():

@@ -1,0 +1,109 @@
+"""Reads what the current version declares for its tasks, and decides which rules must change.
+
+Driven by `roles.worker.invoker.job_pacer`, and by `node.worker_gateway.declarations`, which tells
+workers what to store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from restate_node.protocol.partition.flow.token_bucket import PERIOD_MS
+from restate_node.protocol.rule_book import LimitsUpdate, PutRule
+from restate_node.protocol.workers.releases import application_named, names_of
+from restate_node.types.execution.jobs import DECLARATION_KEY, rule_description, scope_of
+from restate_node.types.execution.rules import Limits, Rate, RuleBook
+from restate_node.types.execution.schema import Schema, Service
+from restate_node.types.texts.decoding import UNDECODABLE
+
+DECODED_MAX: Final = 1024
+NO_LIMITS: Final = Limits()
+
+
+class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):
+    """See `DECLARATION_KEY`."""
+
+    limits: Limits | None = None
+    cron: str | None = None
+    time_zone: str | None = None
+
+
+def declarations_of(service: Service | None) -> dict[str, Declaration]:
+    """By the name of the task. Empty if the service is of workers that declare nothing."""
+    handlers = service.handlers.items() if service else ()
+    texts = ((name, handler.metadata.get(DECLARATION_KEY)) for name, handler in handlers)
+    return {name: found for name, text in texts if text and (found := _decoded(text))}
+
+
+def declared_limits(schema: Schema) -> dict[str, Limits]:
+    """The limits in the current code of all tasks, by their scopes."""
+    return {
+        scope_of(service, task): declared.limits
+        for service in schema.service_names()
+        for task, declared in declarations_of(schema.service(service)).items()
+        if declared.limits is not None
+    }
+
+
+def is_fallback(schema: Schema, service: str, *, is_starting: bool) -> bool:
+    """Whether the service may be with its version only because a newer one has no worker now.
+
+    The registry has no history of an embedded application. There, the start of a process is a
+    release or a rollback, and any other change may be a fallback.
+    """
+    name, version = names_of(schema.latest_deployment(service))
+    if (application := application_named(schema, name)) is None:
+        return not is_starting
+    history = application.history
+    return version != (history.current if history.is_pinned else history.order[-1])
+
+
+def rule_changes(
+    service: str, tasks: Mapping[str, Declaration], book: RuleBook, *, holds_back: bool
+) -> tuple[dict[str, PutRule], tuple[str, ...]]:
+    """The rules that differ from the declarations, and the tasks for which `holds_back` keeps
+    stricter limits.
+
+    A task that no longer has limits keeps a disabled rule, or an old caller would create it again.
+    A task that is gone keeps its rule, since an older version may still run its backlog.
+    """
+    stored = {rule.pattern: rule for rule in book.rules}
+    puts, held = dict[str, PutRule](), list[str]()
+    for task, declared in tasks.items():
+        scope, mark = scope_of(service, task), rule_description(service, task)
+        rule = stored.get(scope)
+        present = NO_LIMITS if rule is None or rule.disabled else rule.limits
+        is_ours = rule is not None and rule.description == mark
+        if declared.limits is None and not is_ours:
+            continue
+        wanted = declared.limits or NO_LIMITS
+        limits = stricter(wanted, present) if holds_back else wanted
+        if limits != wanted:
+            held.append(task)
+        if limits != present or not is_ours:
+            update = LimitsUpdate(limits.concurrency, limits.rate)
+            puts[task] = PutRule(scope, update, mark, disabled=limits == NO_LIMITS)
+    return puts, tuple(held)
+
+
+def stricter(one: Limits, other: Limits) -> Limits:
+    """The lower concurrency and the lower rate. Of equal rates, that of `one`."""
+    counts = filter(None, (one.concurrency, other.concurrency))
+    rates = filter(None, (one.rate, other.rate))
+    return Limits(min(counts, default=None), min(rates, key=_per_ms, default=None))
+
+
+def _per_ms(rate: Rate) -> float:
+    return rate.count / PERIOD_MS[rate.per]
+
+
+@lru_cache(DECODED_MAX)
+def _decoded(text: str) -> Declaration | None:
+    with suppress(*UNDECODABLE):
+        return msgspec.json.decode(text, type=Declaration)
+    return None

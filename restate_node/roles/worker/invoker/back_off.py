@@ -1,0 +1,54 @@
+"""The wait of a run between two attempts, as `protocol.invocation.next_attempt` has decided it."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+
+from restate_node.protocol.invocation.next_attempt import AwaitCode, Retry
+from restate_node.protocol.invocation.run_state import SLOT_KEPT_MS_MAX
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.invocations import RawInvocationId
+
+
+class BackOff:
+    """One wait. It begins when it is created."""
+
+    def __init__(
+        self, invocation: RawInvocationId, wait: Retry | AwaitCode, context: RunContext
+    ) -> None:
+        self._invocation = invocation
+        self._context = context
+        self._is_over = asyncio.Event()
+        self.wait = wait
+        self.until_ms = min(context.clock.unix_ms() + wait.delay_ms, sys.maxsize)
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether its due time goes into the log."""
+        is_known = self._context.services.cluster_format.has(Feature.RETRY_TIMES)
+        return is_known and isinstance(self.wait, Retry) and self.wait.is_stored
+
+    @property
+    def ends_run_at_once(self) -> bool:
+        """Whether the run should free its slots now: no worker can still run one of its steps."""
+        leases = self._context.leases
+        return self.wait.frees_slots and not (leases and self._invocation in leases.unreleased)
+
+    def end(self) -> None:
+        """The next attempt is due now."""
+        self._is_over.set()
+
+    async def spend(self, service: str) -> bool:
+        """Wait. Returns False if the run should free its slots for the rest of the time."""
+        left_ms, leases = self.wait.delay_ms, self._context.leases
+        while self.wait.frees_slots and left_ms > SLOT_KEPT_MS_MAX:
+            await wait_at_most(SLOT_KEPT_MS_MAX / 1000, self._is_over.wait())
+            left_ms = 0 if self._is_over.is_set() else self.until_ms - self._context.clock.unix_ms()
+            is_leased = leases is not None and leases.is_held(self._invocation, service)
+            if left_ms > SLOT_KEPT_MS_MAX and not is_leased:
+                return False
+        await wait_at_most(left_ms / 1000, self._is_over.wait())
+        return True
