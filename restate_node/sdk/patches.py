@@ -32,6 +32,7 @@ from restate_node.sdk.step_context import (
 )
 from restate_node.sdk.step_function import (
     Function,
+    drop_tracebacks,
     escape_surrogates,
     refuse_if_stray,
     report_last_attempt,
@@ -140,8 +141,12 @@ async def _run_step(
     except Exception:  # The state machine raises when a failure ends the attempt.
         step.attempt.has_failed_step = True
         raise
-    if step.failure is not None:
-        await report_last_attempt(step, step.failure)
+    else:
+        if step.failure is not None:
+            await report_last_attempt(step, step.failure)
+    finally:
+        if step.raised is not None:
+            drop_tracebacks(step)
 
 
 def _is_news(record: logging.LogRecord) -> bool:

@@ -183,6 +183,12 @@ def is_terminal(error: object) -> bool:
     return isinstance(error, getattr(sys.modules.get("restate"), "TerminalError", ()))
 
 
+def names_retry_time(error: object) -> bool:
+    """Whether it is a `RetryableError` with `retry_after`."""
+    kind = getattr(sys.modules.get("restate.exceptions"), "RetryableError", ())
+    return isinstance(error, kind) and getattr(error, "retry_after", None) is not None
+
+
 def terminal_failure(error: Any) -> tuple[int, str] | None:
     """Status and message, if that is all of a `TerminalError`."""
     has_more = getattr(error, "metadata", None)

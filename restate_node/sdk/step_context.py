@@ -26,6 +26,8 @@ class RunningStep:
 
     is_over = False
     failure: Exception | None = None
+    raised: Exception | None = None
+    """Its failure, or its terminal error."""
 
     def __init__(self, context: Any, handle: int, attempt: HookedAttempt) -> None:
         self.context = context

@@ -14,7 +14,7 @@ import traceback
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from restate_node.sdk.endpoint import is_task
 from restate_node.sdk.step_context import STEP, RunningStep, logger, should_stop
@@ -52,10 +52,11 @@ async def step_result(step: RunningStep, action: Function, serde: Any) -> bytes:
         if host is None:
             return await work()
         return await host.run_step(StepCall(step.position, step.name, work, is_async))
-    except _errors().TerminalError:
+    except _errors().TerminalError as error:
+        step.raised = error
         raise
     except Exception as error:
-        step.failure = error
+        step.raised = step.failure = error
         # An attempt reports one failure. A second one waits for the next attempt.
         if host is not None and not step.attempt.has_failed_step:
             host.forget_step(step.position)
@@ -74,6 +75,21 @@ async def report_last_attempt(step: RunningStep, error: Any) -> None:
         frames = from_users_code(_escaped("".join(traceback.format_exception(error))))
         texts = message[:REPORTED_CHARACTERS_MAX], both_ends(frames, REPORTED_CHARACTERS_MAX)
         await step.attempt.host.report_error(step.context, StepError(step.name, code, *texts))
+
+
+def drop_tracebacks(step: RunningStep) -> None:
+    """Free the local variables of a failed job, once its error is reported. Reference cycles keep
+    the error until a full collection, which may come only after many further jobs.
+    """
+    errors: list[BaseException | None] = [step.raised] if is_task(step.context.handler) else []
+    seen = set[int]()
+    while errors:
+        if (error := errors.pop()) is not None and id(error) not in seen:
+            seen.add(id(error))
+            error.__traceback__ = None
+            errors += error.__cause__, error.__context__
+            if isinstance(error, BaseExceptionGroup):
+                errors += cast("BaseExceptionGroup[BaseException]", error).exceptions
 
 
 async def _work(step: RunningStep, action: Function, serde: Any, is_async: bool) -> bytes:

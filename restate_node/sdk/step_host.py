@@ -69,6 +69,10 @@ class StepHost(Protocol):
 
     def should_stop(self) -> bool: ...
 
+    def is_excused(self, error: BaseException) -> bool:
+        """Whether a step that raises this now runs again, without using an attempt."""
+        ...
+
 
 STEP_HOST: Final = ContextVar[StepHost | None]("step host", default=None)
 """Set for the attempts that come on a link."""

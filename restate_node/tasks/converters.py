@@ -25,7 +25,18 @@ from importlib import import_module
 from itertools import repeat
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, TypeAlias, TypeGuard, Union, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    TypeAlias,
+    TypeGuard,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+)
 from uuid import UUID
 
 Converter: TypeAlias = Callable[[Any], object]
@@ -91,6 +102,8 @@ def converter(hint: object, mode: Mode) -> Converter:
         resolved = cache(partial(converter, getattr(hint, "__value__", None), mode))
         return lambda value: resolved()(value)
     kind: object = get_origin(hint) or hint
+    if kind is Annotated:  # Only within an alias, such as Pydantic's `JsonValue`.
+        return converter(get_args(hint)[0], mode)
     if kind is Union or kind is UnionType:
         return _union(get_args(hint), mode)
     if kind is Literal:
@@ -229,10 +242,22 @@ def _converter_of_class(kind: type[object], mode: Mode) -> Converter | None:
     if mode is Mode.ENCODE:
         return lambda value: _fields({name: getattr(value, name) for name in names}, kind, mode)
     if mode is Mode.DECODE:
-        return lambda given: kind(**_fields(given, kind, mode))
-    return lambda given: kind(
-        **_fields({name: one for name, one in given.items() if name in names}, kind, mode)
-    )
+        return partial(_record, kind, mode)
+    return lambda given: _record(kind, mode, {name: given[name] for name in given.keys() & names})
+
+
+def _record(kind: type[object], mode: Mode, given: Mapping[str, object]) -> object:
+    """A Pydantic dataclass ignores the name of a field that has an alias, and refuses a None that
+    only the field's default allows.
+    """
+    fields, declared = _fields(given, kind, mode), getattr(kind, "__pydantic_fields__", {})
+    for name in declared.keys() & fields.keys():
+        value, alias = fields.pop(name), declared[name].validation_alias or declared[name].alias
+        if value is not None or declared[name].default is not None:
+            by_alias = getattr(kind, "__pydantic_config__", {}).get("validate_by_alias", True)
+            choices = getattr(alias, "choices", [alias]) if by_alias else ()
+            fields[next((one for one in choices if isinstance(one, str)), name)] = value
+    return kind(**fields)
 
 
 def _refuse(kind: type[object], _value: object) -> object:
@@ -279,9 +304,26 @@ def _is_instance(value: object, kind: type[object]) -> bool:
 
 def _encoded_model(model: Any) -> object:
     text = model.model_dump_json(by_alias=True, round_trip=True)
-    if model.model_validate_json(text) != model:
+    given = json.loads(text)
+    try:
+        restored = model.model_validate_json(text)
+    except ValueError as refusal:  # With `name: str = None`, only an absent field may be None.
+        for error in cast("Any", refusal).errors():
+            _drop_null(given, error["loc"])
+        restored = model.model_validate_json(json.dumps(given))
+    if restored != model:
         raise ValueError("its JSON does not restore it, as with a SecretStr")
-    return json.loads(text)
+    return given
+
+
+def _drop_null(given: Any, place: Sequence[str | int]) -> None:
+    """Remove the field at the place of a validation error, if that field is null."""
+    for step in place:
+        with suppress(LookupError, TypeError):  # The step names an alternative of a union.
+            if given[step] is None and isinstance(step, str):
+                del given[step]
+                return
+            given = given[step]
 
 
 def _typed_dict(kind: type[object], mode: Mode, value: Mapping[str, object]) -> object:
@@ -299,13 +341,18 @@ def _field_names(kind: type[object]) -> Sequence[str] | None:
 
 
 def _fields(values: Mapping[str, object], kind: type[object], mode: Mode) -> dict[str, object]:
-    converters, fields = _field_converters(kind, mode), dict[str, object]()
+    fields = dict[str, object]()
     for name, value in values.items():
         try:
-            fields[name] = converters.get(name, _untyped(mode))(value)
+            fields[name] = field_converter(kind, name, mode)(value)
         except MismatchError as error:
             raise error.within(f".{name}") from None
     return fields
+
+
+def field_converter(kind: type[object], name: str, mode: Mode) -> Converter:
+    """The converter for one field of a record."""
+    return _field_converters(kind, mode).get(name) or _untyped(mode)
 
 
 @cache
@@ -317,7 +364,23 @@ def _field_converters(kind: type[object], mode: Mode) -> dict[str, Converter]:
         hints = typing.get_type_hints(kind)
     except NameError:
         return {}
-    return {name: converter(hint, mode) for name, hint in hints.items()}
+    converters = {name: converter(hint, mode) for name, hint in hints.items()}
+    for name in converters.keys() & _none_by_default(kind):
+        converters[name] = partial(_unless_none, converters[name])
+    return converters
+
+
+def _none_by_default(kind: type[object]) -> set[str]:
+    """These fields may be None whatever their annotation says, as a parameter may."""
+    defaults: dict[str, object] = getattr(kind, "_field_defaults", {})
+    if dataclasses.is_dataclass(kind):
+        fields = dataclasses.fields(kind)
+        defaults = {one.name: getattr(one.default, "default", one.default) for one in fields}
+    return {name for name, default in defaults.items() if default is None}
+
+
+def _unless_none(convert: Converter, value: object) -> object:
+    return None if value is None else convert(value)
 
 
 # ---------------------------------------------------------------- containers
@@ -338,8 +401,14 @@ def _collection(hint: object, kind: type, mode: Mode) -> Converter:
         items = _items(value, converters if has_fixed_length else repeat(converters[0]))
         if mode is not Mode.ENCODE:
             return build(items)
+        if not _is_set(value):
+            return items
+        if any(map(dataclasses.is_dataclass, value)):  # No path leads to these: `changed_fields`.
+            decode = converter(inner[0], Mode.DECODE)
+            if any(converters[0](decode(item)) != item for item in items):
+                raise MismatchError("has a dataclass that would change a field: use a list")
         # The order of a set differs between processes, but a child's key must not.
-        return sorted(items, key=json.dumps) if _is_set(value) else items
+        return sorted(items, key=json.dumps)
 
     return convert
 

@@ -19,7 +19,8 @@ from typing import Final, NamedTuple, cast
 import restate
 
 from restate_node.tasks.records import CurrentJob, JobAttempt, TaskName
-from restate_node.tasks.values import Signature
+from restate_node.tasks.shared_loop import Work
+from restate_node.tasks.values import Signature, unfit_result
 
 CHECKED_ON_LOOP_BYTES_MAX: Final = 64 * 1024
 
@@ -79,23 +80,31 @@ class TaskFunction:
             return str(error) if isinstance(error, TypeError) else None
         return None
 
-    def call(self, attempt: JobAttempt) -> str:
-        """Run the attempt in this thread. Raises what the function raises, and TerminalError if
-        the arguments do not fit.
+    def call(self, attempt: JobAttempt, run: Callable[[Work], object] = asyncio.run) -> str:
+        """Run the attempt in this thread, and its coroutine with `run`. Raises what the function
+        raises, and TerminalError if the arguments do not fit.
         """
         with self._running(attempt) as (args, kwargs):
             result = self.function(*args, **kwargs)
             # An async task outside of a worker's loop, or one behind a plain decorator.
-            return self.signature.encode_result(
-                asyncio.run(result) if inspect.iscoroutine(result) else result
-            )
+            return self._encoded(attempt, run(result) if inspect.iscoroutine(result) else result)
 
     async def acall(self, attempt: JobAttempt) -> str:
         """As `call`, on the running loop. The function MUST be async."""
         with self._running(attempt) as (args, kwargs):
-            return self.signature.encode_result(
-                await cast("Awaitable[object]", self.function(*args, **kwargs))
-            )
+            work = cast("Awaitable[object]", self.function(*args, **kwargs))
+            return self._encoded(attempt, await work)
+
+    def _encoded(self, attempt: JobAttempt, result: object) -> str:
+        """The work is done, so a result that does not fit fails only `Job.result`. But another
+        caller than `delay` or a schedule, such as a handler, would take that note for a value.
+        """
+        try:
+            return self.signature.encode_result(result)
+        except TypeError as error:
+            if attempt.arguments.signature is None and not attempt.is_scheduled:
+                raise restate.TerminalError(str(error)) from None
+            return unfit_result(error)
 
     @contextmanager
     def _running(self, attempt: JobAttempt) -> Generator[tuple[list[object], dict[str, object]]]:

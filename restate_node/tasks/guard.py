@@ -39,7 +39,7 @@ def main(lifeline: int, channel: int, worker: int) -> None:
         os.set_inheritable(channel, False)
         stream = socket.socket(fileno=channel).makefile("rwb")
         sys.path[:] = json.loads(stream.readline())["path"]
-        import_module("restate_node.tasks.process_main").serve(channel, stream)
+        import_module("restate_node.tasks.process_main").serve(channel, stream, adopt_orphans)
     os.close(channel)
     threading.Thread(target=_kill_when_asked, args=(job, lifeline, worker), daemon=True).start()
     while (ended := os.wait())[0] != job:

@@ -10,6 +10,7 @@ and a further step runs it later.
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -30,12 +31,17 @@ from restate_node.tasks.node_access import NodeCall, aask, ask, is_virtual, now_
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.process_main import FUNCTIONS
 from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt, TaskName
+from restate_node.tasks.shared_loop import run_shared
 from restate_node.types.execution.jobs import (
     ATTEMPT_HEADER,
+    CHANGES_HEADER,
+    DECLARATION_KEY,
     EXPIRY_HEADER,
     NAME_HEADER,
     NO_WORKER,
     POSITIONS_HEADER,
+    RESULT_BYTES_HEADER,
+    SCHEDULE_HEADER,
     SIGNATURE_HEADER,
     TASK_KEY,
     TIMED_OUT_HEADER,
@@ -90,7 +96,8 @@ class TaskHandler:
             FUNCTIONS[self._task] = self._function
             timeout = timedelta(seconds=limit_s + job_process.START_S_MAX)
             define = partial(define, abort_timeout=timeout)
-        define(self._task.handler, output_serde=_RAW)(run)
+        metadata = {TASK_KEY: "1", DECLARATION_KEY: json.dumps(self._options.declaration)}
+        define(self._task.handler, output_serde=_RAW, metadata=metadata)(run)
 
     async def _handle(self, ctx: restate.Context, body: bytes) -> bytes:
         request = ctx.request()
@@ -127,9 +134,12 @@ class TaskHandler:
                 int(positions) if positions else None,
                 request.headers.get(SIGNATURE_HEADER),
                 request.headers.get(UNSET_HEADER),
+                request.headers.get(CHANGES_HEADER),
             ),
             float(expiry) if expiry else None,
             TIMED_OUT_HEADER in request.attempt_headers,
+            float(request.attempt_headers.get(RESULT_BYTES_HEADER, "inf")),
+            SCHEDULE_HEADER in request.headers,
         )
 
     def _run_in_thread(self, attempt: JobAttempt) -> bytes:
@@ -141,17 +151,17 @@ class TaskHandler:
             return _NOT_STARTED
 
     def _call(self, attempt: JobAttempt) -> bytes:
-        with logging_end(attempt), closing_connections():
+        with logging_end(attempt) as encoded, closing_connections():
             _check_expiry(attempt)
             if record := self._record_of_start(attempt):
                 ask(record)
             if (limit_s := self._time_limit_s) is None:
-                return self._function.call(attempt).encode()
+                return encoded(self._function.call(attempt, run_shared))
             reuses = self._options.reuse_process
-            return job_process.run(self._function, attempt, limit_s, reuses=reuses).encode()
+            return encoded(job_process.run(self._function, attempt, limit_s, reuses=reuses))
 
     async def _run_on_loop(self, attempt: JobAttempt) -> bytes:
-        with logging_end(attempt):
+        with logging_end(attempt) as encoded:
             _check_expiry(attempt)
             # The timeout has cancelled the step, and the SDK applies its limit only to exceptions.
             if attempt.follows_timeout and attempt.job.attempt > self._options.retries + 1:
@@ -159,7 +169,7 @@ class TaskHandler:
             if record := self._record_of_start(attempt):
                 await aask(record)
             async with closing_shared_connections():
-                return (await self._function.acall(attempt)).encode()
+                return encoded(await self._function.acall(attempt))
 
     @property
     def _time_limit_s(self) -> float | None:

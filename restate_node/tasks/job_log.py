@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from typing import Final, NamedTuple
@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import restate
 
 from restate_node import should_stop
+from restate_node.sdk.step_host import STEP_HOST
 from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.node_access import is_virtual
 from restate_node.tasks.records import JobAttempt
@@ -24,6 +25,9 @@ REASON_CHARACTERS_MAX: Final = 300
 WARNINGS_REMEMBERED_MAX: Final = 1024
 BURST_GAP_S: Final = 0.1
 BATCH_S: Final = 0.25
+TOO_LARGE: Final = (
+    ": its result has {} bytes, and the node takes {:.0f}: store it elsewhere, and return its id"
+)
 _FORMAT: Final = "%s %s %s (attempt %d, %.3f s)%s"
 
 
@@ -73,18 +77,28 @@ _lines: Final = _Lines()
 
 
 @contextmanager
-def logging_end(attempt: JobAttempt) -> Generator[None]:
-    """Log how the attempt within the block ends."""
+def logging_end(attempt: JobAttempt) -> Generator[Callable[[str], bytes]]:
+    """Log how the attempt within the block ends. The block gets a function that encodes the job's
+    result, and notes whether the node will refuse it.
+    """
     began_s, verb, reason = time.monotonic(), "was interrupted", ""
+
+    def encoded(result: str) -> bytes:
+        nonlocal reason
+        if len(result) > attempt.result_bytes_max:  # The JSON is ASCII.
+            reason = TOO_LARGE.format(len(result), attempt.result_bytes_max)
+        return result.encode()
+
     try:
-        yield
-        verb = "succeeded"
+        yield encoded
+        verb = "failed" if reason else "succeeded"
     except CodeChangedError:
         verb = "was not started"
         raise
     except Exception as error:
         is_terminal = isinstance(error, restate.TerminalError)
-        verb = "failed" if is_terminal or attempt.job.is_last_attempt else "will be retried"
+        if (host := STEP_HOST.get()) is None or not host.is_excused(error):
+            verb = "failed" if is_terminal or attempt.job.is_last_attempt else "will be retried"
         text = str(error) if is_terminal else repr(error)
         reason = ": " + text[:REASON_CHARACTERS_MAX].partition("\n")[0]
         raise

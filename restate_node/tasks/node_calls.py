@@ -23,6 +23,7 @@ from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.node_access import now_s
 from restate_node.tasks.records import JobRequest, Json, Limits, TaskName
 from restate_node.types.execution.jobs import (
+    CHANGES_HEADER,
     EARLY_HEADER,
     EXPIRY_HEADER,
     INPUT_ROUTE,
@@ -54,6 +55,8 @@ async def send(job: JobRequest, node: EmbeddedNode) -> str:
         headers[EXPIRY_HEADER] = repr(now_s() + delay_s + job.expires_s)
     if job.arguments.unset is not None:  # It may be large, and a node reads only the first headers.
         headers[UNSET_HEADER] = job.arguments.unset
+    if job.arguments.changes is not None:
+        headers[CHANGES_HEADER] = job.arguments.changes
     post = partial(
         node.client.generic_send,
         *job.task,
@@ -84,7 +87,7 @@ async def _create_missing_rule(limits: Limits, node: EmbeddedNode) -> None:
     """
     if limits.scope not in _checked_scopes:
         with suppress(restate.HttpError):  # The rule exists, or only workers may create it.
-            new = limits.as_rule() | {"precondition": {"type": "does_not_exist"}}
+            new = {**limits.rule, "precondition": {"type": "does_not_exist"}}
             await node.admin("PUT", "/limits/rules", [new])
         _checked_scopes.add(limits.scope)
 

@@ -7,13 +7,14 @@ import math
 import re
 from dataclasses import dataclass
 from datetime import tzinfo
-from typing import Final
+from typing import Any, Final
 
 import restate
 
-from restate_node.tasks.records import Limits, TaskName
-from restate_node.types.execution.jobs import scope_of
+from restate_node.tasks.records import Json, Limits, TaskName
+from restate_node.types.execution.jobs import rule_of, scope_of
 
+LIMIT_MAX: Final = (1 << 32) - 1
 _RATE: Final = re.compile(r"([1-9][0-9]*)/(second|minute|hour|day)")
 
 
@@ -39,8 +40,21 @@ class TaskOptions:
             raise ValueError("reuse_process= is for a task with a process: add time_limit_s=")
         if self.rate is not None and not _RATE.fullmatch(str(self.rate)):
             raise ValueError(f"rate={self.rate!r} is wrong: write 10/second, or minute, hour, day")
+        if max(self.concurrency or 0, int(str(self.rate or 0).partition("/")[0])) > LIMIT_MAX:
+            raise ValueError(f"concurrency= and rate= allow up to {LIMIT_MAX}: leave the limit out")
         if self.retries and not self.rerun_after_crash:
             raise ValueError("rerun_after_crash=False allows one attempt: leave out retries=")
+
+    @property
+    def declaration(self) -> dict[str, Any]:
+        """See `DECLARATION_KEY`. The zones of `zoneinfo` and `pytz` print as their names."""
+        count, _, per = (self.rate or "").partition("/")
+        rate = {"count": int(count), "per": per, "burst": 1} if count else None
+        limits = _given(concurrency=self.concurrency, rate=rate) or None
+        if self.cron is None:
+            return _given(limits=limits)
+        zone = None if self.time_zone is None else str(self.time_zone)
+        return _given(limits=limits, cron=str(self.cron), time_zone=zone)
 
     def limits_of(self, task: TaskName) -> Limits | None:
         """The limits of a task; None if it has none. Raises ValueError if the SDK has no scopes."""
@@ -50,7 +64,7 @@ class TaskOptions:
             raise ValueError(
                 "concurrency= and rate= need scopes: pip install --upgrade restate-sdk"
             )
-        return Limits(scope_of(*task), self.concurrency, self.rate)
+        return Limits(scope_of(*task), rule_of(*task, self.declaration["limits"]))
 
 
 def checked_seconds(name: str, given: float, above: float = 0) -> float:
@@ -58,6 +72,10 @@ def checked_seconds(name: str, given: float, above: float = 0) -> float:
     if type(given) not in (int, float) or not above < given < math.inf:
         raise ValueError(f"{name}={given!r} is not a time: give seconds")
     return given
+
+
+def _given(**fields: Json) -> dict[str, Json]:
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def _check_count(name: str, given: int | None, least: int) -> None:

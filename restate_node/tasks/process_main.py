@@ -6,12 +6,14 @@ process and no thread but daemons, and has not needed much memory.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import pickle
 import resource
 import select
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -27,7 +29,6 @@ from restate_node.application.host.django_connections import check_connections
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks.connections import closing_connections
 from restate_node.tasks.execution import TaskFunction
-from restate_node.tasks.guard import adopt_orphans
 from restate_node.tasks.node_access import ACCESS, NodeCall, Result
 from restate_node.tasks.process_messages import (
     Call,
@@ -39,6 +40,7 @@ from restate_node.tasks.process_messages import (
     write,
 )
 from restate_node.tasks.records import TaskName
+from restate_node.tasks.shared_loop import ProcessLoop
 
 IDLE_S_MAX: Final = 60
 GROWTH_MAX: Final = 3
@@ -49,9 +51,11 @@ FUNCTIONS: Final[dict[TaskName, TaskFunction]] = {}
 """The tasks with a time limit that this process has defined."""
 
 
-def serve(channel: int, stream: BufferedIOBase) -> NoReturn:
-    """Run the jobs that the worker orders, and end the process. `stream` wraps `channel`."""
-    runner, orders = _JobRunner(stream), select.poll()
+def serve(channel: int, stream: BufferedIOBase, adopt_orphans: Callable[[], None]) -> NoReturn:
+    """Run the jobs that the worker orders, and end the process. `stream` wraps `channel`. After
+    `adopt_orphans`, each process that a job leaves behind is a child of this one.
+    """
+    runner, orders = _JobRunner(stream, adopt_orphans), select.poll()
     ACCESS.relay = runner.relay
     orders.register(channel, select.POLLIN)
     with suppress(EOFError, OSError):  # The worker has ended.
@@ -63,8 +67,10 @@ def serve(channel: int, stream: BufferedIOBase) -> NoReturn:
 class _JobRunner:
     """Runs jobs, and passes the calls of their threads to the worker, one at a time."""
 
-    def __init__(self, stream: BufferedIOBase) -> None:
+    def __init__(self, stream: BufferedIOBase, adopt_orphans: Callable[[], None]) -> None:
         self._stream = stream
+        self._adopt_orphans = adopt_orphans
+        self._loop = ProcessLoop()
         self._turn = threading.Lock()
         self._job_pid: int | None = None
         """None while no job runs."""
@@ -100,7 +106,7 @@ class _JobRunner:
                 GROWTH_MAX * _peak_memory(),
             )
             if order.may_stay:
-                adopt_orphans()
+                self._adopt_orphans()
         function = FUNCTIONS[order.task]
         if function.signature.digest != order.signature:
             function.signature.check(order.attempt.arguments)
@@ -108,7 +114,8 @@ class _JobRunner:
         self._job_pid = os.getpid()
         check_connections()
         with closing_connections():
-            return copy_context().run(function.call, order.attempt)
+            run = self._loop.run if order.may_stay else asyncio.run
+            return copy_context().run(function.call, order.attempt, run)
 
     def _is_clean(self) -> bool:
         has_threads = any(not (one.daemon or one in self._threads) for one in threading.enumerate())

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from math import inf
 from typing import NamedTuple, TypeAlias
 
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
@@ -31,6 +32,8 @@ class EncodedArguments(NamedTuple):
     """The digest of the parameters against which the caller has checked them."""
     unset: str | None = None
     """See `unset_fields`."""
+    changes: str | None = None
+    """See `changed_fields`."""
 
 
 class Retention(NamedTuple):
@@ -45,15 +48,7 @@ class Limits:
     """The limits of a task. They hold for the jobs that are sent in its scope."""
 
     scope: str
-    concurrency: int | None
-    rate: str | None
-    """Such as `10/minute`."""
-
-    def as_rule(self) -> dict[str, Json]:
-        """The document for `PUT /limits/rules`."""
-        count, _, per = (self.rate or "").partition("/")
-        rate = {"count": int(count), "per": per} if count else None
-        return {"pattern": self.scope, "limits": {"concurrency": self.concurrency, "rate": rate}}
+    rule: Mapping[str, Json]
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,5 +92,8 @@ class JobAttempt:
     expires_at_s: float | None = None
     follows_timeout: bool = False
     """The timeout of its step has ended the previous attempt."""
+    result_bytes_max: float = inf
+    """The limit of the node, if that has named it."""
+    is_scheduled: bool = False
     failed_starts: int = 0
     """The earlier steps of this job whose process could not start it."""

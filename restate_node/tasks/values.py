@@ -18,6 +18,7 @@ from importlib import import_module
 from types import GenericAlias, SimpleNamespace
 from typing import Final, cast
 
+from restate_node.tasks.changed_fields import encode_changes, restore_changes
 from restate_node.tasks.converters import (
     TAG,
     Converter,
@@ -30,7 +31,7 @@ from restate_node.tasks.converters import (
 from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.records import EncodedArguments, Json
 from restate_node.tasks.signature_digest import signature_digest
-from restate_node.tasks.unset_fields import encode_unset, restore_unset
+from restate_node.tasks.unset_fields import HEADER_BYTES_MAX, encode_unset, restore_unset
 
 ARGUMENTS_BYTES_MAX: Final = 16 * 1024 * 1024
 """For all arguments of a job. It is half of what a node accepts by default."""
@@ -54,6 +55,12 @@ class _OtherParametersError(TypeError):
 def untyped_result(given: Json) -> object:
     """As `Signature.decode_result`, for a job whose task the caller does not know."""
     return decode_untyped(_stored_result(given))
+
+
+def unfit_result(error: TypeError) -> str:
+    """The JSON in place of a result that does not fit. Decoding it raises that error."""
+    warn_once(f"a result is not stored: {error}")
+    return json.dumps({TAG: [_UNFIT, str(error)]})
 
 
 def signature_of(
@@ -107,7 +114,14 @@ class Signature:
                 f"{self._name}(): the argument {largest} is too large, since all may have "
                 f"{ARGUMENTS_BYTES_MAX >> 20} MiB: store it elsewhere, and pass its id"
             )
-        return EncodedArguments(text, len(args), self.digest, encode_unset(given, self._name))
+        unset = encode_unset(given, self._name)
+        changes = encode_changes(given, lambda name: self._rebuilt(name, named[name]))
+        if len(unset or "") + len(changes or "") > HEADER_BYTES_MAX:
+            raise ValueError(
+                f"{self._name}(): too many dataclasses have a field that their class would change, "
+                "as with init=False: pass fewer"
+            )
+        return EncodedArguments(text, len(args), self.digest, unset, changes)
 
     def decode(self, arguments: EncodedArguments) -> tuple[list[object], dict[str, object]]:
         """The positional and the keyword arguments. Raises TypeError if they do not fit."""
@@ -121,11 +135,13 @@ class Signature:
             self._check_shape(0, tuple(name for name in given if name not in others), True)
             args = list(map(self._decoded_position, pairs))
             kwargs = self._converted(given, self._decoders)
+            restore_changes({**kwargs, _POSITIONAL: args}, arguments.changes)
             restore_unset({**kwargs, _POSITIONAL: args}, arguments.unset)
             return args, kwargs
         kwargs = self._converted(given, self._decoders)
+        restore_changes(kwargs, arguments.changes)
         restore_unset(kwargs, arguments.unset)
-        args = self._take_positional(kwargs, arguments.positions)
+        args, kwargs = self._call_of(kwargs, arguments.positions)
         # A schedule passes no arguments, also where a decorator adds them.
         may_lack = self._is_decorated and arguments.positions is None
         self._check_shape(len(args), tuple(kwargs), may_lack)
@@ -148,14 +164,8 @@ class Signature:
                     )
 
     def encode_result(self, result: object) -> str:
-        """The JSON of a result. The job's work is done, so a result that does not fit raises
-        nothing here: it fails only `decode_result`.
-        """
-        try:
-            return json.dumps(self._convert("the result", self._encoders[_RESULT], result))
-        except TypeError as error:
-            warn_once(f"a result is not stored: {error}")
-            return json.dumps({TAG: [_UNFIT, str(error)]})
+        """The JSON of a result. Raises TypeError if the result does not fit."""
+        return json.dumps(self._convert("the result", self._encoders[_RESULT], result))
 
     def decode_result(self, given: Json) -> object:
         """Restore a result from its JSON. Raises TypeError if the result does not fit."""
@@ -167,6 +177,27 @@ class Signature:
         if twice := rest.keys() & (self._parameters.keys() - {self._named_rest} | {_POSITIONAL}):
             raise TypeError(f"{self._name}(): a keyword has the name of {twice.pop()!r}: rename it")
         return given | rest
+
+    def _rebuilt(self, name: str, encoded: object) -> object:
+        """One argument as a worker builds it. Raises TypeError."""
+        given = json.loads(json.dumps(encoded))
+        if name == _POSITIONAL:
+            return list(map(self._decoded_position, given))
+        return self._converted({name: given}, self._decoders)[name]
+
+    def _call_of(
+        self, named: dict[str, object], positions: int | None
+    ) -> tuple[list[object], dict[str, object]]:
+        """The call that the caller has made. If a decorator cannot take that, as when it has other
+        names for its parameters, it gets the arguments by position.
+        """
+        kwargs = dict(named)
+        args = self._take_positional(kwargs, positions)
+        if self._is_decorated and not self._fits_decorator(args, kwargs):
+            positional = self._take_positional(named, None)
+            if self._fits_decorator(positional, named):
+                return positional, named
+        return args, kwargs
 
     def _take_positional(self, named: dict[str, object], count: int | None) -> list[object]:
         """Remove the positional arguments from `named`, and return them. A decorator can tell

@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import time
+from functools import wraps
 from pathlib import Path
 from uuid import UUID
 
@@ -101,3 +102,36 @@ def newsletter(file: Path, seconds: int) -> None:
 def await_child(file: Path) -> int:
     write(file, "ran")
     return double.using(after_s=999).delay(1).result()
+
+
+loops: list[asyncio.AbstractEventLoop] = []
+
+
+async def count_loops() -> tuple[int, int]:
+    """How many jobs this process has run, and on how many loops. It leaves a thread of its loop."""
+    loops.append(asyncio.get_running_loop())
+    await asyncio.to_thread(double.delay, 1)
+    return len(loops), len(set(loops))
+
+
+def plain(function):
+    return wraps(function)(lambda *args: function(*args))
+
+
+loops_in_process = jobs.task(name="in_process", time_limit_s=300, reuse_process=True)(count_loops)
+loops_behind_decorator = jobs.task(name="behind_decorator")(plain(count_loops))
+
+
+@jobs.task
+@plain
+async def block_on_child(depth: int) -> int:
+    return block_on_child.delay(depth - 1).result() + 1 if depth else 0
+
+
+@jobs.task(rerun_after_crash=False)
+def fail_in_stop(file: Path) -> None:
+    """As if the signal of the stop had reached its subprocess, which is slow to end."""
+    write(file, "ran")
+    while not file.with_suffix(".stop").exists():
+        time.sleep(0.05)
+    raise OSError("the converter has ended")

@@ -307,3 +307,12 @@ def test_a_wrong_option_fails_at_the_definition(options: dict[str, Any]) -> None
     jobs.task(name="taken")(lambda: None)
     with pytest.raises(ValueError, match=f"{next(iter(options))}="):
         jobs.task(**{"name": "free"} | options)(lambda needed: None)
+
+
+def test_a_decorator_with_other_names_for_its_parameters() -> None:
+    """Goal: it gets the argument that the caller has named. How: it reads its first one."""
+
+    def bill(customer: int) -> int: ...
+
+    locked = functools.wraps(bill)(lambda key, *_, **__: key)
+    assert Tasks("Jobs", eager=True).task(locked).delay(customer=7).result() == 7

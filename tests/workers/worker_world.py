@@ -14,6 +14,7 @@ from restate_node.application.steps.attempt_runner import HandlerConfig
 from restate_node.node.worker_gateway.port import WorkersPort
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.sdk.python_sdk import set_up_services
 from restate_node.sim.workers.dialer import SimDialer, open_port
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.workers.link import ServeRequest
@@ -54,18 +55,28 @@ class WorkerWorld(NodeWorld):
         super().__init__(loop)
         self.ports: dict[str, WorkersPort] = {}
         self._process_count = 0
+        self._options: dict[str, Any] = {}
 
     async def cluster(self, count: int = 1, **changes: Any) -> None:
         """Start so many nodes, and wait until each leads a partition."""
         copies = ReplicationProperty.of_nodes(min(count, 2))
+        self._options = {
+            "default_num_partitions": 2 * count,
+            "default_replication": copies,
+            **changes,
+        }
         for name in NAMES[:count]:
-            self.start(
-                name, default_num_partitions=2 * count, default_replication=copies, **changes
-            )
+            self.start(name, **self._options)
         await self.ready(*NAMES[:count])
         for name in NAMES[:count]:
             await self.run(name, self._open_port(name))
         await until(lambda: all(map(self.leads, NAMES[:count])), 300)
+
+    async def restart(self, name: str) -> None:
+        """Start a killed node of the cluster again."""
+        self.start(name, **self._options)
+        await self.ready(name)
+        await self.run(name, self._open_port(name))
 
     def kill(self, name: str) -> None:
         del self.ports[name]
@@ -92,7 +103,7 @@ class WorkerWorld(NodeWorld):
         settle_s: float = 0.5,
         **offer: Any,
     ) -> WorkerProcess:
-        """Start a process. Raises EmbeddingError."""
+        """Start a process, as `ClientConfig.opened` does. Raises EmbeddingError."""
         self._process_count += 1
         life = self.loop.boot(f"worker-{self._process_count}")
         life.keeps_order = True
@@ -110,6 +121,11 @@ class WorkerWorld(NodeWorld):
             ingress = IngressClient(link, self.loop.streams.stream(life.host).randbytes)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, app))
             await link.open()
+            try:
+                await set_up_services(app, node)
+            except BaseException:
+                await link.close()
+                raise
             return WorkerProcess(self.loop, life, link, node)
 
         process = await self.loop.spawn(life, start())

@@ -79,6 +79,13 @@ class Attempt:
     def is_process_ending(self) -> bool:
         return self._owner.is_ending
 
+    def is_excused(self, error: BaseException) -> bool:
+        """Whether the stop of the process may have caused a step's error, so that the step runs
+        again. An error that says what must follow is the step's own.
+        """
+        is_meant = python_sdk.is_terminal(error) or python_sdk.names_retry_time(error)
+        return not is_meant and self._owner.may_have_failed(self.execution)
+
     def run_in_thread(
         self, executor: Executor | None, work: Callable[[], Any]
     ) -> asyncio.Future[Any]:
@@ -147,7 +154,7 @@ class Attempt:
             if step.is_unwanted:
                 raise python_sdk.terminal_error("cancelled", 409)
             if step.error is not None:
-                if not self._owner.may_have_failed(execution) or python_sdk.is_terminal(step.error):
+                if not self.is_excused(step.error):
                     raise step.error
                 execution.forget(step)  # The stop may have caused it, so it uses up no attempt.
                 while not stream.is_over:

@@ -190,9 +190,11 @@ class AttemptRunner:
     def may_have_failed(self, execution: Execution) -> bool:
         """See `AttemptOwner`. A stop can signal a step's subprocess, or end its call. After the
         timeout, the program may also close what the step uses. Any other error is the step's own.
+        A job's subprocess may take long to end, and a stop may repeat a job in any case.
         """
         return self.is_ending and (
             self._now_s() < self._began_s + SIGNAL_S
+            or execution.handler in self._task_paths
             or execution in self._without_callee
             or (self._is_past_timeout and not self._tasks.is_block_waiting)
         )

@@ -6,9 +6,11 @@ from functools import partial
 from typing import Final
 
 from restate_node.access.auth_middleware import AccessDenied, Authenticator
+from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
 from restate_node.node.serving.http_ports import ADMIN_MODULE
 from restate_node.node.serving.ingress_api import ingress_api
+from restate_node.node.worker_gateway.declarations import answer_declarations
 from restate_node.runtime.asgi import TICKET, WHOLE_BODY, AsgiApplication, Scope
 from restate_node.runtime.link.requests import answer_with, respond
 from restate_node.runtime.link.stream import LinkStream
@@ -27,6 +29,7 @@ class LinkApis:
         self.authenticator = authenticator
         self._ingress = ingress_api(node, authenticator)
         self._admin: AsgiApplication | None = None
+        self._rules = RuleStore(node.client)
         self.request_count = 0
 
     @property
@@ -58,6 +61,11 @@ class LinkApis:
         assert self.node.metrics_page is not None, "a process sets it before it opens a port"
         page = await self.node.metrics_page()
         respond(stream, page.status, page.body)
+
+    async def declarations(self, scope: Scope, stream: LinkStream) -> None:
+        """See `answer_declarations`."""
+        if not self.refuses(scope, stream, AccessRole.READ):
+            await answer_declarations(stream, self.node.cache.schema.value, self._rules)
 
     def refuses(self, scope: Scope, stream: LinkStream, role: AccessRole) -> bool:
         """Answer with a refusal unless the caller has the role."""

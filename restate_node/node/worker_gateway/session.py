@@ -181,6 +181,8 @@ class LinkSession:
                 await self._registrar.until_idle(self._scope(stream, path), stream)
             elif path == paths.METRICS:
                 await self._apis.metrics(self._scope(stream, path), stream)
+            elif path == paths.DECLARATIONS:
+                await self._apis.declarations(self._scope(stream, path), stream)
             elif path.startswith(f"{paths.ADMIN}/"):
                 await self._apis.admin(self._scope(stream, path.removeprefix(paths.ADMIN)), stream)
             else:

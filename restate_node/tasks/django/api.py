@@ -2,6 +2,7 @@
 
 # pyright: reportMissingTypeStubs=false
 
+import sys
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
@@ -10,7 +11,15 @@ from typing import TYPE_CHECKING
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
-__all__ = ["BaseTaskBackend", "base", "exceptions", "normalize_json", "signals", "task_backends"]
+__all__ = [
+    "BaseTaskBackend",
+    "base",
+    "exceptions",
+    "normalize_json",
+    "send_signal",
+    "signals",
+    "task_backends",
+]
 
 if TYPE_CHECKING:
     from django_tasks import base, exceptions, signals, task_backends
@@ -28,3 +37,10 @@ else:
     BaseTaskBackend = import_module(f"{_name}.backends.base").BaseTaskBackend
     _utilities = import_module("django_tasks.utils" if _uses_package else "django.utils.json")
     normalize_json = _utilities.normalize_json
+
+
+def send_signal(name: str, sender: type, task_result: object) -> None:
+    """Send a signal of both APIs. Beside the package, a site may listen to those of Django 6."""
+    for module in ("django_tasks.signals", "django.tasks.signals"):
+        if (signal := getattr(sys.modules.get(module), name, None)) is not None:
+            signal.send(sender, task_result=task_result)

@@ -15,14 +15,17 @@ import re
 import socket
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache, cached_property, partial
+from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from uuid import uuid4
 
 import restate
+from asgiref.sync import SyncToAsync
 from django.conf import settings
 from django.db import transaction
 from django.utils import timezone
@@ -41,7 +44,7 @@ from restate_node.tasks.django.api import (
     base,
     exceptions,
     normalize_json,
-    signals,
+    send_signal,
     task_backends,
 )
 from restate_node.tasks.django.options import BackendOptions
@@ -51,6 +54,7 @@ from restate_node.tasks.execution import TaskFunction, child_key
 from restate_node.tasks.node_access import ask
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import JobRequest, TaskName
+from restate_node.tasks.shared_loop import shared_loop
 
 if TYPE_CHECKING:
     from restate_node.tasks.django.records import DjangoTask, TaskResult
@@ -93,7 +97,7 @@ class Backend(BaseTaskBackend):
         def send() -> TaskResult:
             job_id = ask(partial(node_calls.send, request))
             sent = task_result(task, job_id, call, "READY", TaskRun())
-            signals.task_enqueued.send(type(self), task_result=sent)
+            send_signal("task_enqueued", type(self), sent)
             return sent
 
         if not transaction.get_connection().in_atomic_block:
@@ -136,22 +140,23 @@ class Backend(BaseTaskBackend):
         worker = f"{socket.gethostname()[:HOST_CHARACTERS_MAX]}:{os.getpid()}"
         run = TaskRun(started_at=_now(), worker=worker, attempt=job.attempt)
         running = result("RUNNING", run)
-        signals.task_started.send(type(self), task_result=running)
+        send_signal("task_started", type(self), running)
         context = [base.TaskContext(task_result=running)] if task.takes_context else []
         try:
-            value = _stored(task.call(*context, *call.args, **call.kwargs))
+            with _on_shared_loop(task):
+                value = _stored(task.call(*context, *call.args, **call.kwargs))
         except BaseException as error:
             kind = f"{type(error).__module__}.{type(error).__qualname__}"
             text = traceback.format_exc()[-TRACEBACK_CHARACTERS_MAX:]
             run = replace(run, finished_at=_now(), error=kind, traceback=text)
-            signals.task_finished.send(type(self), task_result=result("FAILED", run))
+            send_signal("task_finished", type(self), result("FAILED", run))
             # Django has logged the traceback. From release 3 on, Sentry ignores the log by default.
             if (sentry := sys.modules.get("sentry_sdk")) and not restate_node.should_stop():
                 sentry.capture_exception(error)
             headline = f"{call.task}: {repr(error)[:ERROR_CHARACTERS_MAX]}"
             raise restate.TerminalError(run.as_failure(headline)) from error
         run = replace(run, finished_at=_now(), value=value)
-        signals.task_finished.send(type(self), task_result=result("SUCCESSFUL", run))
+        send_signal("task_finished", type(self), result("SUCCESSFUL", run))
         return run
 
     def _request(self, task: DjangoTask, call: TaskCall) -> JobRequest:
@@ -204,6 +209,20 @@ def _serve(service: str, handlers: frozenset[str], retention_s: float | None) ->
         queue = QueueFunction(TaskName(service, name), run)
         served.queues[name] = queue, served.jobs.service.add_task(queue, TaskOptions())
     return served
+
+
+@contextmanager
+def _on_shared_loop(task: DjangoTask) -> Generator[None]:
+    """Within the block, `Task.call` gives an async task no new loop. It looks for one where
+    `sync_to_async` notes its own. The task's queries still run in this thread.
+    """
+    noted = SyncToAsync.threadlocal
+    noted.main_event_loop = shared_loop() if iscoroutinefunction(task.func) else None
+    noted.main_event_loop_pid = os.getpid()
+    try:
+        yield
+    finally:
+        noted.main_event_loop = None
 
 
 def _stored(value: object) -> Any:

@@ -11,9 +11,11 @@ import pytest
 from django.conf import settings
 from django.db import connection
 from django.db.backends.signals import connection_created
+from django.dispatch import Signal
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 import restate_node
+from restate_node.application.steps import threads
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks import JobFailedError
 from tests.waiting import until
@@ -39,6 +41,10 @@ with connection.schema_editor() as editor:
 opened, reported = [], []
 connection_created.connect(lambda connection, **_: opened.append(connection), weak=False)
 sys.modules["sentry_sdk"] = SimpleNamespace(capture_exception=reported.append)
+heard = []
+of_django = sys.modules.get("django.tasks.signals") or SimpleNamespace(task_finished=Signal())
+sys.modules["django.tasks.signals"] = of_django  # Django 6 has it beside that of the package.
+of_django.task_finished.connect(lambda task_result, **_: heard.append(task_result.id), weak=False)
 
 setup_test_environment()
 with pytest.raises(ConfigurationError, match="has not opened a node"):
@@ -62,6 +68,10 @@ tasks.count, tasks.scan = later_release, later_scan
 assert ended(scanned).return_value == 6
 assert (ended(early).return_value, early.attempts) == (0, 1)
 assert [one.connection for one in opened] == [None, None]
+assert heard.count(failing.id) == heard.count(scanned.id) == 1
+for _ in range(2):
+    loops, thread = ended(tasks.count_loops.enqueue()).return_value
+    assert loops == 1 and thread.startswith(threads.NAME), thread
 assert tasks.break_connection.delay().result() == tasks.break_connection.delay().result()
 
 query = f"select job_name, journal_retention as kept from sys_invocation where id = '{failing.id}'"

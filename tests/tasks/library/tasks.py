@@ -1,8 +1,11 @@
 """Django's tasks, and one of ours."""
 
+import asyncio
 import os
+import threading
 from functools import wraps
 
+from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.db import connection
 
@@ -50,6 +53,16 @@ def by_length(names: dict[str, str]) -> dict[int, str]:
 @task(takes_context=True)
 async def describe(context, prefix, *, suffix):
     return prefix, context.task_result.id, context.attempt, await Group.objects.acount(), suffix
+
+
+loops = set()
+
+
+@task
+async def count_loops() -> list:
+    """The loops of all its runs, and the thread of its queries."""
+    loops.add(asyncio.get_running_loop())
+    return [len(loops), await sync_to_async(lambda: threading.current_thread().name)()]
 
 
 @task(queue_name="slow-mail")

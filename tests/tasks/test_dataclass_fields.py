@@ -1,0 +1,123 @@
+"""No field of a record changes on its way: it arrives, or `delay` refuses it."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import InitVar, dataclass, field, fields
+from typing import NamedTuple
+from uuid import UUID, uuid4
+
+import pydantic
+import pytest
+from pydantic.alias_generators import to_camel
+
+from restate_node.tasks.unset_fields import HEADER_BYTES_MAX
+from restate_node.tasks.values import Signature
+from tests.tasks.test_task_values import echo_of
+
+CAMEL = pydantic.ConfigDict(alias_generator=to_camel)
+
+
+@pydantic.dataclasses.dataclass(config=CAMEL)
+class Purge:
+    account_id: int
+    dry_run: bool = False
+    note: str = None
+
+
+@pydantic.dataclasses.dataclass
+class Aliased:
+    by_name: int = pydantic.Field(0, validation_alias="a")
+    by_choice: int = pydantic.Field(0, validation_alias=pydantic.AliasChoices("b", "c"))
+    by_path: int = pydantic.Field(0, validation_alias=pydantic.AliasPath("d", 0))
+
+
+@dataclass(frozen=True)
+class Price:
+    cents: int
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "cents", self.cents * 100)
+
+
+@dataclass
+class Basket:
+    prices: dict[str, list[Price]]
+    name: str = None
+    id: UUID = field(init=False, default_factory=uuid4)
+
+
+@dataclass
+class Guarded:
+    lock: object = field(init=False, default_factory=threading.Lock)
+
+
+@dataclass
+class Salted:
+    salt: InitVar[str]
+
+
+class Person(pydantic.BaseModel):
+    name: str = None
+    nickname: str | None
+    id: UUID = pydantic.Field(default_factory=uuid4)
+
+
+class Family(pydantic.BaseModel):
+    members: list[Person | int]
+
+
+class Pair(NamedTuple):
+    name: str = None
+
+
+def arrived(hint: object, value: object) -> object:
+    signature = Signature(echo_of(hint).__wrapped__, "echo")
+    (argument,), _ = signature.decode(signature.encode([value], {}))
+    return argument
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Purge, Purge(accountId=7, dryRun=True)),
+        (Aliased, Aliased(a=1, c=2, d=[3])),
+        (Price, Price(3)),
+        (list[Basket | None], [None, Basket({"a": [Price(1), Price(2)]})]),
+        (Person, Person(nickname=None)),
+        (Family, Family(members=[1, Person(nickname=None)])),
+        (Pair, Pair()),
+        (pydantic.JsonValue, {"a": [1, 2.5, True, None, {"b": "c"}]}),
+    ],
+    ids=lambda one: type(one).__name__,
+)
+def test_each_field_arrives(hint: object, value: object) -> None:
+    """Goal: whatever the class does when it is built. How: aliases, hooks, defaults of None."""
+    assert repr(arrived(hint, value)) == repr(value)
+
+
+def test_a_result_keeps_its_aliased_fields() -> None:
+    """Goal: a caller gets them, too. How: return the argument."""
+    assert echo_of(Purge).delay(Purge(accountId=7, dryRun=True)).result().dry_run
+
+
+def test_a_field_that_json_lacks_is_built_anew() -> None:
+    """Goal: such a dataclass still travels. How: it has a lock."""
+    assert [one.name for one in fields(arrived(Guarded, Guarded()))] == ["lock"]
+
+
+def test_the_key_of_a_child_ignores_a_random_field() -> None:
+    """Goal: a parent that runs again sends no child twice. How: compare the JSON of two calls."""
+    encode = Signature(echo_of(Basket).__wrapped__, "echo").encode
+    assert encode([Basket({})], {}).text == encode([Basket({})], {}).text
+
+
+def test_what_cannot_arrive_is_refused(monkeypatch) -> None:
+    """Goal: `delay` raises. How: a set, a class that needs more than its fields, a full header."""
+    with pytest.raises(TypeError, match="would change a field"):
+        echo_of(set[Price]).delay({Price(1)})
+    with pytest.raises(TypeError, match="is no Salted"):
+        echo_of(Salted).delay(Salted("x"))
+    monkeypatch.setattr("restate_node.tasks.values.HEADER_BYTES_MAX", HEADER_BYTES_MAX // 1000)
+    with pytest.raises(ValueError, match="too many dataclasses"):
+        echo_of(list[Basket]).delay([Basket({}) for _ in range(20)])

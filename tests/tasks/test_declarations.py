@@ -1,0 +1,190 @@
+"""Limits and schedules are those of the current version. Whole nodes, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from restate_node.application.api import declarations
+from restate_node.cluster.rule_store import RuleStore
+from restate_node.embedding import ConfigurationError
+from restate_node.node.worker_gateway import session
+from restate_node.tasks import node_calls
+from restate_node.types.execution.jobs import DECLARATION_KEY
+from restate_node.types.execution.rules import Limits, Rate
+from tests.tasks.test_deploys import both_forms as both_forms
+from tests.tasks.test_deploys import deploy, invoice, mail, release, with_caller
+from tests.waiting import until
+
+pytestmark = pytest.mark.medium
+NIGHTLY = {"cron": "0 3 * * *"}
+SLOW = {"rate": "1/minute"}
+
+
+async def schedules(node) -> dict[str, str]:
+    listed = (await node.admin("GET", "/schedules"))["schedules"]
+    return {one["target"]: one["status"] for one in listed}
+
+
+async def rules(world) -> dict[str, Limits]:
+    book = await world.run("node-1", RuleStore(world.nodes["node-1"].client).read())
+    return {rule.pattern: rule.limits for rule in book.rules if not rule.disabled}
+
+
+async def succeeded(jobs) -> int:
+    return [await job.astatus() for job in jobs].count("succeeded")
+
+
+@pytest.mark.usefixtures("both_forms")
+@with_caller
+async def test_an_old_worker_restarts(world, node):
+    """Goal: the new version keeps its limit and its schedule. How: v1 starts beside v2."""
+    await (await world.connect(old := release(mail)[0])).stop()
+    await world.connect(release(mail, limits=NIGHTLY | SLOW)[0], version="v2")
+    await world.connect(old, settle_s=5)
+    assert await schedules(node) == {"Jobs/mail": "active"}
+    assert await rules(world) == {"Jobs.mail": Limits(rate=Rate(1, "minute"))}
+
+
+@with_caller
+async def test_a_rollback_of_a_renamed_cron_task(world, node):
+    """Goal: v1's worker starts, and `workers use` brings its schedule back. How: v2 still runs."""
+    (old, _), (new, _) = release(mail, limits=NIGHTLY), release(invoice, limits=NIGHTLY)
+    await deploy(world, await world.connect(old), new, "v2")
+    await world.connect(old)
+    assert list(await schedules(node)) == ["Jobs/invoice"]
+    await node.admin("POST", "/workers/use", {"application": "shop", "version": "v1"})
+    await asyncio.sleep(3)
+    assert list(await schedules(node)) == ["Jobs/mail"]
+
+
+@pytest.mark.parametrize("former", [{}, {"rate": "100/second"}], ids=["no limit", "higher"])
+@with_caller
+async def test_a_restart_releases_nothing(world, node, former, monkeypatch):
+    """Goal: backlog and pause outlast a fallback, until it settles. How: v1 is kept, and restarts
+    while v2 does. Then v2 stays away.
+    """
+    monkeypatch.setattr(declarations, "SETTLE_S", 20)
+    (old, _), (new, task) = release(mail, limits=former), release(mail, limits=NIGHTLY | SLOW)
+    kept, worker = await world.connect(old), await world.connect(new, version="v2")
+    await node.admin("POST", "/schedules/tasks.Jobs.mail/pause")
+    backlog = [await task.adelay() for _ in range(5)]
+    await worker.stop()
+    await deploy(world, kept, old, "v1")
+    await asyncio.sleep(12)
+    worker = await world.connect(new, version="v2", settle_s=20)
+    assert (await succeeded(backlog), await schedules(node)) == (1, {"Jobs/mail": "paused"})
+    await worker.stop()
+    await asyncio.sleep(26)
+    assert (await succeeded(backlog), await schedules(node)) == (5, {})
+
+
+@pytest.mark.usefixtures("both_forms")
+@with_caller
+async def test_a_removed_rate_frees_the_backlog(world, node):
+    """Goal: for good. How: a caller with the former code starts after the deploy."""
+    old, task = release(mail, limits=SLOW)
+    worker = await world.connect(old)
+    backlog = [await task.adelay() for _ in range(5)]
+    await deploy(world, worker, release(mail)[0], "v2")
+    node_calls._checked_scopes.clear()
+    backlog += [await task.adelay() for _ in range(2)]
+    await asyncio.gather(*(job.aresult(1) for job in backlog))
+
+
+@pytest.mark.usefixtures("both_forms")
+@pytest.mark.parametrize("former", [invoice, mail], ids=["new task", "first limit"])
+@with_caller
+async def test_a_lock_holds_if_the_site_comes_first(world, node, former):
+    """Goal: one job runs at a time. How: the site may not create the rule."""
+    numbers = {}
+
+    async def mail_numbered(job: int) -> None:
+        number = len(numbers)
+        await asyncio.sleep(1)
+        numbers[job] = number
+
+    new, task = release(mail_numbered, limits={"concurrency": 1})
+    await (await world.connect(release(former)[0])).stop()
+    node_calls._checked_scopes.add("Jobs.mail")
+    jobs = [await task.adelay(job) for job in range(6)]
+    await world.connect(new, version="v2")
+    await asyncio.gather(*(job.aresult(7) for job in jobs))
+    assert sorted(numbers.values()) == list(range(6))
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "change"),
+    [
+        ("PUT", "", {"limits": {"concurrency": 4}}),
+        ("PUT", "", {"limits": {"concurrency": 1}, "disabled": True}),
+        ("POST", "/bulk-delete", {}),
+    ],
+    ids=["raise", "disable", "delete"],
+)
+@with_caller
+async def test_an_operator_lifts_a_limit(world, node, method, path, change):
+    """Goal: at once, and until a worker starts. How: four jobs run side by side."""
+    jobs, task = release(mail, limits={"concurrency": 1})
+    worker = await world.connect(jobs, settle_s=0)
+    await (await task.adelay()).aresult(1)
+    await node.admin(method, f"/limits/rules{path}", [{"pattern": "Jobs.mail", **change}])
+    for _ in range(2):
+        sent = [await task.adelay(2) for _ in range(4)]
+        await asyncio.gather(*(job.aresult(3) for job in sent))
+    await deploy(world, worker, jobs, "v1")
+    assert await rules(world) == {"Jobs.mail": Limits(1)}
+
+
+@with_caller
+async def test_the_rule_of_an_operator_stays(world, node):
+    """Goal: workers disable only their own rules. How: it is for a task without limits."""
+    limit = {"pattern": "Jobs.mail", "limits": {"concurrency": 2}}
+    await node.admin("PUT", "/limits/rules", [limit])
+    await world.connect(release(mail)[0])
+    assert await rules(world) == {"Jobs.mail": Limits(2)}
+
+
+@with_caller
+async def test_a_wrong_cron_stops_only_its_own_worker(world, node):
+    """Goal: the former version can start again. How: the wrong one is current at that time."""
+    await (await world.connect(old := release(mail, limits=NIGHTLY)[0])).stop()
+    with pytest.raises(ConfigurationError, match="schedules of Jobs cannot be stored"):
+        await world.connect(release(mail, limits={"cron": "61 3 * * *"})[0], version="v2")
+    await world.connect(old, settle_s=5)
+    assert await schedules(node) == {"Jobs/mail": "active"}
+
+
+@with_caller
+async def test_a_version_that_declares_nothing(world, node):
+    """Goal: what its workers have stored stays, as with those of 0.9.0. How: v2 lacks the metadata,
+    and a worker of v1 starts beside it.
+    """
+    await world.connect(old := release(mail)[0])
+    undeclared, _ = release(mail)
+    del undeclared.service.handlers["mail"].metadata[DECLARATION_KEY]
+    await world.connect(undeclared, version="v2")
+    await node.schedule("tasks.Jobs.mail", "Jobs/mail", **NIGHTLY)
+    await world.connect(old, settle_s=5)
+    assert await schedules(node) == {"Jobs/mail": "active"}
+
+
+@with_caller
+async def test_on_a_node_without_declarations(world, node, monkeypatch):
+    """Goal: a worker stores its own, and follows once the node is upgraded. How: the node answers
+    404 at first, as that of 0.9.0 does.
+    """
+    with monkeypatch.context() as older:
+        older.setattr(session.paths, "DECLARATIONS", "link:unknown")
+        await world.connect(release(mail, limits=NIGHTLY | SLOW)[0])
+        assert (list(await schedules(node)), list(await rules(world))) == (
+            ["Jobs/mail"],
+            ["Jobs.mail"],
+        )
+    await (await world.connect(release(mail)[0], version="v2")).stop()
+
+    async def is_back() -> bool:
+        return bool(await schedules(node) and await rules(world))
+
+    await until(is_back, 10)
