@@ -1,0 +1,47 @@
+"""Seeds of the model of jobs (`tests.tasks.model`)."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.application.api.declarations import DeclarationSync
+from restate_node.node.worker_gateway import declarations
+from restate_node.roles.worker.invoker import job_pacer
+from restate_node.roles.worker.invoker.back_off import BackOff
+from restate_node.roles.worker.invoker.invoker import Invoker
+from tests.tasks.model import lived
+
+SEEDS = [*range(1, 9), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(9, 101))]
+"""The first eight have each form."""
+
+
+async def never_answered(*_: object) -> None:
+    """As on a node of 0.9.0, where each worker stores its own declarations."""
+
+
+UNDONE = {
+    "due time": ("early retry", BackOff, "is_stored", False),
+    "waking": ("slow cancel", Invoker, "_cancels", lambda *_: False),
+    "end without a slot": ("slow cancel", Invoker, "_end_if_job", lambda *_: None),
+    "current version": ("schedules", DeclarationSync, "_ask", never_answered),
+    "fallback": ("pause undone", declarations, "is_fallback", lambda *_, **__: False),
+    "declared limits": ("concurrency", job_pacer, "declared_limits", lambda _: {}),
+    "new turns": ("rate", Invoker, "follow_limits", lambda _: None),
+}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_random_week(seed: int) -> None:
+    """Goal: retries, limits, schedules and cancellations hold. How: a team's random events."""
+    rules = lived(seed)
+    assert not rules.broken, "\n".join(rules.story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("remedy", UNDONE)
+def test_the_model_misses_no_remedy(remedy: str, monkeypatch) -> None:
+    """Goal: the rules can fail. How: undo a remedy, and run seeds until its rule is broken."""
+    rule, *undone = UNDONE[remedy]
+    monkeypatch.setattr(*undone)
+    assert any(rule in lived(seed).broken for seed in range(1, 300) if seed % 8)
