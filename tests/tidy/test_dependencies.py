@@ -21,8 +21,8 @@ NEEDED = [
 ]
 LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
 INTEL_MAC = {"sys_platform": "darwin", "platform_machine": "x86_64"}
-OF_THE_USER = {"pytest", "django", "django_tasks"}
-"""Only pytest and Django load their plugins."""
+OF_THE_USER = {"pytest", "django", "django_tasks", "asgiref"}
+"""Only pytest and Django load their plugins. Django depends on asgiref."""
 
 
 def test_each_import_is_declared() -> None:
