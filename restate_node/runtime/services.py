@@ -203,8 +203,8 @@ class Exchange(Protocol):
         ...
 
     async def drained(self) -> None:
-        """Wait until the backlog is below its low-water mark or the exchange is over.
-        Cancellation-safe; never raises an error of the exchange.
+        """Wait until the backlog is below its low-water mark or the exchange is over. Over HTTP,
+        a refusal also ends the wait. Cancellation-safe; never raises an error of the exchange.
         """
         ...
 

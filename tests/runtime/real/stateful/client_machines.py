@@ -120,6 +120,7 @@ class Http1Client(Machine):
         """
         await call.until_let_go("opener")
         exchange.send(call.request)
+        call.sent_bytes = len(call.request)
         ending = self.loop.create_task(self._end_request(call, exchange))
         try:
             if call.timing is not Timing.EARLY:

@@ -15,6 +15,8 @@ from tests.runtime.real.stateful.wire import Peer
 
 FRAME_BYTES_MAX = 16_384
 WINDOW_BYTES = 1 << 20
+LARGE_BYTES = 100_000
+"""More than the kernel holds. Otherwise, no client could tell that a service does not read."""
 
 
 class Timing(Enum):
@@ -40,6 +42,7 @@ class Call:
     """HTTP/1.1: chunks, a length, or the end of the connection. HTTP/2: plain, with padding, or
     without the reset that may follow an early answer."""
     held: dict[str, asyncio.Event]
+    sent_bytes: int = 0
     starts: int = 0
     heard: bytes = b""
     got: bytes = b""
@@ -83,8 +86,8 @@ class Http1Service(Peer):
         head = h11.Response(status_code=call.timing.status, headers=framings[call.style])
         for event in head, h11.Data(call.answer), h11.EndOfMessage():
             self.out += self._h11.send(event)
-        unread_bytes = len(call.request) - len(call.heard)
-        self.is_reading = call.timing is not Timing.REFUSES or unread_bytes < 100_000
+        unread_bytes = call.sent_bytes - len(call.heard)
+        self.is_reading = call.timing is not Timing.REFUSES or unread_bytes < LARGE_BYTES
 
 
 @dataclass

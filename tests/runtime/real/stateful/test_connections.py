@@ -60,7 +60,7 @@ def test_no_call_harms_another(machine) -> None:
 @pytest.mark.parametrize("seed", range(2, 6))
 def test_further_seeds(machine, seed: int) -> None:
     """Goal and method are the same."""
-    explore(machine, seed, 1000)
+    explore(machine, seed, 2 * SEQUENCES[machine])
 
 
 @pytest.mark.slow
