@@ -279,39 +279,27 @@ async def test_a_failed_job_frees_its_data(world, node, kind, retries, caplog, m
 
 
 @pytest.mark.parametrize("both_forms", ["directory"], indirect=True)
+@pytest.mark.parametrize("absent", ["task", "service"])
 @with_caller
-async def test_a_retry_outlasts_the_absence_of_its_task(world, node, both_forms):
-    """Goal: the pause by one release and the resumption by the next keep its time. How: v2 lacks
-    the task.
+async def test_jobs_outlast_the_absence_of_their_task(world, node, both_forms, absent):
+    """Goal: a retry keeps its time, and a job that ends meanwhile does not stay paused. How: v2
+    lacks their task, or their whole service, which pauses them.
     """
     runs = []
 
-    async def export_counted() -> None:
-        runs.append(await asyncio.sleep(0))
-        await export()
+    async def export_counted(seconds: float) -> None:
+        runs.append(seconds)
+        await export(seconds)
 
-    (jobs, _, task), (without, _) = (
-        release(mail, export_counted, limits={"retries": 1}),
-        release(mail),
-    )
-    worker = await world.connect(jobs)
-    await task.adelay()
-    await asyncio.sleep(1)
-    worker = await deploy(world, worker, without, "v2")
-    assert await node.invocations(status="paused")
-    await deploy(world, worker, jobs, "v3")
-    assert (len(runs), await node.invocations(status="paused")) == (1, [])
-
-
-@pytest.mark.parametrize("both_forms", ["directory"], indirect=True)
-@with_caller
-async def test_a_job_that_ends_while_its_task_is_absent(world, node, both_forms):
-    """Goal: it does not stay paused. How: v2 lacks the task, and starts during the job."""
-    (jobs, _, task), (without, _) = release(mail, export), release(mail)
-    await world.connect(jobs)
-    job = await task.adelay(4)
+    jobs, _, task = release(mail, export_counted, limits={"retries": 1})
+    other = release(mail, service="Other")[0].service
+    app = restate.app([jobs.service, other])
+    without = restate.app([other, *[release(mail)[0].service] * (absent == "task")])
+    await world.connect(app)
+    _, running = await task.adelay(0), await task.adelay(4)
     await asyncio.sleep(2)
     await world.connect(without, version="v2", settle_s=4)
-    assert await node.invocations(status="paused")
-    await world.connect(jobs, version="v3")
-    await job.aresult(1)
+    assert len(await node.invocations(status="paused")) == 2 * (absent == "service")
+    await world.connect(app, version="v3")
+    await running.aresult(1)
+    assert (sorted(runs), await node.invocations(status="paused")) == ([0, 4], [])

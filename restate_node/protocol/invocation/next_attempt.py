@@ -95,7 +95,8 @@ def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
     failure, job, scope = failed.failure, failed.job, failed.target.scope
     if job is not None and job.is_cancelled:
         return EndCancelled()
-    if job is not None and (job.lacks_task or jobs.is_declined(failure)):
+    has_run = failure.related_command_type == MessageType.RUN_COMMAND
+    if job is not None and (jobs.is_declined(failure) or (job.lacks_task and not has_run)):
         return _await_code(failed, job.code_waits, jitter)
     step = next_step(failed.policy, failed.attempts, failure, jitter, limited=failed.limited)
     if not isinstance(step, RetryAfter):
@@ -104,8 +105,7 @@ def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
     if job is not None and not job.has_own_policy and crashes >= JOB_CRASHES_MAX - 1:
         is_last = crashes >= JOB_CRASHES_MAX
         return PauseInvocation() if is_last else stored_retry(scope, LAST_CHANCE_AFTER_MS)
-    is_of_step = failure.related_command_type == MessageType.RUN_COMMAND and not failed.limited
-    if is_of_step and step.delay_ms > SLOT_KEPT_MS_MAX:
+    if has_run and not failed.limited and step.delay_ms > SLOT_KEPT_MS_MAX:
         return stored_retry(scope, step.delay_ms)
     return Retry(step.delay_ms, frees_slots(scope, step.delay_ms))
 

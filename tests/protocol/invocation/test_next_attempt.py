@@ -61,6 +61,7 @@ TABLE: list[tuple[FailedAttempt, NextAttempt]] = [
         failed(BUG, JobFacts(lacks_task=True), target=SCOPED),
         AwaitCode(jobs.unregistered(MAIL), 700),
     ),
+    (failed(step(1000), JobFacts(lacks_task=True), 0, limited=False), Retry(1000)),
     (failed(DECLINED), Retry(2000)),
     (failed(BUG, JOB, 70), PauseInvocation()),
     (failed(crash(0), JOB, policy=ONCE), Kill()),

@@ -21,7 +21,6 @@ from restate_node.runtime.terminal import visible
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT
 from restate_node.types.execution.invocations import id_text, parse_id_text
-from restate_node.types.execution.jobs import TASK_KEY
 from restate_node.types.execution.replay_models import CheckDeployment, CheckReport, MismatchGroup
 from restate_node.types.execution.replays import (
     InconclusiveReason,
@@ -52,18 +51,17 @@ async def pause_misfits(
     report, wanted = CheckReport(), CheckDeployment(source=deployment, skip=tuple(skip))
     resumed, held = 0, list[str]()
 
-    def is_job(journal: Journal) -> bool:
-        """A job ends after its only step, in any code."""
-        service = checks.deployment(deployment).services.get(journal.target.service)
-        handler = service and service.handlers.get(journal.target.handler)
-        return handler is not None and TASK_KEY in handler.metadata
+    def has_jobs(service: str) -> bool:
+        found = checks.deployment(deployment).services.get(service)
+        return found is not None and found.has_only_tasks
 
     async def resume(journal: Journal, verdict: Verdict) -> Verdict:
         nonlocal resumed
         doubt = verdict.doubt if isinstance(verdict, Mismatch) and not verdict.needs_pause else None
         if journal.paused_by not in (CHECK, CHECK_OF_WAIT) or not (verdict is None or doubt):
             return verdict
-        may_skip_work = doubt == InconclusiveReason.END and not is_job(journal)
+        # A job ends after its only step, in any code.
+        may_skip_work = doubt == InconclusiveReason.END and not has_jobs(journal.target.service)
         if may_skip_work or journal.paused_by == CHECK_OF_WAIT:
             held.append(id_text(journal.invocation))
         else:
@@ -74,6 +72,9 @@ async def pause_misfits(
     while True:
         page = await checks.check(address, wanted, resume, is_deploy=True)
         for group in page.misfits:
+            is_gone = group.subject == "open" and group.misfit.cause is MismatchCause.GONE
+            if is_gone and has_jobs(group.handler.partition("/")[0]):
+                continue  # They wait for their task. A pause would lose the end of a running one.
             if group.subject == "open" and group.misfit.needs_pause:
                 await _pause(checks, controls, checks.deployment(deployment).id, group)
             report.add_mismatches(replace(group, ids=group.ids[:IDS_MAX]))

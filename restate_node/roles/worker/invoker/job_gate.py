@@ -90,12 +90,16 @@ def headers_of(store: TableReader, invocation: RawInvocationId) -> dict[str, str
 
 
 def _lacks_task(invocation: RawInvocationId, record: InvocationRecord, context: RunContext) -> bool:
-    """Whether the invocation is a job that has not begun, and whose task is not registered. After a
-    rollback has removed the whole service, only the headers show that it is a job.
+    """Whether the invocation is a job whose task is not registered. After a rollback has removed
+    the whole service, only the headers show that it is a job.
     """
     schema, target = context.services.schema.value, record.target
     defaults = context.services.defaults.value
-    if record.pinned or schema.accepted_handler(target.service, target.handler, defaults):
+    if record.pinned is not None:  # Other code may have replaced that of its deployment.
+        pinned = schema.deployment(record.pinned.deployment)
+        service = pinned and pinned.services.get(target.service)
+        return bool(service and service.has_only_tasks and target.handler not in service.handlers)
+    if schema.accepted_handler(target.service, target.handler, defaults):
         return False
     if (service := schema.service(target.service)) is not None and service.has_only_tasks:
         return True
