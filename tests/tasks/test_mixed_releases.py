@@ -1,0 +1,87 @@
+"""Workers and nodes of 0.9.0 beside those of this release, as real processes."""
+
+from __future__ import annotations
+
+import os
+import runpy
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+
+import restate_node
+from restate_node.tasks import JobCancelledError
+from tests.embedding.embedded_nodes import ROOT, running
+from tests.ports import HOST, free_ports
+from tests.process.node_processes import NodeProcess, end
+from tests.process.released import unpack_release
+from tests.waiting import until
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+CODE = """
+import datetime, restate, restate_node
+
+jobs = restate_node.Tasks("Jobs")
+
+@jobs.task(retries=1, concurrency=1)
+def export(fails: bool) -> str:
+    if fails:
+        raise restate.exceptions.RetryableError("busy", retry_after=datetime.timedelta(hours=1))
+    return "VERSION"
+
+@jobs.task(cron="0 3 * * *")
+def nightly_VERSION() -> None: ...
+"""
+
+
+def nodes_of(directory: Path, releases: list[Path | None], port: int) -> list[NodeProcess]:
+    keys = ["default-num-partitions = 2", f"workers.bind-port = {port}"]
+    first = NodeProcess(directory, "n1", keys, release=releases[0])
+    joining = ["auto-provision = false", f'metadata-client.addresses = ["{first.address}"]']
+    return [first, *(NodeProcess(directory, "n2", joining, release=one) for one in releases[1:])]
+
+
+@pytest.mark.parametrize("nodes", ["old", "new", "old and new"])
+async def test_a_deploy_and_its_rollback(tmp_path: Path, nodes: str) -> None:
+    """Goal: jobs, retries, cancellations and schedules work in each mix. How: v1 and v3 have
+    workers of 0.9.0, and v2 has one of this release.
+    """
+    old, (port,) = unpack_release(tmp_path / "old", "0.9.0"), free_ports(1)
+    address = f"http://{HOST}:{port}"
+    cluster = nodes_of(
+        tmp_path, [old if one == "old" else None for one in nodes.split()[::2]], port
+    )
+
+    async def deploy(version: str, package: Path) -> None:
+        (home := tmp_path / version).mkdir()
+        (home / "shop.py").write_text(CODE.replace("VERSION", version))
+        flags = "--connect", address, "--version", version
+        environment = os.environ | {"PYTHONPATH": str(package)}
+        command = "-m", "restate_node", "worker", "shop:jobs", *flags
+        worker = await workers.enter_async_context(running(*command, cwd=home, env=environment))
+        await worker.stdout.readuntil(b"serving")
+
+    async def targets() -> list[str]:
+        return [one["target"] for one in (await node.admin("GET", "/schedules"))["schedules"]]
+
+    async def is_waiting() -> bool:
+        return any("busy" in (one.failure or "") for one in await node.invocations())
+
+    try:
+        for one in cluster:
+            one.start().wait_ready()
+        async with AsyncExitStack() as workers, restate_node.connect(None, address) as node:
+            await deploy("v1", old)
+            export = runpy.run_path(str(tmp_path / "v1/shop.py"))["export"]
+            waiting = await export.adelay(True)
+            await until(is_waiting)
+            for version, package in (("v2", ROOT), ("v3", old)):
+                await deploy(version, package)
+                assert await (await export.adelay(False)).aresult(60) == version
+                assert await targets() == [f"Jobs/nightly_{version}"]
+            assert await waiting.acancel()
+            with pytest.raises(JobCancelledError):
+                await waiting.aresult(60)
+    finally:
+        end(cluster)
