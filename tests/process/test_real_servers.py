@@ -206,8 +206,10 @@ def early_refusal(shop: Shop, name: str) -> None:
 
 
 def refusal_of_a_large_request(shop: Shop, name: str) -> None:
-    """On hypercorn, the middleware follows the advice of the manual."""
-    if shop.server is IN_CI["hypercorn"]:
+    """On two servers, the middleware reads the request. Hypercorn would lose its connection. And
+    uvicorn would close while nginx still writes, which may turn the 413 into a 502.
+    """
+    if shop.server in (IN_CI["hypercorn"], OTHERS["nginx-http1"]):
         (shop.home / "reads-on").touch()
     refused(shop, name, "status", 413, LARGE_BYTES)
     (shop.home / "reads-on").unlink(missing_ok=True)
