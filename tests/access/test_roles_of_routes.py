@@ -247,7 +247,7 @@ async def test_a_token_for_one_service(node: NodeProcess, client: Client) -> Non
         (node.ingress, f"POST /restate/awakeables/{awakeable}/resolve", "x"),
         (node.admin, "POST /ui/api/send?service=Other&handler=wait", None),
     ):
-        answer = await client.ask(port, request, "limited", body)
+        answer = await asyncio.wait_for(client.ask(port, request, "limited", body), WITHIN_S)
         assert answer.status == 403 and "invoke for Other" in answer.json["message"], request
     unknown = await client.ask(node.ingress, f"GET /restate/output/{INVOCATION}", "limited")
     assert unknown.status == 404
