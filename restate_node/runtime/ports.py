@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Protocol, TypeAlias, TypeVar
 
 from restate_node.types.log.records import RECORD_BYTES_MAX
-from restate_node.types.messages.fabric import Swimlane
+from restate_node.types.messages.fabric import ConnectCause, Swimlane
 
 
 class Clock(Protocol):
@@ -44,9 +44,23 @@ class Unreachable(Exception):
     the caller may retry.
     """
 
+    cause = ConnectCause.NETWORK
+
 
 class ConnectionRefused(Unreachable):
     """The machine answers, but no process listens at the address."""
+
+
+class NameNotResolved(Unreachable):
+    """DNS gives no address for the host."""
+
+    cause = ConnectCause.DNS
+
+
+class CertificateRefused(Unreachable):
+    """One side of the TLS handshake does not accept the certificate of the other."""
+
+    cause = ConnectCause.CERTIFICATE
 
 
 class FrameReceiver(Protocol):

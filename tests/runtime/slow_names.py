@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import socket
 import threading
+from collections import OrderedDict
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
+
+from restate_node.runtime.real import resolver
 
 
 class SlowNames:
@@ -17,6 +20,7 @@ class SlowNames:
         self.addresses = ["127.0.0.1"]
         self.asked: list[str] = []
         self.answer = threading.Event()
+        self.error: OSError | None = None
 
     def __call__(self, host: Any, *arguments: Any, **named: Any) -> Any:
         if not str(host).endswith(".test"):
@@ -24,6 +28,8 @@ class SlowNames:
         self.asked.append(host)
         if "slow" in host:
             self.answer.wait()
+        if self.error is not None:
+            raise self.error
         return [one for ip in self.addresses for one in self._system(ip, *arguments, **named)]
 
 
@@ -32,6 +38,7 @@ def slow_names() -> Generator[SlowNames]:
     names = SlowNames()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(socket, "getaddrinfo", names)
+        patch.setattr(resolver, "_known", OrderedDict())
         try:
             yield names
         finally:

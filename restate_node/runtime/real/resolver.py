@@ -4,8 +4,9 @@ The system's `getaddrinfo` blocks, and cannot be cancelled. Event loops run it o
 threads, which the retries for one unanswered name soon fill. Here each lookup has its own thread,
 and equal lookups share one. The end of the process waits for no lookup.
 
-Only a slow answer is kept, for as long as it took: its callers may have timed out, and their
-retries would time out again.
+Each connection asks the name servers again. While they fail or are slow, the caller gets the last
+answer for that name, so their outage stops no connection to a known host. An answer that the name
+does not exist deletes the last one.
 
 Nodes, workers and tools call it from any loop, so it MUST need only the standard library.
 """
@@ -18,7 +19,7 @@ import socket
 import ssl
 import threading
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -26,7 +27,9 @@ from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
 
 LOOKUPS_MAX: Final = 1024
+KNOWN_MAX: Final = 4096
 SLOW_S: Final = 1.0
+"""A lookup that has taken this long is not waited for, if the name has an earlier answer."""
 FIRST_TURN_S: Final = 0.5
 """For one of several addresses. It doubles, so that a slow connection succeeds, too."""
 
@@ -34,8 +37,21 @@ AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str
 _Query: TypeAlias = tuple[bytes | str | None, bytes | str | int | None, int, int, int, int]
 Connection = TypeVar("Connection")
 
-_lookups: dict[_Query, Future[list[AddressInfo]]] = {}
-"""Those that have a thread. Each access is one atomic operation."""
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
+
+
+class _Lookup(Future[list[AddressInfo]]):
+    def __init__(self) -> None:
+        super().__init__()
+        self.slow_at_s = time.monotonic() + SLOW_S
+        self.set_running_or_notify_cancel()  # A caller's timeout must not cancel it for the others.
+
+
+# Several threads use these two. Each access is one atomic operation.
+_lookups: dict[_Query, _Lookup] = {}
+"""Those that have a thread."""
+_known: OrderedDict[_Query, list[AddressInfo]] = OrderedDict()
+"""The last answers, the oldest first."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_lookups.clear)  # The child lacks their threads.
 
@@ -53,7 +69,15 @@ async def getaddrinfo(
     query = host, port, family, type, proto, flags
     if isinstance(host, str) and _is_ip_address(host):
         return list(socket.getaddrinfo(*query))
-    return list(await asyncio.wrap_future(_lookup(query)))
+    try:
+        lookup = _lookup(query)
+        wait_s = lookup.slow_at_s - time.monotonic() if query in _known else None
+        async with asyncio.timeout(wait_s):
+            return list(await asyncio.wrap_future(lookup))
+    except OSError as error:
+        if (known := _known.get(query)) is not None:
+            return list(known)
+        raise _unanswered() if isinstance(error, TimeoutError) else error from None
 
 
 def use_resolver(loop: asyncio.AbstractEventLoop) -> None:
@@ -62,7 +86,10 @@ def use_resolver(loop: asyncio.AbstractEventLoop) -> None:
 
 
 async def connect_to_host(
-    host: str, port: int, connect: Callable[[str, int], Awaitable[Connection]]
+    host: str,
+    port: int,
+    connect: Callable[[str, int], Awaitable[Connection]],
+    lookup_timeout_s: float | None = None,
 ) -> Connection:
     """Call `connect` with each IP address of the host, until one accepts. Raises UnicodeError, or
     an OSError with the reasons of all.
@@ -71,7 +98,11 @@ async def connect_to_host(
     caller limits the total time.
     """
     errors: list[OSError] = []
-    untried = deque(await getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    try:
+        async with asyncio.timeout(lookup_timeout_s):
+            untried = deque(await getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    except TimeoutError:
+        raise _unanswered() from None
     turn_s = FIRST_TURN_S
     while untried:
         info = untried.popleft()
@@ -108,11 +139,14 @@ def _is_ip_address(host: str) -> bool:
     return False
 
 
-def _lookup(query: _Query) -> Future[list[AddressInfo]]:
+def _unanswered() -> socket.gaierror:
+    return socket.gaierror(socket.EAI_AGAIN, "the name servers do not answer")
+
+
+def _lookup(query: _Query) -> _Lookup:
     if len(_lookups) >= LOOKUPS_MAX and query not in _lookups:
         raise socket.gaierror(socket.EAI_AGAIN, f"{LOOKUPS_MAX} DNS lookups have no answer yet")
-    new = Future[list[AddressInfo]]()
-    new.set_running_or_notify_cancel()  # A caller's timeout must not cancel it for the others.
+    new = _Lookup()
     lookup = _lookups.setdefault(query, new)
     if lookup is new:
         try:
@@ -123,15 +157,16 @@ def _lookup(query: _Query) -> Future[list[AddressInfo]]:
 
 
 def _run(query: _Query) -> None:
-    began_s = time.monotonic()
     try:
-        found = socket.getaddrinfo(*query)
+        found = list(socket.getaddrinfo(*query))
     except Exception as error:
+        if isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME:
+            _known.pop(query, None)
         _lookups.pop(query).set_exception(error)
         return
-    if (took_s := time.monotonic() - began_s) < SLOW_S:
-        _lookups.pop(query).set_result(list(found))
-    else:
-        _lookups[query].set_result(list(found))
-        time.sleep(took_s)
-        del _lookups[query]
+    _known[query] = found
+    with suppress(KeyError):  # Another thread has just dropped it as the oldest.
+        _known.move_to_end(query)
+    if len(_known) > KNOWN_MAX:
+        _known.popitem(last=False)
+    _lookups.pop(query).set_result(found)

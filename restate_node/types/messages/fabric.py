@@ -9,7 +9,7 @@ With a cluster secret, `protocol.challenge_response` puts two proofs before that
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 import msgspec
 
@@ -136,13 +136,24 @@ class RpcCode(IntEnum):
     MALFORMED = 13
 
 
-class RpcFailure(Exception):
-    """A call between nodes failed."""
+class ConnectCause(StrEnum):
+    """What kept a connection from opening."""
 
-    def __init__(self, code: RpcCode, message: str) -> None:
+    NETWORK = "network"
+    DNS = "dns"
+    CERTIFICATE = "certificate"
+
+
+class RpcFailure(Exception):
+    """A call between nodes failed. `cause` applies to the code UNREACHABLE."""
+
+    def __init__(
+        self, code: RpcCode, message: str, cause: ConnectCause = ConnectCause.NETWORK
+    ) -> None:
         super().__init__(message)
         self.code = code
         self.message = message
+        self.cause = cause
 
     @property
     def maybe_executed(self) -> bool:

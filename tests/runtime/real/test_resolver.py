@@ -1,17 +1,21 @@
-"""A slow host name delays only those who ask for it."""
+"""A slow host name delays only those who ask for it, and failing name servers stop nobody."""
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import sys
+import threading
 from collections.abc import Iterator
 
 import pytest
 
+from restate_node.runtime.ports import NameNotResolved, Swimlane
 from restate_node.runtime.real import resolver
 from restate_node.runtime.real.aws_thread import AwsThread
 from restate_node.runtime.real.resolver import getaddrinfo, open_connection
+from restate_node.runtime.real.sockets import data_plane
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from tests.ports import free_ports
 from tests.runtime.slow_names import SlowNames, slow_names
@@ -56,15 +60,66 @@ async def test_retries_share_a_lookup(names: SlowNames) -> None:
     assert names.asked == ["slow.test"]
 
 
-@pytest.mark.parametrize(("slow_s", "lookups"), [(0, 1), (60, 2)])
-async def test_only_a_slow_answer_is_kept(
-    names: SlowNames, monkeypatch: pytest.MonkeyPatch, slow_s: int, lookups: int
+async def address_of(name: str) -> str:
+    return (await getaddrinfo(name, 80))[0][-1][0]
+
+
+async def test_a_changed_address_is_seen(names: SlowNames) -> None:
+    """Goal: no answer is reused while the name servers work. How: ask twice."""
+    assert await address_of("fast.test") == "127.0.0.1"
+    names.addresses = ["127.0.0.2"]
+    assert await address_of("fast.test") == "127.0.0.2"
+
+
+async def test_a_retry_gets_an_answer_that_came_too_late(
+    names: SlowNames, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: a retry gets what came too late, and changed addresses are seen. How: ask twice."""
-    monkeypatch.setattr(resolver, "SLOW_S", slow_s)
-    asyncio.get_running_loop().call_later(0 if slow_s else 0.5, names.answer.set)
-    assert await getaddrinfo("slow.test", 80) == await getaddrinfo("slow.test", 80)
-    assert len(names.asked) == lookups
+    """Goal: slow or silent name servers stop no connection. How: they answer once, late."""
+    monkeypatch.setattr(resolver, "SLOW_S", 0.01)
+    await give_up_on("slow.test")
+    names.answer.set()
+    await until(lambda: not any(one.name == "resolver" for one in threading.enumerate()))
+    names.answer.clear()
+    async with asyncio.timeout(WAIT_S_MAX):
+        assert [await address_of("slow.test") for _ in range(3)] == ["127.0.0.1"] * 3
+    assert len(names.asked) == 2
+
+
+@pytest.mark.parametrize(
+    "error", [socket.gaierror(socket.EAI_AGAIN, "try again"), OSError(errno.EMFILE, "no files")]
+)
+async def test_the_last_address_serves_until_the_name_is_gone(
+    names: SlowNames, error: OSError
+) -> None:
+    """Goal: a failure keeps the answer, and NXDOMAIN deletes it. How: both in turn."""
+    await address_of("fast.test")
+    names.error = error
+    assert await address_of("fast.test") == "127.0.0.1"
+    for names.error in (socket.gaierror(socket.EAI_NONAME, "no such name"), error):
+        with pytest.raises(OSError, match=names.error.args[1]):
+            await address_of("fast.test")
+
+
+async def test_known_names_are_bounded(names: SlowNames, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the name that was resolved longest ago goes first. How: a limit of two."""
+    monkeypatch.setattr(resolver, "KNOWN_MAX", 2)
+    for name in ("a.test", "b.test", "a.test", "c.test"):
+        await address_of(name)
+    names.error = socket.gaierror(socket.EAI_AGAIN, "try again")
+    assert await address_of("a.test") and await address_of("c.test")
+    with pytest.raises(socket.gaierror):
+        await address_of("b.test")
+
+
+@pytest.mark.parametrize("name", ["slow.test", "gone.test"])
+async def test_a_connection_to_a_node_names_dns(
+    names: SlowNames, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """Goal: `doctor` can blame DNS. How: a name without an answer, and an unknown one."""
+    monkeypatch.setattr(data_plane, "LOOKUP_TIMEOUT_S", 0.01)
+    names.error = socket.gaierror(socket.EAI_NONAME, "no such name")
+    with pytest.raises(NameNotResolved):
+        await DataPlane().connect(f"http://{name}:5122/", Swimlane.GENERAL, None)
 
 
 async def test_lookups_are_bounded(names: SlowNames, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,6 +29,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,11 +38,13 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from restate_node.runtime.ports import (
+    CertificateRefused,
     ConnectionRefused,
     FrameAcceptor,
     FrameConnection,
     FrameLimits,
     FrameReceiver,
+    NameNotResolved,
     Route,
     Swimlane,
     Unreachable,
@@ -59,6 +62,8 @@ DEFAULT_PORT: Final = 5122
 
 LENGTH: Final = Struct("<I")
 LENGTH_BYTES: Final = LENGTH.size
+LOOKUP_TIMEOUT_S: Final = 2.5
+"""Shorter than the time to connect, so that the error for silent name servers names them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,6 +302,15 @@ class _Connection(asyncio.Protocol):
             self._transport.writelines(queue)
 
 
+def _kind_of(error: Exception) -> type[Unreachable]:
+    if isinstance(error, socket.gaierror):
+        return NameNotResolved
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return CertificateRefused
+    # For a name with several addresses, the error has the texts of all.
+    return ConnectionRefused if f"[Errno {errno.ECONNREFUSED}]" in str(error) else Unreachable
+
+
 def _why(error: Exception | None) -> str:
     return "the peer closed the connection" if error is None else f"connection failed: {error}"
 
@@ -389,7 +403,7 @@ class DataPlane:
                 endpoint.ip or endpoint.host, endpoint.port, type=socket.SOCK_STREAM
             )
         except (OSError, ValueError) as error:
-            raise Unreachable(f"cannot resolve {address}: {error}") from error
+            raise NameNotResolved(f"cannot resolve {address}: {error}") from error
         return [str(socket_address[0]) for *_, socket_address in found]
 
     async def connect(
@@ -409,11 +423,7 @@ class DataPlane:
                 f"{address} does not answer within {self._options.connect_timeout_ms} ms"
             ) from error
         except (OSError, ValueError) as error:
-            # For a name with several addresses, the error has the texts of all.
-            kind = (
-                ConnectionRefused if f"[Errno {errno.ECONNREFUSED}]" in str(error) else Unreachable
-            )
-            raise kind(f"cannot connect to {address}: {error}") from error
+            raise _kind_of(error)(f"cannot connect to {address}: {error}") from error
         return connection
 
     async def _open(self, address: str, factory: Callable[[], asyncio.Protocol]) -> None:
@@ -427,7 +437,7 @@ class DataPlane:
                 loop.create_connection, factory, ssl=tls.context(), server_hostname=endpoint.host
             )
             transport, _ = await connect_to_host(
-                endpoint.ip or endpoint.host, endpoint.port, connect
+                endpoint.ip or endpoint.host, endpoint.port, connect, LOOKUP_TIMEOUT_S
             )
             tls.check(transport)
         elif endpoint.is_secure:
@@ -435,7 +445,9 @@ class DataPlane:
         else:
             # Both event loops set TCP_NODELAY on their own.
             connect = partial(loop.create_connection, factory)
-            await connect_to_host(endpoint.ip or endpoint.host, endpoint.port, connect)
+            await connect_to_host(
+                endpoint.ip or endpoint.host, endpoint.port, connect, LOOKUP_TIMEOUT_S
+            )
 
     def accept(self, acceptor: FrameAcceptor) -> None:
         """Pass every incoming connection to `acceptor` from now on."""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, cast
 
-from restate_node.runtime.ports import Unreachable
+from restate_node.runtime.ports import CertificateRefused
 
 TLS_RECORD: Final = 0x16
 """Every TLS connection begins with a handshake record. No method of HTTP does, nor our frames."""
@@ -67,12 +67,14 @@ class ClientTls:
     are_allowed: AreAllowed
 
     def check(self, transport: asyncio.BaseTransport) -> None:
-        """Raise Unreachable if the names in the peer's certificate are not allowed."""
+        """Raise CertificateRefused if the names in the peer's certificate are not allowed."""
         names = certificate_names(transport)
         if not self.are_allowed(names):
             transport.close()
             shown = ", ".join(names) or "no name"
-            raise Unreachable(f"its certificate is for {shown}: see tls.allowed-subject-names")
+            raise CertificateRefused(
+                f"its certificate is for {shown}: see tls.allowed-subject-names"
+            )
 
 
 def certificate_names(transport: asyncio.BaseTransport) -> tuple[str, ...]:

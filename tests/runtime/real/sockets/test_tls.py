@@ -13,7 +13,7 @@ import pytest
 import structlog
 import uvloop
 
-from restate_node.runtime.ports import FrameConnection, Swimlane, Unreachable
+from restate_node.runtime.ports import CertificateRefused, FrameConnection, Swimlane, Unreachable
 from restate_node.runtime.real.sockets.certificates import CertificateError, CertificateStore
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
@@ -172,9 +172,11 @@ def test_nodes_show_each_other_certificates(runner: asyncio.Runner, tmp_path: Pa
             assert await exchanged(DataPlane(None, calls(node, "n1")), secure) == b"frame"
             always = DataPlane(None, calls(node, "n1", required=True))
             assert await exchanged(always, f"http://{address}/") == b"frame"
-            with pytest.raises(Unreachable, match=r"for n1, 127\.0\.0\.1.*allowed-subject-names"):
+            with pytest.raises(
+                CertificateRefused, match=r"for n1, 127\.0\.0\.1.*allowed-subject-names"
+            ):
                 await exchanged(DataPlane(None, calls(node, "n7")), secure)
-            with pytest.raises(Unreachable, match="certificate verify failed"):
+            with pytest.raises(CertificateRefused, match="certificate verify failed"):
                 await exchanged(DataPlane(None, calls(foreign, "n1")), secure)
             with pytest.raises(Unreachable, match=r"tls\.mode is off"):
                 await exchanged(DataPlane(), secure)
