@@ -23,6 +23,7 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final, assert_never
 
 import msgspec
@@ -39,6 +40,7 @@ from restate_node.protocol.gossip.effects import (
     LeadersChanged,
     LinksChanged,
     Probe,
+    ProbeDetours,
     ProbeLarge,
     RequestGossip,
     SendGossip,
@@ -111,8 +113,6 @@ class Membership:
         self._shared_clocks = frozenset[PlainNodeId]()
         self._heard = asyncio.Event()
         self._callers: set[PlainNodeId] = set()
-        self._to_reconnect: set[PlainNodeId] = set()
-        """The peers whose next large probe opens a new connection."""
         self.clock: Clock = ClusterClock(clock, self._clocks)
         """The clock for times that other nodes read. Gossip uses this node's own clock."""
         self.states: Watch[Mapping[PlainNodeId, NodeLiveness]] = Watch(self._detector.states())
@@ -345,8 +345,11 @@ class Membership:
                         self._fabric.probe(peer)
                 case ProbeLarge(peers):
                     for peer in peers:
-                        self._fabric.probe_large(peer, reconnects=peer in self._to_reconnect)
-                    self._to_reconnect.difference_update(peers)
+                        self._fabric.probe_large(peer)
+                case ProbeDetours(detours):
+                    for peer, third in detours.items():
+                        opened = partial(self._detector.detour_opened, peer, third)
+                        self._fabric.probe_detour(peer, third, opened)
                 case LinksChanged(broken, out_of_reach):
                     self._follow_links(broken)
                     self.out_of_reach.set(out_of_reach)
@@ -385,9 +388,6 @@ class Membership:
         own = [link for link in broken if link.source == me]
         self._fabric.reroute({to.target: to.through for to in own if to.through is not None})
         for link in (link for link in broken if link not in before):
-            # Detours and failovers need new connections. A stateful firewall may block those on
-            # further links, and finding them one after the other would take too long.
-            self._to_reconnect.update(self.states.value)
             if me in (link.source, link.target):
                 through = "none" if link.through is None else plain_text(link.through)
                 logger.warning("link between nodes is broken", link=_text(link), detour=through)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Container, Mapping, Set
+from collections.abc import Callable, Container, Mapping, Set
 from functools import partial
 from hashlib import shake_128
 from typing import Final, TypeVar
@@ -28,14 +28,15 @@ from restate_node.fabric.relay import RelayRegistry
 from restate_node.fabric.router import Router
 from restate_node.protocol.challenge_response import AuthResponder
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Route, Transport
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import LargePing, Ping, Pong, RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
 
 CALL_TIMEOUT_S: Final = 5.0
-PROBE_TIMEOUT_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 60.0
+"""A late answer to a probe still counts: its link is slow, and not broken."""
 LARGE_PING: Final = LargePing(shake_128().digest(10_000))
 """Larger than a jumbo frame of 9,216 bytes, also after a VPN has tried to compress it."""
 HANDSHAKES_MAX: Final = 128
@@ -66,6 +67,9 @@ class Fabric:
         self._rng = rng
         self._pool = LanePool(transport, directory, tasks, rng, secret, opening_timeout_s)
         self._loopback = Loopback(self.router)
+        self._tasks = tasks
+        self._answered: set[PlainNodeId] = set()
+        self._answered_large: set[PlainNodeId] = set()
         self._loop = asyncio.get_running_loop()
         self._incoming: dict[IncomingConnection, None] = {}
         self._relays = RelayRegistry(transport, directory, tasks)
@@ -139,25 +143,38 @@ class Fabric:
         """Whether a connection from this node to that one is open."""
         return self._pool.is_connected(node, lane)
 
+    def connect_failures(self) -> Mapping[PlainNodeId, RpcFailure]:
+        """The nodes to which the last direct connection did not open. Older ones may still work."""
+        return self._pool.connect_failures
+
     def probe(self, node: PlainNodeId) -> None:
         """Give the node something to answer on the direct link. See `take_answered`."""
-        self.submit(node, Ping(), lambda _: None, timeout_s=PROBE_TIMEOUT_S)
+        self.submit(node, Ping(), partial(self._on_probed, node), timeout_s=PROBE_TIMEOUT_S)
 
     def take_answered(self) -> Container[PlainNodeId]:
         """The nodes that have answered on their direct links since the last call."""
-        return self._pool.take_answered()
+        probed, self._answered = self._answered, set()
+        return self._pool.take_answered() | probed
 
-    def probe_large(self, node: PlainNodeId, *, reconnects: bool = False) -> None:
-        """Send full-sized packets both ways on the direct link. See `take_answered_large`. With
-        `reconnects`, the probe also tests whether a new connection to the node works.
-        """
-        if reconnects:
-            self._pool.close_large_probes(node)
-        self.submit(node, LARGE_PING, lambda _: None)
+    def probe_large(self, node: PlainNodeId) -> None:
+        """Send full-sized packets both ways on the direct link. See `take_answered_large`."""
+        self.submit(node, LARGE_PING, partial(self._on_probed, node), timeout_s=PROBE_TIMEOUT_S)
 
     def take_answered_large(self) -> Container[PlainNodeId]:
-        """The nodes that have answered a large probe since the last call, however late."""
-        return self._pool.take_answered_large()
+        """The nodes that have answered a large probe since the last call."""
+        probed, self._answered_large = self._answered_large, set()
+        return probed
+
+    def probe_detour(
+        self, node: PlainNodeId, through: PlainNodeId, on_opened: Callable[[], None]
+    ) -> None:
+        """Call back if a connection to the node opens through that third node."""
+
+        async def probe() -> None:
+            if await self._pool.can_relay(node, through):
+                on_opened()
+
+        self._tasks.spawn(TaskKind.CONNECTION, f"probe a detour to N{node}", probe())
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
         """Call these nodes through their third nodes from now on, and all others directly."""
@@ -173,7 +190,7 @@ class Fabric:
         self._pool.seeks_detours = True
 
     def hang_up(self, node: PlainNodeId, reason: str) -> None:
-        """Close the connections to a node."""
+        """Fail the pending calls to a node, and use new connections for the next ones."""
         self._pool.drop(node, reason)
 
     def fail_fast(self, nodes: Set[PlainNodeId]) -> None:
@@ -202,6 +219,12 @@ class Fabric:
         self._pool.close(reason)
         for connection in list(self._incoming):
             connection.close(reason)
+
+    def _on_probed(self, node: PlainNodeId, answer: msgspec.Struct | RpcFailure) -> None:
+        if isinstance(answer, Pong):
+            self._answered.add(node)
+        elif isinstance(answer, LargePing):
+            self._answered_large.add(node)
 
     def _accept(self, connection: FrameConnection) -> FrameReceiver:
         unidentified = [known for known in self._incoming if known.awaits_handshake]

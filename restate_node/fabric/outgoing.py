@@ -108,6 +108,8 @@ class OutgoingConnection:
         self._counted_from_id = 0
         self.peer: Peer | None = None
         self.is_open = False
+        self.is_silent = False
+        """The pool sets it when the peer counts as dead. The next answer clears it."""
 
     async def open(self, connect: Connect, address: str, lane: Swimlane, timeout_s: float) -> None:
         """Connect and shake hands; raises RpcFailure. Cancellation closes the connection."""
@@ -121,11 +123,10 @@ class OutgoingConnection:
                 self._connection.send(encode_handshake(self._proofs.first()))
                 self.peer = await self._welcomed
                 self.is_open = self._closed_because is None
-                # The handshake is the first answer, but it proves nothing about large packets.
-                self._has_answered = lane is not Swimlane.LARGE_PROBE
+                self._has_answered = True  # The handshake is the first answer.
         except Unreachable as error:
             kind = NodeDown if isinstance(error, ConnectionRefused) else RpcFailure
-            raise kind(RpcCode.UNREACHABLE, f"{address}: {error}") from None
+            raise kind(RpcCode.UNREACHABLE, f"{address}: {error}", error.cause) from None
         except TimeoutError:
             raise RpcFailure(RpcCode.UNREACHABLE, f"{address}: no reply to the handshake") from None
         finally:
@@ -173,14 +174,23 @@ class OutgoingConnection:
         if self._connection is not None and self._refusal(len(frame)) is None:
             self._connection.send(frame)
 
-    def take_answered(self, *, counts_late: bool) -> bool:
-        """Whether the peer has answered since the last call. Unless `counts_late`, the next call
-        ignores answers to the requests that have been sent so far.
+    def take_answered(self) -> bool:
+        """Whether the peer has answered a request that was sent since the last call.
+
+        Earlier requests may have waited at the peer for long, so their answers can still arrive
+        when this node has lost the ability to send.
         """
         has_answered, self._has_answered = self._has_answered, False
-        if not counts_late:
-            self._counted_from_id = self._next_rpc_id
+        self._counted_from_id = self._next_rpc_id
         return has_answered
+
+    def fail_calls(self, reason: str, lane: Swimlane | None = None) -> None:
+        """Fail the pending calls, or those of one lane, as if the connection were lost."""
+        for rpc_id, call in list(self._pending.items()):
+            if lane is None or call.method.lane is lane:
+                del self._pending[rpc_id]
+                failure = RpcFailure(RpcCode.CONNECTION_LOST, f"{self.peer}: {reason}")
+                self._loop.call_soon(call.on_reply, failure)
 
     def close(self, reason: str) -> None:
         """Close the connection. Pending calls fail."""
@@ -255,6 +265,7 @@ class OutgoingConnection:
         if frame.versions != self._peer_versions and self.peer is not None:
             self._peer_versions = frame.versions
             self._directory.observed(self.peer, decode_versions(frame.versions))
+        self.is_silent = False
         if frame.rpc_id >= self._counted_from_id:
             self._has_answered = True
         call = self._pending.pop(frame.rpc_id, None)
@@ -282,10 +293,7 @@ class OutgoingConnection:
         if not self._welcomed.done():
             self._welcomed.set_exception(RpcFailure(RpcCode.UNREACHABLE, reason))
             self._welcomed.exception()  # avoids asyncio's warning if no caller waits
-        pending, self._pending = self._pending, {}
-        for call in pending.values():
-            failure = RpcFailure(RpcCode.CONNECTION_LOST, f"{self.peer}: {reason}")
-            self._loop.call_soon(call.on_reply, failure)
+        self.fail_calls(reason)
 
 
 def _decode_reply(

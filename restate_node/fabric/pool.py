@@ -8,6 +8,11 @@ While a link connects, its calls wait in a bounded queue, at most until their de
 failure, the link rejects calls with UNREACHABLE until its back-off has passed. So callers need not
 wait for a connect timeout each time.
 
+While DNS is down, a certificate has expired or a firewall is stateful, open connections work and
+new ones fail. So a lane that cannot connect *shares* another open connection to the same peer, and
+keeps trying to open its own. One connection is then enough for all lanes. For the same reason, one
+connection to a peer that counts as dead stays open as a *spare*: the peer may only be paused.
+
 A peer with a *detour* is reached through the relay of a third node (`fabric.relay`). When the route
 to a peer changes, its connections are closed. So callers see what they see after any lost
 connection: pending calls fail and may have been executed, and no call overtakes one that succeeds.
@@ -25,6 +30,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+import structlog
 
 from restate_node.fabric.deadline_timer import SWEEP_INTERVAL_S
 from restate_node.fabric.directory import Directory
@@ -38,11 +44,17 @@ from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
 from restate_node.types.nodes import unpinned
 from restate_node.wire import rpc_catalog
 
+logger = structlog.get_logger(__name__)
+
 WAITING_CALLS_MAX: Final = 4096
 BACKOFF: Final = Backoff(first_s=0.02, longest_s=1.0)
 REROUTED: Final = "the route has changed"
-_DIRECT_LANES: Final = (Swimlane.PROBE, Swimlane.LARGE_PROBE)
+_SPARE: Final = None
+"""The spare connection has this in place of a lane."""
+_DIRECT_LANES: Final = (Swimlane.PROBE, Swimlane.LARGE_PROBE, _SPARE)
 _DETECTOR_LANES: Final = (Swimlane.GOSSIP, *_DIRECT_LANES)
+_SHARING_ORDER: Final = (_SPARE, *reversed(Swimlane))
+"""The lanes with the least traffic come first."""
 
 Destination = PlainNodeId | str
 """A node by id, or any node by address."""
@@ -54,6 +66,8 @@ _WaitingCall = tuple[msgspec.Struct, PendingCall]
 @dataclass(slots=True)
 class _PooledLane:
     connection: OutgoingConnection | None = None
+    shared: OutgoingConnection | None = None
+    """The connection of another lane, which this one uses until it has its own."""
     connecting: asyncio.Task[OutgoingConnection | RpcFailure] | None = None
     through: Destination | None = None
     """The third node of the last attempt to connect."""
@@ -67,6 +81,11 @@ class _PooledLane:
     @property
     def is_open(self) -> bool:
         return self.connection is not None and self.connection.is_open
+
+    @property
+    def usable(self) -> OutgoingConnection | None:
+        connection = self.shared or self.connection
+        return connection if connection is not None and connection.is_open else None
 
     @property
     def is_identified(self) -> bool:
@@ -93,13 +112,15 @@ class LanePool:
         self._secret = secret
         self._opening_timeout_s = opening_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._links = defaultdict[tuple[Destination, Swimlane], _PooledLane](_PooledLane)
+        self._links = defaultdict[tuple[Destination, Swimlane | None], _PooledLane](_PooledLane)
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
         self._detours: Mapping[PlainNodeId, PlainNodeId] = {}
         self._unusable: Set[Destination] = frozenset()
         self.seeks_detours = False
         """Whether a link that cannot connect tries a connected peer as its third node."""
+        self.connect_failures: dict[PlainNodeId, RpcFailure] = {}
+        """The peers for which the last attempt to connect directly has failed."""
 
     def submit(self, destination: Destination, request: msgspec.Struct, call: PendingCall) -> None:
         """Send a request. The loop calls `on_reply` exactly once, after this method returns."""
@@ -108,8 +129,8 @@ class LanePool:
             self._fail(on_reply, RpcFailure(RpcCode.UNREACHABLE, "the node is stopping"))
             return
         link = self._links[destination, lane]
-        if link.connection is not None and link.connection.is_open:
-            link.connection.submit(request, call)
+        if (connection := link.usable) is not None:
+            connection.submit(request, call)
         elif link.connecting and len(link.waiting) >= WAITING_CALLS_MAX:
             self._fail(
                 on_reply, RpcFailure(RpcCode.OVERLOADED, f"{_text(destination)} is connecting")
@@ -128,46 +149,36 @@ class LanePool:
         if self._closed:
             return
         link = self._links[destination, lane]
-        if link.connection is not None and link.connection.is_open:
-            link.connection.notify(message)
+        if (connection := link.usable) is not None:
+            connection.notify(message)
         elif self._loop.time() >= link.blocked_until:
             self._connect(destination, lane, link)
 
     def is_connected(self, destination: Destination, lane: Swimlane) -> bool:
         """Whether the link is open."""
         link = self._links.get((destination, lane))
-        return link is not None and link.is_open
+        return link is not None and link.usable is not None
 
     def take_answered(self) -> set[Destination]:
-        """The destinations that have answered on a direct connection since the last call.
-
-        A late answer counts only for a probe. Other requests may wait at the peer for long, so
-        their answers can still arrive when this node has lost the ability to send.
+        """The destinations that have promptly answered on a direct connection since the last
+        call.
         """
         return {
             destination
-            for (destination, lane), link in self._links.items()
+            for (destination, _), link in self._links.items()
             if link.connection is not None
             and link.through is None
-            and lane is not Swimlane.LARGE_PROBE
-            and link.connection.take_answered(counts_late=lane is Swimlane.PROBE)
+            and link.connection.take_answered()
         }
 
-    def take_answered_large(self) -> set[Destination]:
-        """The destinations that have answered a large probe since the last call."""
-        return {
-            destination
-            for (destination, lane), link in self._links.items()
-            if lane is Swimlane.LARGE_PROBE
-            and link.connection is not None
-            and link.connection.take_answered(counts_late=True)
-        }
-
-    def close_large_probes(self, destination: Destination) -> None:
-        """Close the connection of the large probes, so that the next probe needs a new one."""
-        link = self._links.get((destination, Swimlane.LARGE_PROBE))
-        if link is not None and link.connection is not None:
-            link.connection.close("new connections are being tested")
+    async def can_relay(self, node: PlainNodeId, through: PlainNodeId) -> bool:
+        """Whether a connection to the node opens through that third node. Cancellation-safe."""
+        try:
+            connection = await self._open(node, Swimlane.GOSSIP, through)
+        except RpcFailure:
+            return False
+        connection.close("the detour works")
+        return True
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
         """Reach these peers through their third nodes, and all others directly. Calls that wait
@@ -177,6 +188,9 @@ class LanePool:
         for (destination, lane), link in list(self._links.items()):
             if link.through != self._third_node(destination, lane):
                 self._renew(destination, lane)
+        # This lane shows whether a detour works, but in a large cluster its next message is far.
+        for node in detours:
+            self._reconnect(node, Swimlane.GOSSIP, self._links[node, Swimlane.GOSSIP])
 
     def fail_fast(self, peers: Set[PlainNodeId]) -> None:
         """Keep no connections to these peers, except those of the failure detector."""
@@ -193,16 +207,26 @@ class LanePool:
             if destination == node and not link.is_identified:
                 self._renew(destination, lane)
 
-    def _renew(self, destination: Destination, lane: Swimlane) -> None:
-        for request, call in _abandon(self._links.pop((destination, lane))):
+    def _renew(self, destination: Destination, lane: Swimlane | None) -> None:
+        for request, call in _abandon(self._links.pop((destination, lane)), lane):
             self.submit(destination, request, call)
 
     def drop(self, destination: Destination, reason: str) -> None:
-        """Close all lanes to a destination, for example after a newer generation replaced it."""
+        """Fail the pending calls to a destination, and close its connections except for a spare.
+
+        The next calls need new connections, so they fail without effect if the peer is gone.
+        """
+        spare = self._open_connection(destination, through=None)
         for (target, _), link in self._links.items():
-            if target == destination and link.connection is not None:
-                link.connection.close(reason)
-                link.connection = None
+            if target == destination:
+                if link.connection is not None and link.connection is not spare:
+                    link.connection.close(reason)
+                link.connection = link.shared = None
+        if spare is not None:
+            spare.fail_calls(reason)
+            spare.is_silent = True
+            self._links[destination, _SPARE].connection = spare
+            self._reconnect(destination, Swimlane.GOSSIP, self._links[destination, Swimlane.GOSSIP])
 
     def greet_again(self, reason: str) -> None:
         """Close all connections. The next call of each link repeats the handshake."""
@@ -223,41 +247,101 @@ class LanePool:
         if link.connecting:
             return
         link.through = self._third_node(destination, lane)
+        if lane is Swimlane.GOSSIP and link.usable is None:
+            # If gossip waited for the timeout of this attempt, the peer would count as dead.
+            link.shared = self._open_connection(destination, link.through)
         name = f"connect {_text(destination)} {lane.name}"
         opening = self._open_lane(destination, lane, link)
         link.connecting = self._tasks.spawn(TaskKind.CONNECTION, name, opening)
-        link.connecting.add_done_callback(partial(self._connected, link))
+        link.connecting.add_done_callback(partial(self._connected, destination, lane, link))
 
-    def _third_node(self, destination: Destination, lane: Swimlane) -> PlainNodeId | None:
+    def _reconnect(self, destination: Destination, lane: Swimlane, link: _PooledLane) -> None:
+        if not (self._closed or link.is_abandoned or link.is_open):
+            self._connect(destination, lane, link)
+
+    def _third_node(self, destination: Destination, lane: Swimlane | None) -> PlainNodeId | None:
         if lane in _DIRECT_LANES or isinstance(destination, str):
             return None
         return self._detours.get(destination)
 
     def _connected(
-        self, link: _PooledLane, task: asyncio.Task[OutgoingConnection | RpcFailure]
+        self,
+        destination: Destination,
+        lane: Swimlane,
+        link: _PooledLane,
+        task: asyncio.Task[OutgoingConnection | RpcFailure],
     ) -> None:
         """The result of connecting. This is a callback, because a task that is cancelled before it
         starts runs no code.
         """
         link.connecting = None
         waiting, link.waiting = link.waiting, []
-        result: OutgoingConnection | RpcFailure
-        if task.cancelled():
-            result = RpcFailure(RpcCode.UNREACHABLE, "the node is stopping")
-        elif (error := task.exception()) is not None:
-            result = RpcFailure(RpcCode.UNREACHABLE, f"{type(error).__name__}: {error}")
-        else:
-            result = task.result()
-        if (self._closed or link.is_abandoned) and isinstance(result, OutgoingConnection):
-            result.close("the node is stopping" if self._closed else REROUTED)
+        result = _result_of(task)
+        is_wanted = not (self._closed or link.is_abandoned or task.cancelled())
         if isinstance(result, RpcFailure):
             self._back_off(link, result)
-            for _, call in waiting:
-                self._fail(call.on_reply, result)
+            if is_wanted and result.code is RpcCode.UNREACHABLE:
+                self._share(destination, lane, link, result)
+            result = link.usable or result
+        elif is_wanted:
+            self._adopt(destination, lane, link, result)
         else:
-            link.connection, link.failures = result, 0
-            for request, call in waiting:
+            result.close("the node is stopping" if self._closed else REROUTED)
+        for request, call in waiting:
+            if isinstance(result, RpcFailure):
+                self._fail(call.on_reply, result)
+            else:
                 result.submit(request, call)
+
+    def _share(
+        self, destination: Destination, lane: Swimlane, link: _PooledLane, failure: RpcFailure
+    ) -> None:
+        """Give another connection to a lane that could not open its own, and plan its retry."""
+        if self._is_unusable(destination, lane):
+            return
+        if link.through is None and not isinstance(destination, str):
+            self.connect_failures[destination] = failure
+        if link.usable is None:
+            link.shared = self._open_connection(destination, link.through)
+            if link.shared is None or (link.shared.is_silent and lane not in _DETECTOR_LANES):
+                link.shared = None
+                return
+            if not link.shared.is_silent:
+                logger.warning(
+                    "cannot open a new connection: sharing an open one",
+                    peer=_text(destination),
+                    lane=lane.name.lower(),
+                    reason=failure.message,
+                )
+        self._loop.call_at(link.blocked_until, self._reconnect, destination, lane, link)
+
+    def _adopt(
+        self,
+        destination: Destination,
+        lane: Swimlane,
+        link: _PooledLane,
+        connection: OutgoingConnection,
+    ) -> None:
+        """Give a lane its new connection."""
+        if link.shared is not None and lane not in _DETECTOR_LANES:
+            # Otherwise a call on the new connection could overtake one that succeeds.
+            link.shared.fail_calls(REROUTED, lane)
+        link.connection, link.shared, link.failures = connection, None, 0
+        if link.through is None and not isinstance(destination, str):
+            self.connect_failures.pop(destination, None)
+            if (destination, _SPARE) in self._links:
+                self._renew(destination, _SPARE)  # It may lead to a machine that is gone.
+
+    def _open_connection(
+        self, destination: Destination, through: Destination | None
+    ) -> OutgoingConnection | None:
+        """The connection on that route that is best to share."""
+        links = (self._links.get((destination, lane)) for lane in _SHARING_ORDER)
+        able = (link for link in links if link and link.is_open and link.through == through)
+        return next((link.connection for link in able), None)
+
+    def _is_unusable(self, destination: Destination, lane: Swimlane) -> bool:
+        return destination in self._unusable and lane not in _DETECTOR_LANES
 
     def _expire(self, link: _PooledLane) -> None:
         """Fail the waiting calls whose deadline has passed. They were never sent."""
@@ -274,13 +358,11 @@ class LanePool:
         self, destination: Destination, lane: Swimlane, link: _PooledLane
     ) -> OutgoingConnection | RpcFailure:
         """Return a new connection, or the failure. Cancellation closes the connection."""
-        if destination in self._unusable and lane not in _DETECTOR_LANES:
+        if self._is_unusable(destination, lane):
             return RpcFailure(RpcCode.UNREACHABLE, f"the link to {_text(destination)} is broken")
         try:
             return await self._open(destination, lane, link.through)
         except RpcFailure as failure:
-            # A stateful firewall blocks new connections, while probes pass on an established one.
-            self.close_large_probes(destination if link.through is None else link.through)
             seeks = self.seeks_detours and failure.code is RpcCode.UNREACHABLE
             if seeks and lane not in _DIRECT_LANES and (peers := self._connected_peers()):
                 link.through = self._rng.choice(peers)
@@ -333,9 +415,21 @@ class LanePool:
         self._loop.call_soon(on_reply, type(failure)(failure.code, failure.message))
 
 
-def _abandon(link: _PooledLane) -> list[_WaitingCall]:
+def _result_of(
+    task: asyncio.Task[OutgoingConnection | RpcFailure],
+) -> OutgoingConnection | RpcFailure:
+    if task.cancelled():
+        return RpcFailure(RpcCode.UNREACHABLE, "the node is stopping")
+    if (error := task.exception()) is not None:
+        return RpcFailure(RpcCode.UNREACHABLE, f"{type(error).__name__}: {error}")
+    return task.result()
+
+
+def _abandon(link: _PooledLane, lane: Swimlane | None) -> list[_WaitingCall]:
     """End a link. Returns the calls that it has not sent."""
     link.is_abandoned = True
+    if link.shared is not None:
+        link.shared.fail_calls(REROUTED, lane)
     if link.connection is not None:
         link.connection.close(REROUTED)
     if link.connecting is not None:

@@ -8,7 +8,7 @@ detour.
 
     tick ─────────────▶ SendGossip (two peers that are up, now and then one that is dead)
                         RequestGossip (peers not heard yet, or silent for half the threshold)
-                        Probe (links without traffic), ProbeLarge, LinksChanged
+                        Probe (links without traffic), ProbeLarge, ProbeDetours, LinksChanged
     gossip received ──▶ merge beats (greater wins) ──▶ judge ──▶ StatesChanged
                         merge leaderships (higher epoch wins) ─▶ LeadersChanged
     ready, failing over, own leadership ──▶ SendGossip to all, at once
@@ -41,6 +41,7 @@ from restate_node.protocol.gossip.effects import (
     LeadersChanged,
     LinksChanged,
     Probe,
+    ProbeDetours,
     ProbeLarge,
     RequestGossip,
     SendGossip,
@@ -237,6 +238,8 @@ class FailureDetector:
         """Judge the links by the peers that have answered directly since the last tick."""
         probed = self._links.tick(self._time.at(now), self._peers, answered)
         effects: list[Effect] = [Probe(probed)] if probed else []
+        if self._links.detour_probes:
+            effects.append(ProbeDetours(self._links.detour_probes))
         theirs = [link for node in self._peers_up() for link in self._peers[node].broken_links]
         links = LinksChanged((*self._links.broken, *theirs), self._links.out_of_reach)
         if links != self._known_links:
@@ -248,6 +251,10 @@ class FailureDetector:
         """Judge the links by the peers that have answered a large probe. Follows `judge_links`."""
         probed = self._links.tick_large(self._time.at(now), self._peers, answered)
         return [ProbeLarge(probed)] if probed else []
+
+    def detour_opened(self, target: PlainNodeId, through: PlainNodeId) -> None:
+        """Record that a connection has opened through a third node. The next tick may use it."""
+        self._links.detour_opened(target, through)
 
     def set_demoted(self, is_demoted: bool) -> list[Effect]:
         """Demote this node, or restore it. Its next beat tells the others."""

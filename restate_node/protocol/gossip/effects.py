@@ -37,6 +37,14 @@ class ProbeLarge(msgspec.Struct, frozen=True):
     peers: Sequence[PlainNodeId]
 
 
+class ProbeDetours(msgspec.Struct, frozen=True):
+    """Connect to each of these peers through its third node, and pass a success to
+    `detour_opened`.
+    """
+
+    detours: Mapping[PlainNodeId, PlainNodeId]
+
+
 class LinksChanged(msgspec.Struct, frozen=True):
     """The broken links of all living nodes, and the peers that this node cannot call at all."""
 
@@ -59,5 +67,12 @@ class LeadersChanged(msgspec.Struct, frozen=True):
 
 
 Effect: TypeAlias = (
-    SendGossip | RequestGossip | Probe | ProbeLarge | LinksChanged | StatesChanged | LeadersChanged
+    SendGossip
+    | RequestGossip
+    | Probe
+    | ProbeLarge
+    | ProbeDetours
+    | LinksChanged
+    | StatesChanged
+    | LeadersChanged
 )

@@ -5,12 +5,16 @@
        ▶ N1 ╱           N1 answers and reports no broken link to N3, so N2 calls N3 through N1.
 
 A link has a direction: it works if the peer answers on connections that this node has opened
-directly. Every prompt answer counts, so only a link without other traffic is probed.
+directly. Every prompt answer counts, so only a link without other traffic is probed. Whether a new
+connection would open does not count: that can fail on all links at once, while all of them work.
 
 A link is broken after a number of ticks in which the peer's beat rose and no answer came. Each such
 tick is a turn of the event loop on both nodes. So the limit grows with the slower one, and neither
-a busy peer nor a dead one has a broken link. The link counts as broken until it has worked for the
-time of probation, because each change of the route ends the connections and their pending calls.
+a busy peer nor a dead one has a broken link.
+
+Each change of the route ends the connections and their pending calls. So a detour is used only
+after a connection has opened through it, and stays until the link has worked for the time of
+probation. A link without a detour counts as broken only until its next answer.
 
 A path with a wrong MTU passes small packets and drops large ones. So each link also gets a *large
 probe* every few seconds. The link is broken if small answers keep coming, and no large one does.
@@ -39,6 +43,8 @@ ONLY_SMALL_ANSWERS_S_MAX: Final = 12.0
 """A link that passes only small packets for this long is broken. The time covers the interval of
 large probes, and five repetitions of a lost packet by TCP.
 """
+EARLY_PART: Final = 0.75
+"""At this part of its limits, a link looks for a detour, which is then ready when it breaks."""
 
 Peers = Mapping[PlainNodeId, PeerRecord]
 
@@ -64,6 +70,11 @@ class _Link:
     unanswered_beats: int = 0
     broken_until: float = -inf
     through: PlainNodeId | None = None
+    connected_at: float = 0.0
+    """When the detour last had an open connection, or was chosen."""
+    opened_through: PlainNodeId | None = None
+    """The third node of a successful probe, until it becomes the detour."""
+    detour_probed_at: float = -inf
 
 
 class LinkMonitor:
@@ -77,18 +88,21 @@ class LinkMonitor:
         self.broken: tuple[BrokenLink, ...] = ()
         self.out_of_reach: frozenset[PlainNodeId] = frozenset()
         """The peers that this node can call neither directly nor through a third node."""
+        self.detour_probes: Mapping[PlainNodeId, PlainNodeId] = {}
+        """The peers to try through a third node after this tick. See `detour_opened`."""
 
     def tick(self, at: float, peers: Peers, answered: Container[PlainNodeId]) -> list[PlainNodeId]:
         """Judge all links by the answers since the last tick. Returns the peers to probe."""
         links = self._links = {node: self._links.get(node) or _Link(at) for node in peers}
         for node, link in links.items():
             self._judge(link, peers[node], at, has_answered=node in answered)
-        for node, link in links.items():
-            link.through = self._third_node(node, at, peers) if at < link.broken_until else None
+        self.detour_probes = {
+            node: third for node in links if (third := self._route(node, at, peers)) is not None
+        }
         self.broken = tuple(
             BrokenLink(self._me, node, link.through)
             for node, link in links.items()
-            if at < link.broken_until
+            if link.through is not None or (at < link.broken_until and self._is_failing(link))
         )
         self.out_of_reach = frozenset(
             node
@@ -116,6 +130,11 @@ class LinkMonitor:
                 due.append(node)
         return due
 
+    def detour_opened(self, target: PlainNodeId, through: PlainNodeId) -> None:
+        """Record that one of the `detour_probes` has succeeded."""
+        if (link := self._links.get(target)) is not None:
+            link.opened_through = through
+
     def _judge(self, link: _Link, peer: PeerRecord, at: float, *, has_answered: bool) -> None:
         if has_answered:
             link.only_small_answers_s += min(at - link.answered_at, 2 * self._rules.probe_after_s)
@@ -131,22 +150,46 @@ class LinkMonitor:
     def _mark_broken(self, link: _Link, at: float) -> None:
         link.broken_until = at + max(self._rules.probation_s, self._rules.probe_after_s)
 
-    def _third_node(self, target: PlainNodeId, at: float, peers: Peers) -> PlainNodeId | None:
-        """A peer that this node reaches and that reaches the target. The present one stays, unless
-        it is about to stop.
+    def _is_failing(self, link: _Link, part: float = 1.0) -> bool:
+        """Whether the link is now beyond that part of one of its limits."""
+        lacks_small = link.unanswered_beats >= part * self._rules.broken_after_beats
+        return lacks_small or link.only_small_answers_s > part * ONLY_SMALL_ANSWERS_S_MAX
+
+    def _route(self, target: PlainNodeId, at: float, peers: Peers) -> PlainNodeId | None:
+        """Choose the route to a peer. The present detour stays, unless it has no connection, or its
+        third node is about to stop. Returns the third node to probe, if a detour is needed.
         """
-        able = [
+        link, is_broken = self._links[target], at < self._links[target].broken_until
+        if not is_broken:
+            link.through = None
+        if link.through is None and not self._is_failing(link, EARLY_PART):
+            link.opened_through = None
+            return None
+        able = self._third_nodes(target, at, peers)
+        best = [node for node in able if peers[node].state is NodeLiveness.ALIVE] or able
+        if peers[target].is_connected:
+            link.connected_at = at
+        if link.through not in able or at - link.connected_at > self._rules.silent_after_s:
+            link.through = None
+        if is_broken and link.through not in best and link.opened_through in best:
+            link.through, link.opened_through, link.connected_at = link.opened_through, None, at
+        is_found = link.through in best or link.opened_through in best
+        if is_found or not best or at - link.detour_probed_at < self._rules.probe_after_s:
+            return None
+        link.detour_probed_at = at
+        return self._rng.choice(best)
+
+    def _third_nodes(self, target: PlainNodeId, at: float, peers: Peers) -> list[PlainNodeId]:
+        """The peers that this node reaches, and that reach the target."""
+        return [
             node
             for node, link in self._links.items()
-            if at >= link.broken_until
+            if node != target
+            and at >= link.broken_until
             and not self._is_silent(link, at)
             and peers[node].state is not NodeLiveness.DEAD
             and all(broken.target != target for broken in peers[node].broken_links)
         ]
-        best = [node for node in able if peers[node].state is NodeLiveness.ALIVE] or able
-        if (present := self._links[target].through) in best:
-            return present
-        return self._rng.choice(best) if best else None
 
     def _is_silent(self, link: _Link, at: float) -> bool:
         drops_large = (

@@ -12,6 +12,7 @@ It carries the same frames as a real network, over connections with the guarante
     partition          both ways, one way, one swimlane; connects hang, connections break by
                        keep-alive
     firewall           blocks the connections that one host opens, and not those of its peer
+    no new connection  expired certificates, or names that do not resolve; open connections work
     wrong MTU          small segments pass; a large one blocks its connection until that times out
     half-open          power loss sends no FIN: sends vanish until a keep-alive timer, or until
                        the restarted host answers with a reset
@@ -84,6 +85,8 @@ class SimNetwork:
         self.links = self.context.links
         self.names: dict[str, Lookup] = {}
         """Names that stand for several nodes, without scheme."""
+        self.connect_error: Unreachable | None = None
+        """Until `heal`, each attempt to connect ends with this error. Open connections work."""
         self._transports: dict[str, SimTransport] = {}
         """The latest transport at each address."""
         self._connections: list[SimConnection] = []
@@ -153,6 +156,7 @@ class SimNetwork:
     def heal(self) -> None:
         """Undo all cuts, firewall rules and special link qualities."""
         self.links.heal()
+        self.connect_error = None
         self.context.trace("heal")
 
     def shape(
@@ -294,6 +298,8 @@ class SimTransport:
         if not self._network.is_known(address):
             raise Unreachable(f"{address}: no such host; check the advertised address")
         await self._handshake(address, lane)
+        if (error := self._network.connect_error) is not None:
+            raise type(error)(*error.args)
         side = self._network.open(self.me, address, lane)
         try:
             await self._travel(address)

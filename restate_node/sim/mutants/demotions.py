@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from restate_node.cluster.isolation_monitor import IsolationMonitor
@@ -23,9 +24,10 @@ def health_ignores_links(*_: object) -> None:
 
 
 @mutant(Fabric, "probe_large")
-def probes_are_small(_: object, fabric: Fabric, node: PlainNodeId, **_options: bool) -> None:
+def probes_are_small(_: object, fabric: Fabric, node: PlainNodeId) -> None:
     """A link that drops large packets counts as sound."""
-    fabric.submit(node, LargePing(b""), lambda _: None)
+    on_probed = fabric._on_probed  # pyright: ignore[reportPrivateUsage]
+    fabric.submit(node, LargePing(b""), partial(on_probed, node))
 
 
 MUTANTS: Final = {bug.name: bug for bug in (no_demotion, health_ignores_links, probes_are_small)}

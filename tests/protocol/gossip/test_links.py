@@ -21,9 +21,11 @@ class View:
     def __init__(self, *peers: int) -> None:
         self.peers = {node: PeerRecord(life(node), 0.0) for node in peers}
         for peer in self.peers.values():
-            peer.state = NodeLiveness.ALIVE
+            peer.state, peer.is_connected = NodeLiveness.ALIVE, True
         self.links = LinkMonitor(1, RULES, Random(1))
         self.at = 0
+        self.relays = set(peers)
+        """The peers through which a new connection opens."""
 
     def run(self, ticks: int, answering: Collection[int], beat_every: int = 1) -> list[int]:
         """Returns the probed peers."""
@@ -33,6 +35,9 @@ class View:
             for peer in self.peers.values():
                 peer.beat += self.at % beat_every == 0
             probed += self.links.tick(self.at, self.peers, answering)
+            for target, third in self.links.detour_probes.items():
+                if third in self.relays and third in answering:
+                    self.links.detour_opened(target, third)
         return probed
 
 
@@ -54,6 +59,46 @@ def test_a_link_breaks_and_returns_after_its_probation() -> None:
         assert (view.links.broken, view.links.out_of_reach) == (detour, set())
     view.run(1, {2, 3})
     assert view.links.broken == ()
+
+
+def test_a_detour_counts_only_after_it_has_opened() -> None:
+    """Goal: the direct connections stay while no new one opens. How: the relay fails at first."""
+    view = View(2, 3)
+    view.relays.clear()
+    view.run(100, {2})
+    assert (view.links.broken, view.links.out_of_reach) == ((BrokenLink(1, 3, None),), {3})
+    view.relays = {2}
+    view.run(6, {2})
+    assert (view.links.broken, view.links.out_of_reach) == ((BrokenLink(1, 3, 2),), set())
+
+
+def test_a_detour_without_a_connection_counts_as_none() -> None:
+    """Goal: the link's ends learn that they conflict. How: the relay ends, and no new one opens."""
+    view = View(2, 3)
+    view.run(20, {2})
+    view.relays.clear()
+    view.peers[3].is_connected = False
+    view.run(30, {2})
+    assert view.links.broken == (BrokenLink(1, 3, 2),)
+    view.run(1, {2})
+    assert view.links.broken == (BrokenLink(1, 3, None),)
+
+
+def test_each_third_node_is_tried() -> None:
+    """Goal: one useless relay hides no other. How: only the last of four opens connections."""
+    view = View(2, 3, 4, 5, 6)
+    view.relays = {6}
+    view.run(200, {2, 4, 5, 6})
+    assert view.links.broken == (BrokenLink(1, 3, 6),)
+
+
+def test_a_link_without_a_detour_has_no_probation() -> None:
+    """Goal: a fault that has ended demotes nobody. How: one answer."""
+    view = View(3)
+    view.run(40, set())
+    assert view.links.broken == (BrokenLink(1, 3, None),)
+    view.run(1, {3})
+    assert (view.links.broken, view.links.out_of_reach) == ((), set())
 
 
 def test_a_slow_peer_has_more_time() -> None:
@@ -85,7 +130,7 @@ def test_the_third_node_stays_until_it_is_of_no_use(trouble: str) -> None:
     if trouble == "cut from the target":
         view.peers[third].broken_links = (BrokenLink(third, 3, None),)
     (other,) = {2, 4} - {third}
-    view.run(20, {other} if trouble == "silent" else {2, 4})
+    view.run(21, {other} if trouble == "silent" else {2, 4})
     assert BrokenLink(1, 3, other) in view.links.broken
 
 
