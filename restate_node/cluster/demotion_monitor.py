@@ -10,9 +10,8 @@ from typing import Final
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.cluster_format import cluster_format
-from restate_node.protocol.flap_damping import FlapDamper
 from restate_node.protocol.gossip.demotion import (
-    DEMOTED_AFTER_S,
+    DemotionTimer,
     can_serve,
     has_further_copies,
     nodes_to_demote,
@@ -26,16 +25,16 @@ POLL_S: Final = 0.5
 
 async def follow_links(me: PlainNodeId, metadata: MetadataCache, membership: Membership) -> None:
     """Demote and restore this node, until cancelled. It sleeps while all links work."""
-    verdict, loop = FlapDamper(DEMOTED_AFTER_S), asyncio.get_running_loop()
+    timer, loop = DemotionTimer(), asyncio.get_running_loop()
     while True:
         serving = {node.id for node in membership.alive.value}
-        verdict.observe(
+        timer.observe(
             loop.time(),
-            has_symptom=me in _outside_of_majority(metadata, membership),
+            is_outside=me in _outside_of_majority(metadata, membership),
             is_needed=not can_serve(metadata.nodes.value, serving),
         )
-        membership.set_demoted(verdict.is_failing)
-        if verdict.is_failing or membership.links.value:
+        membership.set_demoted(timer.is_demoted)
+        if timer.is_demoted or membership.links.value:
             await asyncio.sleep(POLL_S)
         else:
             await membership.links.until(bool)
@@ -49,4 +48,4 @@ def _outside_of_majority(metadata: MetadataCache, membership: Membership) -> fro
     if not has_further_copies(metadata.logs.value, metadata.partition_table.value):
         return frozenset()
     living = {node for node, state in states.items() if state is not NodeLiveness.DEAD}
-    return nodes_to_demote(nodes, living, membership.links.value)
+    return nodes_to_demote(nodes, living, membership.links.value, metadata.logs.value)

@@ -1,13 +1,14 @@
 """Tells the health page of the ingress whether this node is cut off from its cluster, or demoted.
 `protocol.gossip.isolation` decides.
 
-A peer is *missing* from when it is out of reach until it counts as alive again. So a node that
-returns stays unhealthy during the probation of its peers, in which it would send them no calls.
+A peer is *missing* while it is out of reach. For a node that is cut off, it stays missing during
+its probation, in which that node would send it no calls.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 import structlog
 
@@ -17,8 +18,11 @@ from restate_node.protocol.gossip.isolation import is_cut_off
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.chains import Segment
+from restate_node.types.messages.gossip import NodeLiveness
 
 logger = structlog.get_logger(__name__)
+
+_RETURNING: Final = (NodeLiveness.DEAD, NodeLiveness.SUSPECT)
 
 
 class IsolationMonitor:
@@ -41,15 +45,17 @@ class IsolationMonitor:
     async def run(self) -> None:
         """Run until cancelled."""
         metadata, membership = self._metadata, self._membership
-        view = (membership.alive, membership.leaders, metadata.nodes, metadata.logs)
+        view = (membership.states, membership.leaders, metadata.nodes, metadata.logs)
         while True:
             self._judge()
             await first_change(*revisions(membership.out_of_reach, *view if self._missing else ()))
 
     def _judge(self) -> None:
         nodes, was_cut_off = self._metadata.nodes.value, self._is_cut_off
-        alive = {node.id for node in self._membership.alive.value}
-        missing = self._membership.out_of_reach.value | (self._missing - alive)
+        missing = self._membership.out_of_reach.value
+        if was_cut_off:
+            state_of = self._membership.state_of
+            missing |= {node for node in self._missing if state_of(node) in _RETURNING}
         self._missing = missing.intersection(node.id for node in nodes.all_nodes())
         self._is_cut_off = is_cut_off(nodes, self._missing, self._led())
         if self._is_cut_off and not was_cut_off:

@@ -7,10 +7,27 @@ from itertools import combinations
 
 import pytest
 
-from restate_node.protocol.gossip.demotion import nodes_to_demote
+from restate_node.protocol.gossip.demotion import DemotionTimer, nodes_to_demote
 from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.log.chains import (
+    Chain,
+    Logs,
+    ProviderConfiguration,
+    ProviderKind,
+    ReplicatedParams,
+    ReplicatedSegment,
+)
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.gossip import BrokenLink
-from restate_node.types.nodes import MEMBER_ROLES, Node, NodesConfiguration, Role
+from restate_node.types.nodes import (
+    MEMBER_ROLES,
+    MetadataServerState,
+    Node,
+    NodeLocation,
+    NodesConfiguration,
+    Role,
+    StorageState,
+)
 
 
 def cluster(hosts: int, *, has_members: bool = False) -> dict[int, Node]:
@@ -23,9 +40,12 @@ def cluster(hosts: int, *, has_members: bool = False) -> dict[int, Node]:
     }
 
 
-def demoted(nodes: dict[int, Node], links: str, dead: tuple[int, ...] = ()) -> set[int]:
+def demoted(
+    nodes: dict[int, Node], links: str, dead: tuple[int, ...] = (), logs: Logs | None = None
+) -> set[int]:
     broken = [BrokenLink(int(a), int(b), 9 if how == "~" else None) for a, how, b in links.split()]
-    return set(nodes_to_demote(NodesConfiguration(1, "c", nodes), nodes.keys() - dead, broken))
+    living = nodes.keys() - dead
+    return set(nodes_to_demote(NodesConfiguration(1, "c", nodes), living, broken, logs))
 
 
 @pytest.mark.parametrize(
@@ -66,6 +86,64 @@ def test_the_only_node_with_a_role_stays(role: Role) -> None:
     nodes = cluster(3)
     nodes |= {n: replace(nodes[n], roles=frozenset(Role) - {role}) for n in (2, 3)}
     assert demoted(nodes, "2>1 3>1") == set()
+
+
+@pytest.mark.parametrize(
+    ("zones", "replication", "nodeset", "links", "expected"),
+    [
+        pytest.param("aaa", "2", "123", "2>1 3>1", {1}, id="two copies"),
+        pytest.param("aaa", "3", "123", "2>1 3>1", set(), id="the third copy is out of reach"),
+        pytest.param("aaa", "3", "123", "1>2 1>3", {1}, id="the third copy can still be called"),
+        pytest.param("abb", "{zone: 2}", "123", "2>1 3>1", set(), id="the last of its zone"),
+        pytest.param("aab", "{zone: 2}", "123", "2>1 3>1", {1}, id="its zone has another"),
+        pytest.param("aab", "{zone: 2}", "123", "1>3 3>1", {1}, id="the end that can be spared"),
+        pytest.param("aaaaa", "2", "345", "1>4 2>4 3>4 1>5 2>5 3>5", set(), id="no seal"),
+        pytest.param("aaaaa", "2", "234", "1>4 2>4 3>4 1>5 2>5 3>5", {4, 5}, id="a seal"),
+    ],
+)
+def test_the_rest_must_continue_the_logs(
+    zones: str, replication: str, nodeset: str, links: str, expected: set
+) -> None:
+    """Goal: a demotion stops no log. How: the table, with one log."""
+    nodes = {
+        n: replace(
+            node, location=NodeLocation("r", zones[n - 1]), storage_state=StorageState.READ_WRITE
+        )
+        for n, node in cluster(len(zones)).items()
+    }
+    copies = ReplicationProperty.parse(replication)
+    params = ReplicatedParams(1, GenerationalNodeId(1, 1), copies, tuple(map(int, nodeset)))
+    chains = {0: Chain((ReplicatedSegment(1, 0, params),))}
+    logs = Logs(1, chains, ProviderConfiguration(ProviderKind.REPLICATED, copies))
+    assert demoted(nodes, links, logs=logs) == expected
+
+
+@pytest.mark.parametrize(("voters", "expected"), [("123", {4, 5}), ("345", set())])
+def test_the_rest_needs_a_majority_of_the_voters(voters: str, expected: set) -> None:
+    """Goal: new leaders can claim their epochs. How: five hosts, of which three vote."""
+    nodes = cluster(5)
+    for voter in map(int, voters):
+        nodes[voter] = replace(nodes[voter], metadata_server_state=MetadataServerState.MEMBER)
+    assert demoted(nodes, "1>4 2>4 3>4 1>5 2>5 3>5") == expected
+
+
+@pytest.mark.parametrize(
+    ("outside", "expected"),
+    [
+        pytest.param("######" + "." * 20, "." * 26, id="five seconds"),
+        pytest.param("#" * 8 + "." * 12, "......" + "D" * 12 + "..", id="it lasts, then probation"),
+        pytest.param("####....####.", "...........DD", id="two faults add up"),
+        pytest.param("####" + "." * 60 + "####", "." * 68, id="but only within a minute"),
+        pytest.param("####...###...", "." * 13, id="never after the fault"),
+    ],
+)
+def test_when_a_node_is_demoted(outside: str, expected: str) -> None:
+    """Goal: only while it is outside, after six seconds of a minute. How: one sign a second."""
+    timer, seen = DemotionTimer(), ""
+    for second, sign in enumerate(outside):
+        timer.observe(second, is_outside=sign == "#", is_needed=False)
+        seen += ".D"[timer.is_demoted]
+    assert seen == expected
 
 
 def test_the_search_finds_each_majority_of_five_hosts() -> None:

@@ -100,8 +100,10 @@ HEAR_ALL_S: Final = 3.0
 """How long a new controller waits for the first report of every living worker node."""
 FOUND_WITHIN_S: Final = 5.0
 """How long the first placement waits for configured nodes that have not joined yet."""
-REPORT_AGE_MAX_S: Final = 5.0
-"""How long the last report of a living node counts if it does not answer."""
+REPORT_AGE_MAX_S: Final = 10.0
+"""How long the last report of a living node counts if it does not answer. It covers a fault of five
+seconds, the pauses of retransmissions after it, and the wait for the next poll.
+"""
 
 _MODES: Final = {
     DetailedRunMode.CANDIDATE: ProcessorMode.CANDIDATE,
@@ -395,11 +397,11 @@ class Controller:
         alive = self._liveness.alive.value
         for entry in self._collector.state.value.alive():
             self._reports[entry.node] = _Report(entry, now)
-        self._reports = {
-            node: report
-            for node, report in self._reports.items()
-            if node in alive and now - report.at < REPORT_AGE_MAX_S
-        }
+        self._reports = {node: report for node, report in self._reports.items() if node in alive}
+        for node, report in list(self._reports.items()):
+            if now - report.at >= REPORT_AGE_MAX_S:
+                logger.info("living node does not answer the controller", node=str(node))
+                del self._reports[node]
 
     def _is_unheard(self) -> bool:
         """True while a living worker node has not reported yet. It may lead partitions, and a
