@@ -14,7 +14,9 @@ from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Locality, available_key
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
 from restate_node.roles.worker.replica import replay
+from restate_node.runtime.ports import CertificateRefused, Swimlane
 from restate_node.runtime.simulated.hosts import CrashKind
+from restate_node.runtime.simulated.links import FirewallRule
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.sim.formation_run import form_cluster
@@ -22,6 +24,8 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions
 from restate_node.types.data_format import Feature
+from restate_node.types.diagnosis.facts import GetFacts, NodeFacts
+from restate_node.types.messages.fabric import ConnectCause
 from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 
@@ -185,6 +189,45 @@ def test_nodes_of_an_older_release_get_no_probes(monkeypatch: pytest.MonkeyPatch
         assert not any("link" in line for line in cluster.lines)
 
     run(story)
+
+
+@pytest.mark.medium
+def test_the_third_copy_is_written_on_open_connections() -> None:
+    """Goal: logs continue, and `doctor` learns why no connection opens. How: three copies, expired
+    certificates, and the connections for appends are reset.
+    """
+
+    async def story(cluster: Cluster) -> None:
+        cluster.network.connect_error = CertificateRefused("expired")
+        for other in ("n1", "n2"):
+            cluster.network.reset(other, "n3", Swimlane.APPEND)
+        for _ in range(6):
+            await asyncio.sleep(4)
+            await cluster.write("n1")
+        assert all(map(cluster.health, cluster.lives))
+        facts = await cluster.node("n1").fabric.call(1, GetFacts(), NodeFacts)
+        causes = {error.cause for error in facts.peers.connect_errors.values()}
+        assert causes == {ConnectCause.CERTIFICATE}
+
+    run(story, replication=3)
+
+
+@pytest.mark.medium
+def test_a_node_with_a_needed_copy_is_not_demoted() -> None:
+    """Goal: it serves its own partition on. How: three copies, and nobody can call it."""
+
+    async def story(cluster: Cluster) -> None:
+        node = cluster.node("n3")
+        table, leaders = node.cache.partition_table.value, node.parts.membership.leaders.value
+        partitions = {key: table.partition_of(partition_key_of_key(key)).id for key in KEYS}
+        led = [key for key in KEYS if leaders[partitions[key]].node == node.cache.me]
+        for other in ("n1", "n2"):
+            cluster.network.block(other, "n3", FirewallRule.REJECT)
+        await asyncio.sleep(9.5)
+        assert led and not any("demoted" in line for line in cluster.lines)
+        await cluster.write("n3", keys=led)
+
+    run(story, replication=3)
 
 
 # ---------------------------------------------------------------- health

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.cluster.membership import Membership
+from restate_node.fabric.fabric import Fabric
 from restate_node.node.base_node import BaseNode
 from restate_node.node.config.values import render
 from restate_node.node.running_node import RunningNode
@@ -21,6 +22,7 @@ from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.diagnosis.facts import (
     BundleDetails,
+    ConnectError,
     DiskFacts,
     DiskUsage,
     GetFacts,
@@ -90,7 +92,7 @@ class LocalFactCollector:
         disk = replace(facts.disk, delay_ms=report.delay_ms, is_failing=report.is_failing)
         if disk.is_full or is_filling(disk):
             disk = replace(disk, usage=await _usage(running))
-        peers = _peers(me.id, running.membership)
+        peers = _peers(me.id, running.membership, node.fabric)
         facts = replace(facts, disk=disk, peers=peers, log_store=log_store)
         if running.admin is not None:
             awaited = running.admin.controller.awaited().items()
@@ -154,10 +156,11 @@ def option_texts(options: NodeOptions) -> dict[str, str]:
     }
 
 
-def _peers(me: PlainNodeId, membership: Membership) -> PeerFacts:
+def _peers(me: PlainNodeId, membership: Membership, fabric: Fabric) -> PeerFacts:
     states, now_ms = membership.states.value, membership.clock.unix_ms()
     away = {n for n, state in states.items() if n != me and state is NodeLiveness.DEAD}
     away |= membership.out_of_reach.value
+    failures = fabric.connect_failures().items()
     return PeerFacts(
         tuple(sorted(away)),
         tuple(n for n, state in sorted(states.items()) if state is NodeLiveness.SUSPECT),
@@ -165,6 +168,7 @@ def _peers(me: PlainNodeId, membership: Membership) -> PeerFacts:
         {n: now_ms - seen_ms for n in away if (seen_ms := membership.last_seen_ms(n)) is not None},
         dict(membership.wrong_clocks()),
         tuple(sorted(membership.demoted.value)),
+        {n: ConnectError(one.cause, one.message) for n, one in failures if n in states},
     )
 
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.connect_errors import ConnectErrors
 from restate_node.protocol.diagnosis.formatting import (
     by_number,
     listed,
@@ -17,14 +18,16 @@ from restate_node.protocol.diagnosis.formatting import (
 )
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.fabric import ConnectCause
 from restate_node.types.nodes import Role
 from restate_node.types.options.settings import DAY_MS
 
 PAUSED_MAX: Final = 0.5
 RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
-FIX_NETWORK: Final = (
-    "Fix the network between these nodes (firewalls in both directions, routes, MTU), and then run"
-)
+_CHECKS: Final = {
+    ConnectCause.DNS: "A name does not resolve: check DNS, and the process and its machine.",
+    ConnectCause.CERTIFICATE: "A certificate is refused: replace it, or the CA that checks it.",
+}
 _WITHOUT: Final = {
     Role.ADMIN: "no leader is appointed, and no service can be registered",
     Role.WORKER: "no partition runs",
@@ -47,6 +50,7 @@ def unresponsive(cluster: ClusterAnalysis) -> Iterator[Finding]:
     if nodes := _unexplained(cluster, is_refused=False):
         state = f"{by_number(nodes, 'does', 'do')} not answer (paused, cut off or gone)"
         check = f"Check process, machine and network, and restart {by_number(nodes, 'it', 'them')}."
+        check = _CHECKS.get(ConnectErrors(cluster, lambda _, to: to in nodes).cause, check)
         yield _silent(FindingCode.NODE_UNRESPONSIVE, cluster, nodes, state, check)
 
 
@@ -146,12 +150,13 @@ def cut_off(cluster: ClusterAnalysis) -> Iterator[Finding]:
             if answer.peers.out_of_reach
         )
         state = f"{by_number(nodes, 'is', 'are')} cut off from {nodes_listed(cluster.present)}"
+        errors = ConnectErrors(cluster, lambda one, other: one in nodes or other in nodes)
         yield FindingCode.NODE_CUT_OFF.finding(
             cluster.severity,
             node_ids(nodes),
             f"{cluster.named(nodes)} {state}: {cluster.effect}.",
-            (*gaps, *cluster.symptoms()),
-            Remediation(FIX_NETWORK, WAIT),
+            (*gaps, *errors.evidence(), *cluster.symptoms()),
+            errors.remedy(),
         )
 
 
@@ -212,6 +217,7 @@ def broken_links(cluster: ClusterAnalysis) -> Iterator[Finding]:
         if link.to in cluster.present
     ]
     if not links:
+        yield from _refused_connections(cluster)
         return
     pairs = sorted({(min(node, link.to), max(node, link.to)) for node, link in links})
     relays = [link.through for _, link in links if link.through is not None]
@@ -221,13 +227,29 @@ def broken_links(cluster: ClusterAnalysis) -> Iterator[Finding]:
         what = "its traffic goes" if cluster.calls_wait else "calls continue"
         effect = f"{what} through {nodes_listed(relays)}"
     between = listed(f"between N{one} and N{other}" for one, other in pairs)
+    gaps = (f"N{n} cannot reach N{to.to} at {cluster.nodes[to.to].address}" for n, to in links)
+    errors = ConnectErrors(cluster, lambda one, other: (min(one, other), max(one, other)) in pairs)
     yield FindingCode.LINK_BROKEN.finding(
         Severity.WARNING if has_detours else Severity.ERROR,
         node_ids(node for pair in pairs for node in pair),
         f"The link {between} is broken: {effect}.",
-        (f"N{n} cannot reach N{link.to} at {cluster.nodes[link.to].address}" for n, link in links),
-        Remediation(FIX_NETWORK, WAIT),
+        (*gaps, *errors.evidence()),
+        errors.remedy(),
     )
+
+
+def _refused_connections(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    """Report links that work only on the connections that they have."""
+    errors = ConnectErrors(cluster, lambda one, other: cluster.present.keys() >= {one, other})
+    if nodes := {node for ends in errors.by_link for node in ends}:
+        yield FindingCode.LINK_BROKEN.finding(
+            Severity.WARNING,
+            node_ids(nodes),
+            f"New connections between {nodes_listed(nodes)} fail: the open ones carry the traffic, "
+            "but a restart would end those.",
+            errors.evidence(),
+            errors.remedy(),
+        )
 
 
 RULES: Final = (down, unresponsive, cut_off, starting, missing_roles, pausing, broken_links)

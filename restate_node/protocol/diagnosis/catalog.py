@@ -150,9 +150,10 @@ class FindingCode(Enum):
         "`read-write` as its replication says.",
     )
     LINK_BROKEN = (
-        "Two living nodes cannot reach each other.",
+        "Two living nodes cannot reach each other, or cannot open new connections.",
         "Their traffic takes [a detour](operations.md#broken-links) if a third node reaches both. "
-        "Check firewalls, routes and MTU between the two.",
+        "Check DNS or the certificates if the finding names them, and otherwise firewalls, routes "
+        "and MTU between the two.",
     )
     NO_LEADER = (
         "A partition has no leader, although all nodes answer.",

@@ -15,6 +15,7 @@ from typing import Annotated, Final
 import msgspec
 
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.fabric import ConnectCause
 from restate_node.types.messages.processors import StoreTransfer
 from restate_node.types.nodes import Node
 from restate_node.types.partitions import PARTITIONS_MAX
@@ -366,6 +367,13 @@ class Link(_Facts, frozen=True):
     through: PlainNodeId | None = None
 
 
+class ConnectError(_Facts, frozen=True):
+    """Why the last connection to a peer did not open."""
+
+    cause: ConnectCause
+    reason: str
+
+
 class PeerFacts(_Facts, frozen=True):
     """What a node knows of the others."""
 
@@ -375,6 +383,7 @@ class PeerFacts(_Facts, frozen=True):
     silent_ms: dict[PlainNodeId, int] = {}
     clocks_ahead_ms: dict[PlainNodeId, int] = {}
     demoted: tuple[PlainNodeId, ...] = ()
+    connect_errors: dict[PlainNodeId, ConnectError] = {}
 
 
 class BundleDetails(_Facts, frozen=True):
