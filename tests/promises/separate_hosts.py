@@ -48,15 +48,16 @@ def isolated(test: Callable[[Path], None]) -> Callable[[Path], None]:
 class Site:
     """The network. A test has one."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, serves_names: bool = True) -> None:
         self._directory = directory
         self._machines: dict[str, Machine] = {}
         build_bridge()
         (resolver := directory / "resolv.conf").write_text(f"nameserver {OPERATOR}\n")
         subprocess.run(["mount", "--bind", resolver, "/etc/resolv.conf"], check=True)
-        server = socket.socket(type=socket.SOCK_DGRAM)
-        server.bind((OPERATOR, 53))
-        threading.Thread(target=self._serve_names, args=(server,), daemon=True).start()
+        if serves_names:
+            server = socket.socket(type=socket.SOCK_DGRAM)
+            server.bind((OPERATOR, 53))
+            threading.Thread(target=self._serve_names, args=(server,), daemon=True).start()
 
     def host(self, name: str, keys: Sequence[str]) -> HostedNode:
         """A new machine, whose node is not started yet."""
