@@ -188,3 +188,24 @@ async def test_on_a_node_without_declarations(world, node, monkeypatch):
         return bool(await schedules(node) and await rules(world))
 
     await until(is_back, 10)
+
+
+@with_caller
+async def test_a_new_leader_counts_running_jobs(world, node):
+    """Goal: a lowered limit holds through a restart of the node. How: three jobs have a slot."""
+    running, most = set(), []
+
+    async def mail_counted(job: int) -> None:
+        running.add(job)
+        most.append(len(running))
+        await asyncio.sleep(6)
+        running.remove(job)
+
+    (old, task), (new, _) = (release(mail_counted, limits={"concurrency": n}) for n in (3, 1))
+    await (await world.connect(old)).stop()
+    jobs = [await task.adelay(job) for job in range(3)]
+    await world.connect(new, version="v2")
+    world.kill("node-1")
+    await world.restart("node-1")
+    await asyncio.gather(*(job.aresult(25) for job in jobs))
+    assert most == [1, 1, 1]

@@ -11,8 +11,9 @@ from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.invoker import Invoker
 from tests.tasks.model import lived
 
-SEEDS = [*range(1, 9), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(9, 101))]
-"""The first eight have each form."""
+SLOW = [pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(9, 101), 402)]
+SEEDS = [*range(1, 9), *SLOW]
+"""The first eight have each form. In 402, a node restarts while too many jobs have a slot."""
 
 
 async def never_answered(*_: object) -> None:

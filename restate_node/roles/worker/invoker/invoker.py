@@ -30,7 +30,6 @@ from restate_node.protocol.invocation.run_queue import (
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import (
-    InvocationRecord,
     read_invocation,
     running,
 )
@@ -252,11 +251,6 @@ class Invoker:
         line = named_line(handler, job_name) if job_name else handler
         return line if self._queue.has_room_for(line) else handler
 
-    def _job_name(self, invocation: RawInvocationId, record: InvocationRecord) -> str | None:
-        if not job_gate.is_job(invocation, record, self._context):
-            return None
-        return job_gate.headers_of(self._context.store, invocation).get(NAME_HEADER)
-
     def _process_of(self, invocation: RawInvocationId) -> str | None:
         run = self._runs.get(invocation)
         worker = run and run.attempt and run.attempt.worker
@@ -278,7 +272,7 @@ class Invoker:
         if record.entries > 1:
             handler = resumed_line(handler)
         else:
-            handler = self._line_of(handler, self._job_name(invocation, record))
+            handler = self._line_of(handler, job_gate.name_of(invocation, record, self._context))
         if self._slots.is_free_for(holder := self._slots.holder(*handler)):
             self._start(invocation, number, holder, is_inherited)
         else:

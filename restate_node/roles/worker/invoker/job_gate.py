@@ -37,13 +37,24 @@ def is_job(invocation: RawInvocationId, record: InvocationRecord, context: RunCo
     return _lacks_task(invocation, record, context)
 
 
+def note_inherited(target: Target, to: Destination, context: RunContext) -> None:
+    """A job of an earlier leader counts for its task's concurrency: a worker may still run it."""
+    if scope := _own_scope(target, to):
+        context.pacer.note_inherited(scope)
+
+
 async def has_waited_for_turn(
     target: Target, to: Destination, context: RunContext, *, is_running: bool
 ) -> bool:
-    """Keep the limits of a job in its task's own scope. After a wait, the destination is stale."""
-    scope = scope_of(target.service, target.handler)
-    is_limited = to.handler.is_task and target.scope == scope
-    return is_limited and await context.pacer.wait_for_turn(scope, is_running=is_running)
+    """Keep the limits of a job's task. After a wait, the destination is stale."""
+    scope = _own_scope(target, to)
+    return scope is not None and await context.pacer.wait_for_turn(scope, is_running=is_running)
+
+
+def _own_scope(target: Target, to: Destination) -> str | None:
+    """The scope of a job, if that has the limits of its task."""
+    is_own = to.handler.is_task and target.scope == scope_of(target.service, target.handler)
+    return target.scope if is_own else None
 
 
 def refusal(
@@ -81,6 +92,19 @@ def facts_of(
         code_waits=code_waits,
         has_own_policy=isinstance(to, Destination) and to.handler.retry != usual,
     )
+
+
+def name_of(
+    invocation: RawInvocationId, record: InvocationRecord, context: RunContext
+) -> str | None:
+    """The name of a job whose handler runs several functions. Each job of a backlog asks, so the
+    headers of other jobs are not parsed.
+    """
+    if not is_job(invocation, record, context):
+        return None
+    beginning = peek_entry(context.store, invocation, 0, HEADERS_SEARCHED_BYTES)
+    headers = input_headers(beginning) if NAME_HEADER.encode() in beginning else ()
+    return next((one.value for one in headers if one.name == NAME_HEADER), None)
 
 
 def headers_of(store: TableReader, invocation: RawInvocationId) -> dict[str, str]:

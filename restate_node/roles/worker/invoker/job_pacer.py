@@ -14,6 +14,7 @@ Drives `protocol.invocation.jobs.StartWindow` and `protocol.workers.declarations
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.jobs import StartWindow
@@ -47,12 +48,14 @@ class _Line:
         self.delayed = set[_Run]()
         self.passed = set[_Run]()
         """The runs that have had their turn, until they end."""
+        self.inherited = set[_Run]()
+        """The runs of an earlier leader, until it is known whether a worker still runs them."""
         self.window = StartWindow()
         self.has_shrunk = asyncio.Event()
 
     def pause_ms(self, limits: Limits, now_ms: int) -> int:
         """How long the first job in line waits before it asks again. 0 if it may go."""
-        if limits.concurrency is not None and len(self.passed) >= limits.concurrency:
+        if len(self.passed) + len(self.inherited) >= (limits.concurrency or inf):
             return POLL_MS
         return min(self.window.pause_ms(limits.rate, now_ms), POLL_MS)
 
@@ -75,23 +78,24 @@ class JobPacer:
         """The runs that wait for their turn."""
         self.follow_limits()
 
+    def note_inherited(self, scope: str) -> None:
+        """Count the calling run as running, until it asks for its turn."""
+        run, line = self._join(scope)
+        line.inherited.add(run)
+
     async def wait_for_turn(self, scope: str, *, is_running: bool) -> bool:
         """Wait until the calling run may ask for a worker. Returns whether it had to wait.
 
         A run keeps its turn for further attempts, unless too many have one. A job that `is_running`
         on a worker only counts.
         """
-        run = asyncio.current_task()
-        assert run is not None, "a run calls this"
-        line = self._lines.get(scope) or self._lines.setdefault(scope, _Line(self._limits(scope)))
-        if run not in line.passed:
-            run.add_done_callback(lambda _: self._leave(run, line))
-        elif len(line.passed) <= (self._limits(scope).concurrency or len(line.passed)):
+        run, line = self._join(scope)
+        if run in line.passed and len(line.passed) <= (self._limits(scope).concurrency or inf):
             return False
+        self._leave(run, line)
         if is_running:
             line.passed.add(run)
             return False
-        self._leave(run, line)
         has_waited = bool(line.delayed)
         line.delayed.add(run)
         self.delayed.add(run)
@@ -130,10 +134,19 @@ class JobPacer:
                 affected |= line.passed | line.delayed
         return affected
 
+    def _join(self, scope: str) -> tuple[_Run, _Line]:
+        run = asyncio.current_task()
+        assert run is not None, "a run calls this"
+        line = self._lines.get(scope) or self._lines.setdefault(scope, _Line(self._limits(scope)))
+        if run not in line.passed and run not in line.inherited:
+            run.add_done_callback(lambda _: self._leave(run, line))
+        return run, line
+
     def _leave(self, run: _Run, line: _Line) -> None:
         if self._starting.pop(run, None) is not None:
             line.window.waiting -= 1
         line.passed.discard(run)
+        line.inherited.discard(run)
         line.has_shrunk.set()
 
     def _read_declarations(self) -> None:

@@ -343,6 +343,8 @@ class InvocationRun:
             or (record.entries > record.commands and leases.is_cancelled(self.invocation))
             or leases.may_have(self.invocation)
         ):
+            if self.is_inherited and self._dispatcher is None:
+                job_gate.note_inherited(record.target, destination, self._context)
             chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
             handler = destination.handler
             is_single = handler.retry.attempts_max == 1 and not handler.is_session
