@@ -53,6 +53,11 @@ class Machine:
         self.process.kill()
         self.process.wait()
 
+    def remove(self) -> None:
+        """Its namespace ends with its last program."""
+        self._holder.kill()
+        self._holder.wait()
+
     def only_dial(self, port: int) -> None:
         """Let no packet leave but those to this port, so that it can accept no connection."""
         self._ip(f"rule add pref 10 ipproto tcp dport {port} lookup main")
