@@ -17,7 +17,7 @@ STEP_TICKS_MAX: Final = 3
 
 
 class PauseAwareClock:
-    """Seconds that count, since the start. Driven by the ticks of `gossip.FailureDetector`."""
+    """Seconds that count, since the start. Driven by ticks, as of `gossip.FailureDetector`."""
 
     __slots__ = ("_elapsed", "_stepped_at", "_tick_s")
 

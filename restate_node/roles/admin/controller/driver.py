@@ -50,6 +50,7 @@ from restate_node.protocol.controller.placement import (
     unplaceable,
 )
 from restate_node.protocol.controller.replica_sets import latest_set
+from restate_node.protocol.gossip.time import PauseAwareClock
 from restate_node.roles.admin.controller.assignments import AssignmentSender
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterStateCollector
 from restate_node.roles.admin.controller.decision_log import (
@@ -132,7 +133,7 @@ class _Target(msgspec.Struct, frozen=True):
 
 
 class _Report(msgspec.Struct, frozen=True):
-    """The last report of a node, and when it came (monotonic)."""
+    """The last report of a node, and when it came (pause-aware)."""
 
     entry: AliveNode
     at: float
@@ -172,6 +173,8 @@ class Controller:
         self._living: frozenset[PlainNodeId] = frozenset()
         self._living_since = 0.0
         self._reports: dict[GenerationalNodeId, _Report] = {}
+        self._report_time = PauseAwareClock(POLL_S, clock.monotonic())
+        """A controller that was paused must not blame the nodes for the age of their reports."""
         self._read_outdated_at = 0.0
         self._hurry_until = 0.0
         self._hurried_at = 0.0
@@ -393,7 +396,8 @@ class Controller:
                     yield node, status
 
     def _hear_reports(self) -> None:
-        now = self._clock.monotonic()
+        self._report_time.step(monotonic := self._clock.monotonic())
+        now = self._report_time.at(monotonic)
         alive = self._liveness.alive.value
         for entry in self._collector.state.value.alive():
             self._reports[entry.node] = _Report(entry, now)

@@ -11,7 +11,9 @@ import pytest
 from restate_node.fabric.router import Reply
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.driver import REREAD_S, Controller, NotController
+from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.patching import patched, replaced
 from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
 from restate_node.types.messages.fabric import Peer
@@ -431,6 +433,23 @@ async def test_missed_poll_is_no_death(loop: SimLoop) -> None:
     await until(lambda: loop.time() > 9, 4)
     assert cluster.leaders() == leaders
     assert len(cluster.controllers[1].events) == events
+
+
+@simulated()
+async def test_a_report_ages_only_while_the_controller_runs(loop: SimLoop) -> None:
+    """Goal: a node loses its leaders after ten seconds without an answer, but not for the
+    controller's own pause. How: node 2 stops answering, and a minute passes between two steps.
+    """
+    cluster = started(loop, 2, 2, 2)
+    await until(lambda: cluster.is_led(2, {1, 2}) and loop.time() > 3, 4)
+    events = cluster.controllers[1].events
+    before = len(events)
+    cluster.world.hosts[2].fabric.router.forget(GetNodeState)
+    await until(lambda: loop.time() > 6, 4)
+    with patched([replaced(SimClock, "monotonic", lambda _: loop.time() + 60)]):
+        await until(lambda: loop.time() > 8, 3)
+        assert len(events) == before
+        await until(lambda: len(events) > before, 10)
 
 
 @simulated()
