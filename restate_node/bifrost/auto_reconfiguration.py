@@ -28,8 +28,8 @@ from restate_node.protocol.log.placement import ReconfigureLog, judge_log
 from restate_node.protocol.log.placement_reasons import log_alternatives, log_inputs
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.cluster.decision_events import DECISION_EVENTS_MAX, DecisionEvent
-from restate_node.types.ids import LogId, PlainNodeId, plain_text
-from restate_node.types.log.chains import Chain
+from restate_node.types.ids import LogId, PlainNodeId, SegmentIndex, plain_text
+from restate_node.types.log.chains import Chain, ReplicatedSegment
 
 logger = structlog.get_logger(__name__)
 
@@ -55,6 +55,8 @@ class AutoReconfigurer:
         self._rng = rng
         self._full_disks = full_disks
         self._logs: set[LogId] = set()
+        self._tails: dict[LogId, SegmentIndex] = {}
+        """The last segment of each of these logs, as of the last round."""
         self._added = Watch(None)
         self.events: deque[tuple[LogId, DecisionEvent]] = deque(maxlen=DECISION_EVENTS_MAX)
 
@@ -75,6 +77,7 @@ class AutoReconfigurer:
     def leave(self, log: LogId) -> None:
         """Remove a log: this node no longer writes it."""
         self._logs.discard(log)
+        self._tails.pop(log, None)
 
     async def run(self) -> None:
         """Run until cancelled. Cancellation during a reconfiguration is safe: the next appender
@@ -119,7 +122,8 @@ class AutoReconfigurer:
 
     async def _round(self) -> bool:
         """Improve up to a third of the logs. Return True if more logs need a change."""
-        wanted = [log for log in sorted(self._logs) if self._judge(log)]
+        taken = self._newly_taken()
+        wanted = [log for log in sorted(self._logs - taken) if self._judge(log)]
         self._rng.shuffle(wanted)
         share = max(1, len(self._logs) // SHARE_OF_LOGS)
         failed = False
@@ -128,6 +132,21 @@ class AutoReconfigurer:
             if log in self._logs and (decision := self._judge(log)):
                 failed = not await self._improve(log, decision) or failed
         return len(wanted) > share and not failed
+
+    def _newly_taken(self) -> set[LogId]:
+        """The logs that have got another sequencer since the last round. They wait for the next
+        round: that node may be a new leader whose announcement is still on its way.
+        """
+        chains, before = self._metadata.logs.value.chains, self._tails
+        tails = {log: chains[log].tail for log in self._logs if log in chains}
+        self._tails = {log: tail.index for log, tail in tails.items()}
+        return {
+            log
+            for log, tail in tails.items()
+            if before.get(log, tail.index) != tail.index
+            and isinstance(tail, ReplicatedSegment)
+            and tail.params.sequencer != self._metadata.me
+        }
 
     def _judge(self, log: LogId) -> ReconfigureLog | None:
         chain = self._metadata.logs.value.chain(log)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from random import Random
 from typing import Any
 
@@ -33,6 +34,7 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from tests.waiting import WAIT_S_MAX
+from tests.worlds import SimWorld
 
 ME = GenerationalNodeId(PlainNodeId(1), 1)
 TWO = ReplicationProperty.of_nodes(2)
@@ -119,3 +121,28 @@ async def test_a_late_log_server_gets_a_log(monkeypatch: pytest.MonkeyPatch) -> 
     running.cancel()
     event = reconfigurer.events_of(LogId(0))[0]
     assert event.reason == "N2 has 2 logs, and N4 0" and event.decision.endswith("[N1, N4, N3]")
+
+
+def test_a_log_that_another_node_has_taken_waits_for_a_round() -> None:
+    """Goal: a deposed leader does not take the log back before it reads the announcement of its
+    successor. How: N2 adds a segment between two rounds, and the next round begins at once.
+    """
+
+    async def story(_: SimWorld) -> None:
+        bifrost, cache = FakeBifrost(works=True), metadata(dict.fromkeys(STATES, STATES[1]))
+        reconfigurer = AutoReconfigurer(bifrost, cache, Random(0))  # type: ignore[arg-type]
+        reconfigurer.maintain(LogId(0))
+        running = asyncio.ensure_future(reconfigurer.run())
+        await asyncio.sleep(1)
+        logs = cache.logs.value
+        own = logs.chains[0].tail
+        params = replace(own.params, loglet_id=loglet_id(0, 1), sequencer=GenerationalNodeId(2, 1))
+        chains = {0: Chain((own, ReplicatedSegment(Lsn(9), SegmentIndex(1), params)))}
+        cache.install(MetadataKind.LOGS, replace(logs, version=Version(2), chains=chains))
+        reconfigurer.maintain(LogId(0))
+        await asyncio.sleep(2)
+        assert not bifrost.asked.is_set()
+        await asyncio.wait_for(bifrost.asked.wait(), 2 * auto_reconfiguration.ROUND_S)
+        running.cancel()
+
+    SimWorld.tell(story)
