@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
@@ -18,14 +19,29 @@ medium, slow = pytest.mark.medium, pytest.mark.slow
 EXPIRED = FAULTS["certificates expire"]
 
 
+UNDECIDABLE = ("disks are slow", "pause")
+
+
 @slow
-@pytest.mark.parametrize("event", EVENTS)
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(
+    ("fault", "event"), [one for one in product(FAULTS, EVENTS) if one != UNDECIDABLE]
+)
 def test_no_mechanism_makes_it_worse(fault: str, event: str) -> None:
     """Goal: G5. How: three seeds, with and without each mechanism. `-s` prints the counts."""
     comparison = compare(FAULTS[fault], EVENTS[event], MECHANISMS)
     print(f"{fault} | {event} | {comparison}")
     assert list(comparison.violations()) == []
+
+
+@slow
+def test_on_slow_disks_a_failover_outlasts_a_short_pause() -> None:
+    """Goal: only failure detection costs calls here, and at most those of three seconds. No timeout
+    avoids that: a paused node and a lost machine look the same until the pause ends. How: as above.
+    """
+    comparison = compare(FAULTS[UNDECIDABLE[0]], EVENTS[UNDECIDABLE[1]], MECHANISMS)
+    print(f"{' | '.join(UNDECIDABLE)} | {comparison}")
+    assert all("calls fail with failure detection" in line for line in comparison.violations())
+    assert max(run.failed for run in comparison.runs) <= 9
 
 
 @pytest.mark.parametrize(

@@ -177,12 +177,13 @@ class _IncidentRun(HarnessRun):
                 return True
             return False
 
-        is_answered = False
+        is_answered, host = False, self._balancer.next_host()
         with suppress(TimeoutError, NodeDied):
             async with asyncio.timeout(CALL_SECONDS_MAX):
-                host = self._balancer.next_host()
                 is_answered = host is not None and await self._site.ask(host, submit)
         self._answers.append(is_answered)
+        if not is_answered:
+            self.timeline.add(self.loop.time(), "client", "failed", f"{key} through {host}")
 
 
 def _term(leadership: Leadership) -> _Term:
