@@ -36,6 +36,7 @@ LEFT_OUT = {
     "test_a_start_imports_few_modules": "it counts internal modules",
     "test_a_further_thread_is_only_lent": "it tests the internal pool of threads",
     "test_the_tables_are_complete": "the old manual cannot name what an internal enum has gained",
+    "test_beside_the_last_release": "it unpacks another release, and this tree has no history",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
