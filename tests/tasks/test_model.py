@@ -26,7 +26,7 @@ UNDONE = {
     "end without a slot": ("slow cancel", Invoker, "_end_if_job", lambda *_: None),
     "current version": ("schedules", DeclarationSync, "_ask", never_answered),
     "fallback": ("pause undone", declarations, "is_fallback", lambda *_, **__: False),
-    "declared limits": ("concurrency", job_pacer, "declared_limits", lambda _: {}),
+    "declared limits": ("rate", job_pacer, "declared_limits", lambda _: {}),
     "new turns": ("rate", Invoker, "follow_limits", lambda _: None),
 }
 
