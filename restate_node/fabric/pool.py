@@ -247,8 +247,8 @@ class LanePool:
         if link.connecting:
             return
         link.through = self._third_node(destination, lane)
-        if lane is Swimlane.GOSSIP and link.usable is None:
-            # If gossip waited for the timeout of this attempt, the peer would count as dead.
+        if lane in (Swimlane.GOSSIP, Swimlane.PROBE) and link.usable is None:
+            # If these waited for the timeout of this attempt, the peer or its link would fail.
             link.shared = self._open_connection(destination, link.through)
         name = f"connect {_text(destination)} {lane.name}"
         opening = self._open_lane(destination, lane, link)

@@ -78,6 +78,17 @@ async def test_late_probes_count_on_a_shared_connection(nodes: Triangle) -> None
 
 
 @with_one_connection
+async def test_probes_do_not_wait_for_a_new_connection(nodes: Triangle) -> None:
+    """Goal: the link does not break meanwhile. How: the attempt to connect gets no answer."""
+    fabric = nodes.one.fabric
+    nodes.world.network.block("node-1", "node-2", FirewallRule.DROP_NEW)
+    fabric.take_answered()
+    fabric.probe(TWO)
+    fabric.probe(TWO)
+    await until(lambda: TWO in fabric.take_answered(), 0.5)
+
+
+@with_one_connection
 async def test_a_node_that_counted_as_dead_is_called_on_the_spare(nodes: Triangle) -> None:
     """Goal: calls fail without effect until it answers, and then work. How: hang up, and probe."""
     fabric = nodes.one.fabric
