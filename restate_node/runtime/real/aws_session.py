@@ -24,7 +24,7 @@ import asyncio
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Generator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, Final, TypeAlias
 
 from restate_node.runtime.trust_store import with_usual_trust
@@ -72,11 +72,13 @@ class LazyCredentials:
         """
         with _as_retrieval_error():
             if (former := self._found) is not None:
-                with suppress(Exception):
+                try:
                     return await former.get_frozen_credentials()
+                except Exception:
+                    if self._is_pausing:
+                        raise
             async with self._searching:
                 if self._found is None or self._found is former:
-                    self._found = None
                     self._found = await self._search_again()
                 found = self._found
             return await found.get_frozen_credentials()
@@ -104,19 +106,22 @@ class LazyCredentials:
         del name
         return lambda: None
 
+    @property
+    def _is_pausing(self) -> bool:
+        return asyncio.get_running_loop().time() < self._search_from
+
     async def _search_again(self) -> Credentials:
         from botocore.exceptions import NoCredentialsError  # pyright: ignore[reportMissingTypeStubs]
 
-        now = asyncio.get_running_loop().time
-        if now() < self._search_from:
+        if self._is_pausing:
             raise NoCredentialsError
         try:
             found = await self._search()
             if found is None:
                 raise NoCredentialsError
         except Exception:
-            backoff = Backoff(PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
-            self._search_from = now() + backoff.exact_pause_s(self._failures)
+            pause_s = Backoff(PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX).exact_pause_s(self._failures)
+            self._search_from = asyncio.get_running_loop().time() + pause_s
             self._failures += 1
             raise
         self._failures = 0

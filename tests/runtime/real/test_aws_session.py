@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from botocore.exceptions import NoCredentialsError
+from botocore.exceptions import CredentialRetrievalError, NoCredentialsError
 
 from restate_node.runtime.ports import ObjectStoreDenied, ObjectStoreUnavailable, Unconditional
 from restate_node.runtime.real import aws_session
@@ -166,6 +166,36 @@ async def test_the_key_behind_a_role_is_replaced(
         await objects.put("k", b"v", Unconditional())
         keys = [asked.key for asked in service.asked if asked.path != "/"]
         assert keys == ["role-of-first", "role-of-second", "role-of-third"]
+
+
+async def test_a_source_of_credentials_fails_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: errors name the source, and the first request after its outage succeeds. How: a source
+    that fails both the refresh and the search, and a pause that outlasts the test.
+    """
+
+    class Source:
+        is_up = True
+
+        async def search(self) -> Source:
+            await self.get_frozen_credentials()
+            return self
+
+        async def get_frozen_credentials(self) -> str:
+            if not self.is_up:
+                raise CredentialRetrievalError(provider="container-role", error_msg="500")
+            return "key"
+
+    monkeypatch.setattr(aws_session, "PAUSE_SECONDS_MIN", 3600.0)
+    monkeypatch.setattr(aws_session, "PAUSE_SECONDS_MAX", 3600.0)
+    source = Source()
+    credentials = LazyCredentials(source.search)
+    assert await credentials.get_frozen_credentials() == "key"
+    source.is_up = False
+    for _ in range(2):
+        with pytest.raises(CredentialRetrievalError, match="container-role"):
+            await credentials.get_frozen_credentials()
+    source.is_up = True
+    assert await credentials.get_frozen_credentials() == "key"
 
 
 async def test_requests_as_services_take_them(monkeypatch: pytest.MonkeyPatch) -> None:
