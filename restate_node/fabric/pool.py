@@ -40,7 +40,7 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
+from restate_node.types.messages.fabric import NodeDown, RpcCode, RpcFailure, Swimlane
 from restate_node.types.nodes import unpinned
 from restate_node.wire import rpc_catalog
 
@@ -48,6 +48,8 @@ logger = structlog.get_logger(__name__)
 
 WAITING_CALLS_MAX: Final = 4096
 BACKOFF: Final = Backoff(first_s=0.02, longest_s=1.0)
+SHARING_BACKOFF: Final = Backoff(first_s=0.02, longest_s=10.0)
+"""For a lane whose calls pass meanwhile. Each attempt can cost both nodes a TLS handshake."""
 REROUTED: Final = "the route has changed"
 _SPARE: Final = None
 """The spare connection has this in place of a lane."""
@@ -306,14 +308,16 @@ class LanePool:
             if link.shared is None or (link.shared.is_silent and lane not in _DETECTOR_LANES):
                 link.shared = None
                 return
-            if not link.shared.is_silent:
+            if not (link.shared.is_silent or isinstance(failure, NodeDown)):
                 logger.warning(
                     "cannot open a new connection: sharing an open one",
                     peer=_text(destination),
                     lane=lane.name.lower(),
                     reason=failure.message,
                 )
-        self._loop.call_at(link.blocked_until, self._reconnect, destination, lane, link)
+        backoff = BACKOFF if link.shared is None or link.shared.is_silent else SHARING_BACKOFF
+        pause_s = backoff.pause_s(link.failures, self._rng)
+        self._loop.call_later(pause_s, self._reconnect, destination, lane, link)
 
     def _adopt(
         self,
