@@ -83,6 +83,28 @@ def test_a_fault_of_five_seconds_repeats_no_step(blocked: str, rule: FirewallRul
     assert not [line for line in result.reports if "demoted" in line or "should lead" in line]
 
 
+@pytest.mark.parametrize(
+    ("host", "seconds"),
+    [
+        pytest.param(host, seconds, marks=medium if (host, seconds) == ("n3", 4) else slow)
+        for host in ("n1", "n2", "n3")
+        for seconds in (4, 9)
+    ],
+)
+def test_a_node_that_was_isolated_deposes_nobody(host: str, seconds: int) -> None:
+    """Goal: only its own partition gets a new leader, once. How: cut both directions, while each
+    node runs about five steps.
+    """
+
+    async def fault(site, _) -> None:
+        site.world.network.partition([[host], sorted(set(site.world.hosts) - {host})])
+        await asyncio.sleep(seconds)
+
+    result = run_incident(3, fault, EVENTS["alone"])
+    assert len([line for line in result.reports if "should lead" in line]) == 1
+    assert result.repeated <= 7 and result.findings == ()
+
+
 @slow
 def test_sidecars_restart_in_turn() -> None:
     """Goal: no node fails its check for another one. How: each port refuses for five seconds."""

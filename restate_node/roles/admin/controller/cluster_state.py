@@ -126,6 +126,11 @@ class ClusterStateCollector:
         """Ask all nodes now, not at the next heartbeat."""
         self._hurried.touch()
 
+    def silent_ms(self, node: PlainNodeId) -> int:
+        """The time since the node's latest gossip or answer. 0 if there was none."""
+        seen_ms = self._last_seen(node)
+        return 0 if seen_ms is None else self._clock.unix_ms() - seen_ms
+
     async def settled(self) -> ClusterState:
         """The state, once every node was asked recently; after `SETTLED_WAIT_S` in any case. A
         node that has just started, or whose process was paused, first has to complete a round.

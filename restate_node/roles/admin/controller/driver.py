@@ -41,7 +41,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.controller import cluster_view
 from restate_node.protocol.controller.absences import GRACE_S, Absences
 from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
-from restate_node.protocol.controller.election import controller_of, rest_s
+from restate_node.protocol.controller.election import MinorityGuard, controller_of, rest_s
 from restate_node.protocol.controller.initial_placement import why_wait
 from restate_node.protocol.controller.leaders import AppointLeader
 from restate_node.protocol.controller.placement import (
@@ -182,6 +182,7 @@ class Controller:
         self._found_until = 0.0
         self._founding: str | None = None
         self._settled = True
+        self._minority = MinorityGuard()
         self._homeless: list[PartitionId] = []
         self._unlogged: dict[str, list[tuple[PartitionId, str]]] = {}
         """Decisions of the present step by their reason."""
@@ -295,7 +296,7 @@ class Controller:
         # reported yet. So check again, and then decide without awaiting.
         self._notice_lives()
         self._hear_reports()
-        if not self._is_my_turn() or self._is_unheard():
+        if self._abstains() or not self._is_my_turn() or self._is_unheard():
             self._settled = False
             self._hurry_collector()
             return
@@ -303,6 +304,13 @@ class Controller:
         written = await self._epochs.commit(placements, self._record)
         if await self._read_outdated() or written:
             self._again.touch()
+
+    def _abstains(self) -> bool:
+        nodes, now = self._metadata.nodes.value, self._clock.monotonic()
+        states, silent_ms = self._liveness.states.value, self._collector.silent_ms
+        if abstains := self._minority.must_abstain(nodes, states, silent_ms, now):
+            self._targets, self._hear_until = {}, now + HEAR_ALL_S
+        return abstains
 
     def _decide(self) -> list[Placement]:
         """Appoint leaders and instruct worker nodes. Returns the placements that must be
