@@ -18,8 +18,8 @@ from typing import Final, NamedTuple, cast
 
 import restate
 
+from restate_node.tasks.kept_loop import Work
 from restate_node.tasks.records import CurrentJob, JobAttempt, TaskName
-from restate_node.tasks.shared_loop import Work
 from restate_node.tasks.values import Signature, unfit_result
 
 CHECKED_ON_LOOP_BYTES_MAX: Final = 64 * 1024

@@ -27,11 +27,11 @@ from restate_node.tasks.connections import closing_connections, closing_shared_c
 from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.job_log import logging_end, warn_once
+from restate_node.tasks.kept_loop import run_on_kept_loop
 from restate_node.tasks.node_access import NodeCall, aask, ask, is_virtual, now_s, opened_node
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.process_main import FUNCTIONS
 from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt, TaskName
-from restate_node.tasks.shared_loop import run_shared
 from restate_node.types.execution.jobs import (
     ATTEMPT_HEADER,
     CHANGES_HEADER,
@@ -156,7 +156,7 @@ class TaskHandler:
             if record := self._record_of_start(attempt):
                 ask(record)
             if (limit_s := self._time_limit_s) is None:
-                return encoded(self._function.call(attempt, run_shared))
+                return encoded(self._function.call(attempt, run_on_kept_loop))
             reuses = self._options.reuse_process
             return encoded(job_process.run(self._function, attempt, limit_s, reuses=reuses))
 

@@ -29,6 +29,7 @@ from restate_node.application.host.django_connections import check_connections
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks.connections import closing_connections
 from restate_node.tasks.execution import TaskFunction
+from restate_node.tasks.kept_loop import ProcessLoop
 from restate_node.tasks.node_access import ACCESS, NodeCall, Result
 from restate_node.tasks.process_messages import (
     Call,
@@ -40,7 +41,6 @@ from restate_node.tasks.process_messages import (
     write,
 )
 from restate_node.tasks.records import TaskName
-from restate_node.tasks.shared_loop import ProcessLoop
 
 IDLE_S_MAX: Final = 60
 GROWTH_MAX: Final = 3

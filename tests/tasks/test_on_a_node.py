@@ -21,7 +21,7 @@ from restate.entry_codec import JournalValueCodec
 
 import restate_node
 from restate_node.embedding import ConfigurationError
-from restate_node.tasks import JobFailedError, JobNotFoundError, shared_loop
+from restate_node.tasks import JobFailedError, JobNotFoundError
 from restate_node.tasks.job_log import logging_end
 from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt
 from restate_node.types.execution.jobs import EARLY_HEADER
@@ -196,15 +196,13 @@ async def test_an_error_during_a_stop_repeats_no_such_job(directory: Path, tmp_p
 
 
 @pytest.mark.medium
-async def test_async_jobs_keep_their_loop(directory: Path, monkeypatch) -> None:
+async def test_async_jobs_keep_their_loop(directory: Path) -> None:
     """Goal: a global client works in each job, and a job may still block. How: count the loops in a
     reused process, and behind a plain decorator.
     """
-    monkeypatch.setattr(shared_loop, "BLOCKED_S_MAX", 60)
     with restate_node.embedded(sample.jobs, directory):
         for task in (sample.loops_in_process, sample.loops_behind_decorator):
             assert [task.delay().result() for _ in range(3)] == [(1, 1), (2, 1), (3, 1)]
-        monkeypatch.setattr(shared_loop, "BLOCKED_S_MAX", 0.2)
         assert sample.block_on_child.delay(1).result() == 1
 
 

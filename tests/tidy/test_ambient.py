@@ -89,7 +89,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/tasks/guard.py": "a program of its own, which must notice its parent's end",
     "restate_node/tasks/process_main.py": "the threads of a job share one socket",
     "restate_node/tasks/job_process.py": "it starts the process of a job",
-    "restate_node/tasks/shared_loop.py": "jobs that begin in threads share a loop in another one",
+    "restate_node/tasks/kept_loop.py": "jobs that begin in threads keep a loop for the next one",
     "restate_node/sdk/step_function.py": "catches an error in the threads of steps",
     "restate_node/dev/supervisor.py": "a program of its own, which must notice its parent's end",
     "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",

@@ -16,7 +16,7 @@ import socket
 import sys
 import traceback
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache, cached_property, partial
@@ -51,10 +51,10 @@ from restate_node.tasks.django.options import BackendOptions
 from restate_node.tasks.django.queue import QueueFunction, checked_arguments
 from restate_node.tasks.django.records import TaskCall, TaskRun, task_result
 from restate_node.tasks.execution import TaskFunction, child_key
+from restate_node.tasks.kept_loop import kept_loop_in_thread
 from restate_node.tasks.node_access import ask
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import JobRequest, TaskName
-from restate_node.tasks.shared_loop import shared_loop
 
 if TYPE_CHECKING:
     from restate_node.tasks.django.records import DjangoTask, TaskResult
@@ -143,7 +143,7 @@ class Backend(BaseTaskBackend):
         send_signal("task_started", type(self), running)
         context = [base.TaskContext(task_result=running)] if task.takes_context else []
         try:
-            with _on_shared_loop(task):
+            with _on_kept_loop(task):
                 value = _stored(task.call(*context, *call.args, **call.kwargs))
         except BaseException as error:
             kind = f"{type(error).__module__}.{type(error).__qualname__}"
@@ -212,17 +212,17 @@ def _serve(service: str, handlers: frozenset[str], retention_s: float | None) ->
 
 
 @contextmanager
-def _on_shared_loop(task: DjangoTask) -> Generator[None]:
+def _on_kept_loop(task: DjangoTask) -> Generator[None]:
     """Within the block, `Task.call` gives an async task no new loop. It looks for one where
     `sync_to_async` notes its own. The task's queries still run in this thread.
     """
     noted = SyncToAsync.threadlocal
-    noted.main_event_loop = shared_loop() if iscoroutinefunction(task.func) else None
-    noted.main_event_loop_pid = os.getpid()
-    try:
-        yield
-    finally:
-        noted.main_event_loop = None
+    with kept_loop_in_thread() if iscoroutinefunction(task.func) else nullcontext() as loop:
+        noted.main_event_loop, noted.main_event_loop_pid = loop, os.getpid()
+        try:
+            yield
+        finally:
+            noted.main_event_loop = None
 
 
 def _stored(value: object) -> Any:

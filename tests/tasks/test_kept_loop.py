@@ -1,0 +1,81 @@
+"""An async job that begins in a thread has its loop to itself."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from restate_node.tasks import kept_loop
+from restate_node.tasks.kept_loop import kept_loop_in_thread, run_on_kept_loop
+
+
+def run_as_django(work):
+    with kept_loop_in_thread() as loop:
+        return asyncio.run_coroutine_threadsafe(work, loop).result()
+
+
+each_way = pytest.mark.parametrize("run", [run_on_kept_loop, run_as_django])
+
+
+@pytest.fixture(autouse=True)
+def no_former_loop(monkeypatch):
+    monkeypatch.setattr(kept_loop, "_idle", idle := {})
+    yield
+    for runner in idle.values():
+        runner.close()
+
+
+async def own_loop() -> asyncio.AbstractEventLoop:
+    return asyncio.get_running_loop()
+
+
+@each_way
+def test_the_next_job_gets_the_same_loop(run) -> None:
+    """Goal: a global client keeps its connections. How: two jobs return their loop."""
+    assert run(own_loop()) is run(own_loop())
+
+
+@each_way
+def test_a_job_may_block_for_one_that_has_begun(run) -> None:
+    """Goal: no deadlock. How: the first job needs its loop while the second one waits for it."""
+    has_begun, is_blocked, has_ended = (threading.Event() for _ in range(3))
+
+    async def child() -> None:
+        has_begun.set()
+        await asyncio.to_thread(is_blocked.wait)
+        has_ended.set()
+
+    async def parent() -> bool:
+        is_blocked.set()
+        return has_ended.wait(60)
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(run, child())
+        has_begun.wait()
+        assert run(parent())
+
+
+@each_way
+def test_the_tasks_of_a_job_end_with_it(run) -> None:
+    """Goal: a heartbeat does not outlive its job. How: the job leaves a task that never ends."""
+
+    async def job() -> asyncio.Task:
+        return asyncio.create_task(asyncio.Event().wait())
+
+    assert run(job()).cancelled()
+    assert not run(own_loop()).is_closed()
+
+
+def test_a_coroutine_runs_in_the_thread_of_its_decorator() -> None:
+    """Goal: it can use what the decorator has opened. How: SQLite checks the thread."""
+
+    async def query(connection: sqlite3.Connection) -> tuple[int]:
+        row = connection.execute("select 1").fetchone()
+        connection.close()
+        return row
+
+    assert run_on_kept_loop(query(sqlite3.connect(":memory:"))) == (1,)
