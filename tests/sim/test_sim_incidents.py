@@ -9,6 +9,8 @@ from itertools import product
 import pytest
 
 from restate_node.runtime.simulated.links import FirewallRule
+from restate_node.runtime.simulated.patching import patched, replaced
+from restate_node.sim.incidents import run as incident_run
 from restate_node.sim.incidents.comparison import Comparison, compare
 from restate_node.sim.incidents.faults import EVENTS, FAULTS, SATURATED, Fault
 from restate_node.sim.incidents.run import IncidentResult, run_incident
@@ -103,6 +105,28 @@ def test_a_node_that_was_isolated_deposes_nobody(host: str, seconds: int) -> Non
     result = run_incident(3, fault, EVENTS["alone"])
     assert len([line for line in result.reports if "should lead" in line]) == 1
     assert result.repeated <= 7 and result.findings == ()
+
+
+@slow
+def test_a_controller_that_was_paused_does_not_fight_its_successor() -> None:
+    """Goal: its partitions move once. How: it pauses, and finds itself without leaders."""
+
+    async def fault(site, _) -> None:
+        site.world.pause("n1")
+        await asyncio.sleep(5)
+        site.world.resume("n1")
+        await asyncio.sleep(4.5)
+
+    moves = []
+
+    def note(line: str) -> None:
+        if " n1#" in line and "should lead" in line and float(line.split()[0]) < 25:
+            moves.append(line)
+
+    with patched([replaced(incident_run, "SITE", replace(incident_run.SITE, partitions=12))]):
+        result = run_incident(1, fault, EVENTS["alone"], sink=note)
+    assert [line for line in moves if "fewer than" in line or "more than" in line] == []
+    assert result.findings == ()
 
 
 @slow

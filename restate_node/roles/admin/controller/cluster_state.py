@@ -127,8 +127,8 @@ class ClusterStateCollector:
         self._hurried.touch()
 
     def silent_ms(self, node: PlainNodeId) -> int:
-        """The time since the node's latest gossip or answer. 0 if there was none."""
-        seen_ms = self._last_seen(node)
+        """The time since the node's latest gossip, by which it may die. 0 if there was none."""
+        seen_ms = self._liveness.last_seen_ms(node)
         return 0 if seen_ms is None else self._clock.unix_ms() - seen_ms
 
     async def settled(self) -> ClusterState:

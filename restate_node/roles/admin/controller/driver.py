@@ -404,7 +404,8 @@ class Controller:
                     yield node, status
 
     def _hear_reports(self) -> None:
-        self._report_time.step(monotonic := self._clock.monotonic())
+        if self._report_time.step(monotonic := self._clock.monotonic()):
+            self._living_since = monotonic  # During its pause, the others may have replaced it.
         now = self._report_time.at(monotonic)
         alive = self._liveness.alive.value
         for entry in self._collector.state.value.alive():

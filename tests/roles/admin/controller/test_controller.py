@@ -453,6 +453,17 @@ async def test_a_report_ages_only_while_the_controller_runs(loop: SimLoop) -> No
 
 
 @simulated()
+async def test_an_answer_does_not_hide_silent_gossip(loop: SimLoop) -> None:
+    """Goal: the controller sees that a voter is about to count as dead. How: it answers polls."""
+    cluster = started(loop, 2, 2, 2)
+    await until(lambda: loop.time() > 3, 4)
+    liveness, clock = cluster.liveness, cluster.world.clock
+    collector = cluster.controllers[1]._collector
+    with patched([replaced(liveness, "last_seen_ms", lambda _: clock.unix_ms() - 2_900)]):
+        assert collector.silent_ms(2) == 2_900
+
+
+@simulated()
 async def test_late_reports_move_no_leader(loop: SimLoop) -> None:
     """Goal: slow is not dead. How: each report of a node takes longer than a round waits."""
     cluster = started(loop, 2, 8, 2)
