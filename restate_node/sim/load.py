@@ -9,7 +9,7 @@ from typing import Final
 
 from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.rows import value_table
-from restate_node.roles.worker.invoker import attempt, run
+from restate_node.roles.worker.invoker import attempt, back_off
 from restate_node.runtime.simulated.patching import Patch, replaced
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.wire import value_splitter
@@ -67,7 +67,7 @@ class WorkloadSpec:
         limits = [replaced(attempt, "NEAR_CALLS_MAX", 1)]
         if self.limits_seed is not None:
             # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
-            limits.append(replaced(run, "SLOT_KEPT_MS_MAX", 55))
+            limits.append(replaced(back_off, "SLOT_KEPT_MS_MAX", 55))
         if self.slots_max is not None:
             limits.append(replaced(invocation_index, "IN_MEMORY_MAX", self.slots_max))
         if not self.has_large_values:

@@ -26,6 +26,7 @@ from restate_node.sim.faults.storage import (
     ReplicaCorruption,
     StoreLoss,
 )
+from restate_node.sim.load import WorkloadSpec
 from restate_node.sim.scenario import DataLossKind, Scenario, SnapshotPolicy, choose
 from restate_node.sim.world import WorldOptions, node_options
 from tests.node.test_config import load
@@ -123,3 +124,9 @@ def test_some_hosts_are_cut_off_for_longer_than_news_take() -> None:
         for schedule in schedules(Scenario(losses=DataLossKind.STORE))
         for fault in schedule
     )
+
+
+def test_the_patches_of_a_load_find_their_constants() -> None:
+    """Goal: a moved constant fails here, and not in some seeds. How: a load with all patches."""
+    load = WorkloadSpec((), limits_seed=1, slots_max=2, has_large_values=True)
+    assert [patch.name for patch in load.patches() if not hasattr(patch.owner, patch.name)] == []
