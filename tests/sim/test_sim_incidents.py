@@ -8,11 +8,12 @@ from itertools import product
 
 import pytest
 
+from restate_node.runtime.ports import Swimlane
 from restate_node.runtime.simulated.links import FirewallRule
 from restate_node.runtime.simulated.patching import patched, replaced
 from restate_node.sim.incidents import run as incident_run
 from restate_node.sim.incidents.comparison import Comparison, compare
-from restate_node.sim.incidents.faults import EVENTS, FAULTS, SATURATED, Fault
+from restate_node.sim.incidents.faults import EVENTS, FAULTS, SATURATED, Event, Fault
 from restate_node.sim.incidents.run import IncidentResult, run_incident
 from restate_node.sim.mutants.automation import MECHANISMS, new_connections_are_tested
 from tests.sim.test_sim_links import DROP, REJECT, links
@@ -45,17 +46,22 @@ def test_no_mechanism_makes_it_worse(fault: str, event: str) -> None:
             assert run.failed <= limits[0] and run.repeated <= limits[1] and not run.findings
 
 
+async def reset_appends(site, _, host: str) -> None:
+    for peer in site.world.hosts:
+        site.world.network.reset(host, peer, Swimlane.APPEND)
+
+
 @pytest.mark.parametrize(
     "event",
     [
-        pytest.param("pause", marks=medium),
-        pytest.param("query", marks=slow),
-        pytest.param("reset connection", marks=slow),
+        pytest.param(EVENTS["pause"], marks=medium, id="pause"),
+        pytest.param(EVENTS["query"], marks=slow, id="query"),
+        pytest.param(reset_appends, marks=slow, id="reset"),
     ],
 )
-def test_open_connections_carry_all_calls(event: str) -> None:
+def test_open_connections_carry_all_calls(event: Event) -> None:
     """Goal: no call fails, and no node is given up. How: no new connection opens."""
-    result = run_incident(1, EXPIRED, EVENTS[event])
+    result = run_incident(1, EXPIRED, event)
     assert (result.failed, result.repeated, result.findings) == (0, 0, ())
     assert any("sharing an open one" in line for line in result.reports)
     assert not [line for line in result.reports if "demoted" in line or "broken" in line]
