@@ -7,7 +7,8 @@ is. All copy the same source, and look again after they have written, so a race 
 
 An older version is also current while the only worker of a newer one restarts. Such a fallback adds
 schedules and lowers limits at once, but removes and raises them only when it has settled. So a
-restart releases no backlog, and a paused schedule stays paused.
+restart releases no backlog, and a paused schedule stays paused. A worker of the older version that
+has started since is the sign of a rollback: it removes the active schedules that it lacks at once.
 
 `node.worker_gateway.declarations` is the node's side. Only `tasks.service` imports this module,
 which needs the SDK.
@@ -57,6 +58,8 @@ class DeclarationSync:
         self._held: set[str] = set()
         """The tasks whose rule or schedule waits for a fallback to settle."""
         self._settled_s = inf
+        self._lacked: Collection[str] = ()
+        """The tasks that had a schedule when this worker started, and have none in its code."""
 
     async def start(self) -> None:
         """Store, and go on in the background.
@@ -68,6 +71,8 @@ class DeclarationSync:
         found = None
         try:
             found = link and await self._ask(link)
+            if found and (found.is_fallback or found.tasks != self._own):
+                self._lacked = await self._former_schedules(self._own)
             await self._store(found or self._own_as_current())
         except (restate.HttpError, ConfigurationError) as error:
             if link and found and isinstance(error, ConfigurationError):
@@ -119,11 +124,14 @@ class DeclarationSync:
             if task in due and "cron" in declared:
                 await self._schedule(task, declared)
         # The workers of a version that declares nothing store their own.
-        former = await self._former_schedules(tasks) if tasks and due else []
-        for task in () if found.is_fallback else former:
-            await self._node.unschedule(self._schedule_name(task))
+        former = await self._former_schedules(tasks) if tasks and due else {}
+        held = due.intersection(found.held)
+        for task, is_paused in former.items():
+            if found.is_fallback and (is_paused or task not in self._lacked):
+                held.add(task)
+            else:
+                await self._node.unschedule(self._schedule_name(task))
         self._stored = found
-        held = due.intersection(found.held) | set(former)
         self._hold_back(held if found.is_fallback else ())
 
     def _hold_back(self, tasks: Collection[str]) -> None:
@@ -147,9 +155,9 @@ class DeclarationSync:
             scope=scope_of(self._service, task) if "limits" in declared else None,
         )
 
-    async def _former_schedules(self, tasks: Declared) -> list[str]:
-        """The tasks that have a schedule, and no longer declare one."""
-        former: list[str] = []
+    async def _former_schedules(self, tasks: Declared) -> dict[str, bool]:
+        """The tasks that have a schedule and no longer declare one, with whether it is paused."""
+        former: dict[str, bool] = {}
         path: str | None = "/schedules"
         while path is not None:
             page = await self._node.admin("GET", path)
@@ -157,7 +165,7 @@ class DeclarationSync:
                 service, _, task = found["target"].partition("/")
                 is_ours = service == self._service and found["name"] == self._schedule_name(task)
                 if is_ours and "cron" not in tasks.get(task, ()):
-                    former.append(task)
+                    former[task] = found["status"] == "paused"
             path = page["next"] and f"/schedules?from={quote(page['next'])}"
         return former
 
