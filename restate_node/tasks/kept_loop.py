@@ -34,12 +34,20 @@ class ProcessLoop:
 
     def __init__(self) -> None:
         self._runner = _new_runner()
+        self.is_closed = False
+        """Then global clients may have lost their connections, so no further job should run."""
 
     def run(self, work: Work) -> object:
-        """As `asyncio.run`, but the loop and its other tasks stay. Its threads do not."""
+        """As `asyncio.run`, but the loop stays unless the job leaves tasks. Its threads end."""
+        loop = self._runner.get_loop()
         with ThreadPoolExecutor() as threads:
-            self._runner.get_loop().set_default_executor(threads)
-            return self._runner.run(work, context=copy_context())
+            loop.set_default_executor(threads)
+            try:
+                return self._runner.run(work, context=copy_context())
+            finally:
+                if asyncio.all_tasks(loop):
+                    self.is_closed = True
+                    self._runner.close()
 
 
 def run_on_kept_loop(work: Work) -> object:

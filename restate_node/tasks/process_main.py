@@ -1,7 +1,7 @@
 """The main function of a job's process, which `guard` calls. `job_process` is the worker's side.
 
 With `reuse_process`, the process takes a further job only if the last one has returned, has left no
-process and no thread but daemons, and has not needed much memory.
+process, no asyncio task and no thread but daemons, and has not needed much memory.
 """
 
 from __future__ import annotations
@@ -119,7 +119,8 @@ class _JobRunner:
 
     def _is_clean(self) -> bool:
         has_threads = any(not (one.daemon or one in self._threads) for one in threading.enumerate())
-        return not (has_threads or _has_children() or _peak_memory() > self._memory_max)
+        has_left_work = has_threads or self._loop.is_closed or _has_children()
+        return not has_left_work and _peak_memory() <= self._memory_max
 
     def _check_caller(self) -> None:
         if self._job_pid is None:

@@ -107,10 +107,13 @@ def await_child(file: Path) -> int:
 loops: list[asyncio.AbstractEventLoop] = []
 
 
-async def count_loops() -> tuple[int, int]:
+async def count_loops(heartbeat: Path | None = None) -> tuple[int, int]:
     """How many jobs this process has run, and on how many loops. It leaves a thread of its loop."""
     loops.append(asyncio.get_running_loop())
     await asyncio.to_thread(double.delay, 1)
+    if heartbeat:
+        beating = asyncio.create_task(asyncio.Event().wait())
+        beating.add_done_callback(lambda _: write(heartbeat, "ended"))
     return len(loops), len(set(loops))
 
 

@@ -198,12 +198,15 @@ async def test_an_error_during_a_stop_repeats_no_such_job(directory: Path, tmp_p
 @pytest.mark.medium
 async def test_async_jobs_keep_their_loop(directory: Path) -> None:
     """Goal: a global client works in each job, and a job may still block. How: count the loops in a
-    reused process, and behind a plain decorator.
+    reused process, and behind a plain decorator. A task that a job leaves ends with the process.
     """
     with restate_node.embedded(sample.jobs, directory):
         for task in (sample.loops_in_process, sample.loops_behind_decorator):
             assert [task.delay().result() for _ in range(3)] == [(1, 1), (2, 1), (3, 1)]
         assert sample.block_on_child.delay(1).result() == 1
+        assert sample.loops_in_process.delay(heartbeat := directory / "beat").result() == (4, 1)
+        assert heartbeat.exists()
+        assert sample.loops_in_process.delay().result() == (1, 1)
 
 
 @pytest.mark.medium
