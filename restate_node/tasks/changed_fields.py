@@ -15,31 +15,46 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from inspect import getattr_static, ismemberdescriptor
-from typing import Any, ClassVar, Final, Protocol, cast
+from typing import Any, ClassVar, Final, Protocol, TypeAlias, cast
 
 from restate_node.tasks.converters import MismatchError, Mode, field_converter
+from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.unset_fields import TEXT_BYTES_MAX
+
+Field: TypeAlias = "dataclasses.Field[Any]"
+Changes: TypeAlias = dict[str, dict[Field, object]]
+"""By the path of the record: the JSON of each field that differs."""
 
 _ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
 _ABSENT: Final = object()
 
 
 class DataclassInstance(Protocol):
-    __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
+    __dataclass_fields__: ClassVar[dict[str, Field]]
 
 
-def encode_changes(arguments: Mapping[str, object], rebuild: Callable[[str], object]) -> str | None:
+def encode_changes(
+    arguments: Mapping[str, object], rebuild: Callable[[str], object], task: str, bytes_max: int
+) -> str | None:
     """The header for these arguments, if they need one. `rebuild` returns an argument as the worker
-    would build it, and may raise TypeError.
+    would build it, and may raise TypeError. Raises ValueError if the header is too large.
     """
-    changes: dict[str, dict[str, object]] = {}
+    changes: Changes = {}
     for name, value in arguments.items():
         sent = {path: one for path, one in _records(value, name) if _may_change(type(one))}
         copies = dict(_records(rebuild(name), name)) if sent else {}
         for path, record in sent.items():
             if fields := dict(_differences(record, copies.get(path))):
                 changes[path] = fields
-    return b64encode(zlib.compress(json.dumps(changes).encode())).decode() if changes else None
+    if len(header := _header(changes, with_derived=True)) > bytes_max:
+        # Programs for 0.9.0 may keep a cache in such a field, because it did not travel.
+        if len(header := _header(changes, with_derived=False)) > bytes_max:
+            raise ValueError(
+                f"{task}(): too many dataclasses have a field that their class would change, as "
+                "in __post_init__: pass fewer"
+            )
+        warn_once(f"{task}() gets too much data in fields with init=False: they are built anew")
+    return header or None
 
 
 def restore_changes(arguments: Mapping[str, object], header: str | None) -> None:
@@ -58,13 +73,23 @@ def restore_changes(arguments: Mapping[str, object], header: str | None) -> None
         raise TypeError("the header with the changed fields of the job cannot be read") from None
 
 
-def _differences(record: DataclassInstance, copy: object) -> Iterator[tuple[str, object]]:
+def _header(changes: Changes, *, with_derived: bool) -> str:
+    """A derived field is one with `init=False`. Empty if no field remains."""
+    kept: dict[str, dict[str, object]] = {}
+    for path, fields in changes.items():
+        for field, value in fields.items():
+            if field.init or with_derived:
+                kept.setdefault(path, {})[field.name] = value
+    return b64encode(zlib.compress(json.dumps(kept).encode())).decode() if kept else ""
+
+
+def _differences(record: DataclassInstance, copy: object) -> Iterator[tuple[Field, object]]:
     """The JSON of the fields that differ. One that JSON lacks, such as a lock, stays behind."""
     for field in dataclasses.fields(record):
         if (sent := _json_of(record, field.name)) is not _ABSENT:
             rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
             if sent != rebuilt:
-                yield field.name, sent
+                yield field, sent
 
 
 def _json_of(record: object, field: str) -> object:

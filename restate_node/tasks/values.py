@@ -115,12 +115,10 @@ class Signature:
                 f"{ARGUMENTS_BYTES_MAX >> 20} MiB: store it elsewhere, and pass its id"
             )
         unset = encode_unset(given, self._name)
-        changes = encode_changes(given, lambda name: self._rebuilt(name, named[name]))
-        if len(unset or "") + len(changes or "") > HEADER_BYTES_MAX:
-            raise ValueError(
-                f"{self._name}(): too many dataclasses have a field that their class would change, "
-                "as with init=False: pass fewer"
-            )
+        room = HEADER_BYTES_MAX - len(unset or "")
+        changes = encode_changes(
+            given, lambda name: self._rebuilt(name, named[name]), self._name, room
+        )
         return EncodedArguments(text, len(args), self.digest, unset, changes)
 
     def decode(self, arguments: EncodedArguments) -> tuple[list[object], dict[str, object]]:
