@@ -17,6 +17,8 @@ from restate_node.types.execution.attempts import MalformedMessage, MessageTooLa
 _HEADER = struct.Struct(">HHI")
 HEADER_BYTES: Final = _HEADER.size
 REQUESTED_ACK: Final = 0x8000
+LARGE_FRAMES_MAX: Final = 8
+"""In one portion. Decoding costs much for each frame, and little for each further byte."""
 
 
 def encode_head(kind: int, payload_bytes: int, flags: int = 0) -> bytes:
@@ -52,6 +54,24 @@ class FrameDecoder:
     def missing_bytes(self) -> int:
         """The rest of the frame that is arriving, or of its header."""
         return self._needed_bytes - len(self._pending)
+
+    def portion_end(self, data: bytes, start: int, bytes_max: int) -> int:
+        """Where to cut `data[start:]`, so that `receive` gets about `bytes_max` bytes of small
+        frames, or a few large frames. No frame is cut, and a last frame without payload, such as
+        End, stays with the frame before it.
+        """
+        end, counted_max = start, bytes_max // LARGE_FRAMES_MAX
+        if self._pending:
+            end += self.missing_bytes
+            if self._needed_bytes == HEADER_BYTES:  # Its length is not known yet.
+                return end
+        while end + HEADER_BYTES < len(data):
+            if bytes_max <= 0:
+                return end
+            frame_bytes = HEADER_BYTES + decode_head(data, end)[2]
+            bytes_max -= min(frame_bytes, counted_max)
+            end += frame_bytes
+        return len(data)
 
     def take_incomplete(self) -> bytes:
         """Remove and return the beginning of the frame that is arriving."""

@@ -154,9 +154,11 @@ class ValueSplitter:
         return _PartialValue(reference, header + beginning[:start] + field, end - content)
 
     def _cut(self, value: _PartialValue) -> bytes | Piece | None:
-        if not value.left_bytes:
+        if not value.left_bytes:  # The frame passes with those behind it, so they share a record.
             self._cutting = None
-            return value.head
+            self._pending[:0] = value.head
+            self._passing_bytes += len(value.head)
+            return self._pass()
         size_bytes = min(value.left_bytes, PIECE_BYTES)
         if len(self._pending) < size_bytes:
             return None

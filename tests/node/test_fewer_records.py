@@ -15,6 +15,7 @@ from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.roles.worker.leader.term import Term
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
+from restate_node.types.execution.large_values import INLINE_BYTES_MAX
 from tests.waiting import until
 
 PARTITIONS = 4
@@ -56,6 +57,13 @@ async def objects(ctx: restate.Context) -> None:
 @counter.handler()
 async def touch(_: restate.ObjectContext) -> None:
     """Returns at once."""
+
+
+@counter.handler()
+async def fill(ctx: restate.ObjectContext, size_bytes: int) -> str:
+    if size_bytes < INLINE_BYTES_MAX:  # The pieces of a larger result come between the entries.
+        ctx.set("text", "x" * size_bytes)
+    return "x" * size_bytes
 
 
 def partitions_of(ids: list[str]) -> list[int]:
@@ -106,6 +114,22 @@ def test_a_step_is_one_record_unless_it_takes_long(proposed: Counter[str]) -> No
                 return len(await slow.journal()) == 2
 
             assert await until(shows_its_step) < HELD_S + 0.2
+
+    testing.run(scenario)
+
+
+def test_an_output_and_its_end_are_one_record(proposed: Counter[str]) -> None:
+    """Goal: no size of a result costs a further record, and so a sync. How: state and results from
+    a few bytes to a large value.
+    """
+
+    async def scenario() -> None:
+        async with testing.cluster(restate.app([counter]), partitions=1) as cluster:
+            for size_bytes in (10, 1000, 2030, 5000, 100_000, 1_100_000):
+                proposed.clear()
+                result = await cluster.call(f"Counter/{size_bytes}/fill", size_bytes)
+                assert result == "x" * size_bytes
+                assert proposed["AttemptProgress"] == 1, size_bytes
 
     testing.run(scenario)
 

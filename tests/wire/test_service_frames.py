@@ -67,3 +67,31 @@ def test_an_announced_length_is_refused_before_it_is_there() -> None:
         next(frames)
     with pytest.raises(MalformedMessage, match="earlier frame"):
         list(decoder.receive(b"23456"))
+
+
+@pytest.mark.parametrize(
+    ("sizes", "earlier_bytes", "frames_by_portion"),
+    [
+        ([5000, 0], 0, [2]),
+        ([5000, 0], 100, [2]),
+        ([5000, 0], 3, [0, 2]),
+        ([10, 5000, 5000, 10, 0], 0, [5]),
+        ([5000] * 20, 0, [8, 8, 4]),
+        ([24] * 130, 0, [64, 64, 2]),
+        ([24] * 64 + [0], 0, [65]),
+        ([0] * 600, 0, [256, 256, 88]),
+    ],
+)
+def test_portions_are_bounded_and_keep_the_end_with_its_output(
+    sizes: list[int], earlier_bytes: int, frames_by_portion: list[int]
+) -> None:
+    """Goal: frames that arrive together share a record, up to a limit. How: a table of payload
+    sizes, of which the first bytes may have arrived earlier.
+    """
+    stream = b"".join(encode_frame(1, bytes(size)) for size in sizes)
+    decoder, found, end = FrameDecoder(5000), list[int](), earlier_bytes
+    assert list(decoder.receive(stream[:end])) == []
+    while (start := end) < len(stream):
+        end = decoder.portion_end(stream, start, 2048)
+        found.append(len(list(decoder.receive(stream[start:end]))))
+    assert found == frames_by_portion

@@ -113,11 +113,10 @@ class FrameReader(Protocol):
 
     def take_incomplete(self) -> bytes: ...
 
-    @property
-    def is_between_frames(self) -> bool: ...
+    def portion_end(self, data: bytes, start: int, bytes_max: int) -> int: ...
 
     @property
-    def missing_bytes(self) -> int: ...
+    def is_between_frames(self) -> bool: ...
 
 
 class ServiceCodec(StepCodec, Protocol):
@@ -189,10 +188,9 @@ class Session:
             if entry.kind in _STEP_KINDS:
                 self._steps.append(entry)
 
-    @property
-    def missing_bytes(self) -> int:
-        """How many bytes can be fed without completing more than one message."""
-        return self._reader.missing_bytes
+    def portion_end(self, data: bytes, start: int, bytes_max: int) -> int:
+        """Where to cut `data[start:]`, so that `receive` does a bounded amount of work."""
+        return self._reader.portion_end(data, start, bytes_max)
 
     def opening(self) -> Iterator[bytes]:
         """Start and journal, once, to be sent in this order before anything else. After it an SDK

@@ -350,7 +350,7 @@ class Attempt:
     async def _parse(self, session: Session, data: bytes) -> AttemptResult | None:
         end = 0
         while (start := end) < len(data):
-            end += max(session.missing_bytes, PARSED_BYTES_MAX)
+            end = session.portion_end(data, start, PARSED_BYTES_MAX)
             events = session.receive(data[start:end])
             if (result := await self._act(events)) is not None:
                 return result
