@@ -14,6 +14,7 @@ from restate_node.types.execution.large_values import (
     LargeValue,
     Piece,
     Reference,
+    has_mark,
     new_reference,
     reference_in,
 )
@@ -153,3 +154,11 @@ def test_only_few_bytes_between_frames_may_skip_the_cutter() -> None:
         assert cutter.is_needless_for(stream[:position]) == (position <= 100)
         list(cutter.receive(stream[:position]))
         assert cutter.is_needless_for(END) == (position in (len(small), len(stream)))
+
+
+@pytest.mark.parametrize("before", [b"", b"text", MARK[:1], MARK[:-1]])
+def test_only_the_whole_mark_counts(before: bytes) -> None:
+    """Goal: the search for its first byte changes no answer. How: parts of a mark before one."""
+    reference = new_reference(Random(1), 0)
+    assert (has_mark(before), reference_in(before)) == (False, None)
+    assert (has_mark(before + reference), reference_in(before + reference)) == (True, reference)

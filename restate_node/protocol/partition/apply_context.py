@@ -34,7 +34,7 @@ from restate_node.types.execution.journal import (
     SignalName,
 )
 from restate_node.types.execution.journal_commands import Meaning
-from restate_node.types.execution.large_values import MARK
+from restate_node.types.execution.large_values import has_mark
 from restate_node.types.partitions import Partition
 from restate_node.types.wal import Command
 
@@ -161,7 +161,7 @@ class ApplyContext:
             return
         if self.large_values and prefix.startswith(HOLDERS):
             rows = tables.rows_of(self.rows, prefix)
-            self.put(*(Mutation(key, None) for key, row in rows if MARK in row))
+            self.put(*(Mutation(key, None) for key, row in rows if has_mark(row)))
         self.rows.clear(prefix, end)
 
     def count_large_values(self, added: int) -> None:

@@ -30,6 +30,7 @@ INLINE_BYTES_MAX: Final = 1024 * 1024
 PIECE_BYTES: Final = 256 * 1024
 MARK: Final = b"\xc1\xfflargevalue"
 """Not UTF-8, and longer than a number: in a row or an entry, only the value can contain it."""
+_FIRST_OF_MARK: Final = MARK[0]
 REFERENCE_BYTES: Final = 24
 
 Reference = NewType("Reference", bytes)
@@ -66,8 +67,15 @@ def new_reference(rng: Random, now_s: float) -> Reference:
     return Reference(MARK + blake2b(source, digest_size=REFERENCE_BYTES - len(MARK)).digest())
 
 
+def has_mark(data: bytes) -> bool:
+    """Whether the bytes contain `MARK`. No text has its first byte, and the search for one byte is
+    many times faster.
+    """
+    return _FIRST_OF_MARK in data and MARK in data
+
+
 def reference_in(data: bytes | None) -> Reference | None:
     """The bytes that look like a reference in a row, record or entry. Each has at most one."""
-    if data is None or (start := data.find(MARK)) < 0:
+    if data is None or _FIRST_OF_MARK not in data or (start := data.find(MARK)) < 0:
         return None
     return Reference(data[start : start + REFERENCE_BYTES])

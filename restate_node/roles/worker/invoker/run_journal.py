@@ -32,7 +32,7 @@ from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import SessionStart
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import Entry, MessageType
-from restate_node.types.execution.large_values import MARK, PIECE_BYTES
+from restate_node.types.execution.large_values import PIECE_BYTES, has_mark
 
 ENTRIES_PER_TURN_MAX: Final = 512
 """A longer journal is read over several turns of the loop."""
@@ -148,7 +148,7 @@ class RunJournal:
             if self._memory.hold_now(size_bytes):
                 ahead.entries += page
                 ahead.size_bytes = size_bytes
-                ahead.has_large |= any(MARK in entry.payload for entry in page)
+                ahead.has_large |= any(has_mark(entry.payload) for entry in page)
                 if len(page) == ENTRIES_PER_TURN_MAX:
                     await asyncio.sleep(0)
             else:
@@ -207,8 +207,8 @@ class RunJournal:
 def _payload_bytes(beginning: SessionStart, ahead: _PrefetchedEntries) -> int:
     """The size of journal and state together. Large values are sent piece by piece."""
     size_bytes = ahead.size_bytes + len(beginning.state)
-    has_large = ahead.has_large or MARK in beginning.state
+    has_large = ahead.has_large or has_mark(beginning.state)
     for entry in beginning.journal[len(ahead.entries) :]:
         size_bytes += len(entry.payload)
-        has_large |= MARK in entry.payload
+        has_large |= has_mark(entry.payload)
     return size_bytes + (PIECE_BYTES if has_large else 0)

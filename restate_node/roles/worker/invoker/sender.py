@@ -19,7 +19,7 @@ from restate_node.protocol.partition.rows.value_table import (
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.services import Exchange
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.execution.large_values import MARK, PIECE_BYTES
+from restate_node.types.execution.large_values import PIECE_BYTES, has_mark
 from restate_node.wire.value_splitter import frames_with_values
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
@@ -49,7 +49,7 @@ class FrameSender:
         """Send whole frames. If they cannot be sent, the exchange is aborted."""
         if self._is_busy:
             self._waiting.append(frames)
-        elif MARK not in frames:
+        elif not has_mark(frames):
             self._exchange.send(frames)
         else:
             self._is_busy = True
@@ -85,7 +85,7 @@ class FrameSender:
         """Write the chunks, and then the frames that `send` got meanwhile."""
         while chunks:
             for frames in chunks:
-                await (self._write_with_values(frames) if MARK in frames else self._write(frames))
+                await (self._write_with_values if has_mark(frames) else self._write)(frames)
                 if len(frames) > SENT_BYTES_PER_TURN_MAX:
                     await asyncio.sleep(0)
             chunks, self._waiting = self._waiting, []
