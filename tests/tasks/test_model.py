@@ -27,7 +27,7 @@ UNDONE = {
     "current version": ("schedules", DeclarationSync, "_ask", never_answered),
     "fallback": ("pause undone", declarations, "is_fallback", lambda *_, **__: False),
     "declared limits": ("rate", job_pacer, "declared_limits", lambda _: {}),
-    "new turns": ("rate", Invoker, "follow_limits", lambda _: None),
+    "new turns": ("own limits", Invoker, "follow_limits", lambda _: None),
 }
 
 

@@ -4,6 +4,7 @@ early retry          no job runs before its `retry_after`, unless an operator re
 needless wait        a job that is due, fits the code, and is within its limits, runs
 runs twice           no job runs beside itself, after its cancellation, or while it is paused
 concurrency, rate    the limits of the version that the team means hold, also during a restart
+own limits           the workers of a new version keep its limits from their first job on
 schedules            they become those of that version, and a paused one stays paused
 slow cancel          a cancelled job ends at once, as cancelled
 worker cannot start
@@ -37,6 +38,8 @@ class Rules:
         self.jobs: list[Sent] = []
         self.meant = 0
         """The version that the team wants to be current."""
+        self.newest: int | None = None
+        """The last release, unless the team has gone back since."""
         self.allowed_until_s: dict[int, float] = {}
         """Other versions whose limits are allowed, since the team changes from or to them."""
         self.paused_schedules: set[str] = set()
@@ -44,6 +47,8 @@ class Rules:
         self._crashed_s = -inf
         self._started_s: dict[str, float] = {}
         self._rated_s: dict[str, float] = {}
+        self._own_s: dict[str, float] = {}
+        """The last start of each task on the newest version."""
 
     def say(self, text: str) -> None:
         self.story.append(f"{self._now_s():6.1f} {text}")
@@ -58,9 +63,11 @@ class Rules:
     def note_change(self) -> None:
         self.changed_s = self._now_s()
 
-    def begin_change(self, version: int) -> None:
+    def begin_change(self, version: int, *, is_release: bool) -> None:
         """The version may now become current, and removes the schedules that it lacks."""
         self.allowed_until_s[version] = inf
+        self.newest = version if is_release else None
+        self._own_s.clear()
         self.paused_schedules &= {name for name, one in self.releases[version].items() if one.cron}
 
     def end_change(self, version: int, grace_s: float) -> None:
@@ -92,6 +99,8 @@ class Rules:
         job.version, job.failed_s, job.has_started = version, None, True
         if job.spec.has_limits:
             self._check_limits(job.task, is_repeated)
+            if version == self.newest:
+                self._check_own_limits(job.task, is_repeated)
 
     def _check_limits(self, task: str, is_repeated: bool) -> None:
         """A job that a stop has interrupted runs again in its slot, which a rate does not count."""
@@ -108,6 +117,17 @@ class Rules:
         if self._rated_s.get(task, -inf) > self._crashed_s:  # A new leader has no window.
             self.check(now_s - self._rated_s[task] >= gap_s * 0.9, "rate", task)
         self._rated_s[task] = now_s if gap_s else -inf
+
+    def _check_own_limits(self, task: str, is_repeated: bool) -> None:
+        """The workers of a new version keep its limits from their first job on, with no grace."""
+        spec, now_s = self.releases[self.newest].get(task, Spec()), self._now_s()
+        limited = (one for one in self.jobs if one.task == task and one.spec.has_limits)
+        count = sum(one.version == self.newest for one in limited)
+        self.check(count <= (spec.concurrency or inf), "own limits", f"{count} of {task}")
+        if not is_repeated:
+            last_s, self._own_s[task] = self._own_s.get(task, -inf), now_s
+            is_early = last_s > self._crashed_s and now_s - last_s < (spec.gap_s or 0) * 0.9
+            self.check(not is_early, "own limits", f"the rate of {task}")
 
     # ------------------------------------------------------------ after a calm
 

@@ -244,7 +244,7 @@ class Team:
         node_calls._checked_scopes.clear()
 
     async def _release(self, version: int) -> None:
-        self.rules.begin_change(version)
+        self.rules.begin_change(version, is_release=True)
         await self._start(version)
         await self._until_current(version)
         self.rules.end_change(version, GRACE_S)
@@ -253,7 +253,7 @@ class Team:
         """With `workers use`, or by stopping the other workers. A directory has only the latter,
         and retires its old processes for good.
         """
-        self.rules.begin_change(version)
+        self.rules.begin_change(version, is_release=False)
         if self._form == "directory" and version in self._workers:
             await self._stop(version)
         is_chosen = self._form != "directory" and self._rng.random() < 0.5
