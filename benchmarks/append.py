@@ -31,6 +31,7 @@ from benchmarks.appending.world import World, WorldFailed
 from benchmarks.calling.failover import FailOver
 from benchmarks.calling.idle import measure_idle
 from benchmarks.common.measurement import Figures
+from benchmarks.common.other_load import OtherLoad, percent
 from benchmarks.common.workplace import workplace
 from restate_node.bifrost.errors import LogError
 from restate_node.node.process_setup import prepare_process
@@ -86,10 +87,14 @@ class _Session:
     async def run(self, cases: Sequence[Case], result: report.Report) -> None:
         """Add their rows. Idle nodes are measured before they have worked."""
         for case in sorted(cases, key=lambda case: case.kind is not Kind.IDLE):
+            others = OtherLoad()
             if (row := await self._row(case)) is not None:
-                result.add(case, row)
+                # Nodes that the benchmark has not started would count as other processes.
+                share = others.share() if self._world.process_ids else None
+                result.add(case, row, share)
                 unit = " records/s" if case.kind is Kind.APPEND else ""
-                self._console.print(f"{case.title}: {row.rate}{unit}", highlight=False)
+                line = f"{case.title}: {row.rate}{unit}, other processes {percent(share)}"
+                self._console.print(line, highlight=False)
 
     async def sweep(self) -> list[Point]:
         return [

@@ -26,12 +26,13 @@ from benchmarks.appending.plot import Point, draw
 from benchmarks.appending.report import print_table
 from benchmarks.appending.world import WorldFailed
 from benchmarks.calling import applications, jobs, streaming
-from benchmarks.calling.cases import COLUMNS, RESTART, Case, all_cases, as_markdown
+from benchmarks.calling.cases import COLUMNS, RESTART, Case, all_cases, as_markdown, others_shares
 from benchmarks.calling.comparison import Comparison
 from benchmarks.calling.local_nodes import PARTITIONS
 from benchmarks.calling.postgres import Postgres, local_postgres
 from benchmarks.calling.workloads import WORKLOADS
-from benchmarks.common.host import host_facts
+from benchmarks.common import other_load
+from benchmarks.common.host import host_facts, host_line
 from restate_node.runtime.real.loop import run
 
 DBOS = ["dbos"]
@@ -41,9 +42,8 @@ CELERY = ["celery"]
 def as_table(cases: Sequence[Case], workload: str = "noop") -> Table:
     """Medians, with the lowest and the highest round."""
     titles = ("in flight", "server", *(title for title, _ in COLUMNS.values()))
-    table = Table(
-        *titles, title=f"durable calls: {workload}", caption=" · ".join(host_facts().values())
-    )
+    caption = host_line(other_load.verdict(others_shares(cases)))
+    table = Table(*titles, title=f"durable calls: {workload}", caption=caption)
     for case in cases:
         for row in case.rows():
             table.add_row(*row)
@@ -96,11 +96,23 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
 
 
 def _compare_applications(arguments: argparse.Namespace) -> None:
+    others = other_load.OtherLoad()
+    found, table = _measure_applications(arguments)
+    # A database that the benchmark has not started would count as another process.
+    shares = {"all rows": None if arguments.postgres else others.share()}
+    content = {
+        "host": host_facts(),
+        "other_processes": other_load.as_json(shares),
+        "set_ups": found,
+    }
+    print(json.dumps(content) if arguments.json else f"{table} · {other_load.verdict(shares)}")
+
+
+def _measure_applications(arguments: argparse.Namespace) -> tuple[object, str]:
+    """The rounds of each set-up, and their table."""
     if arguments.vs == CELERY:
         found = jobs.measure(arguments.jobs or jobs.JOBS, arguments.rounds, keep=arguments.keep)
-        document = json.dumps({"host": host_facts(), "set_ups": found})
-        print(document if arguments.json else jobs.as_markdown(found))
-        return
+        return found, jobs.as_markdown(found)
     with ExitStack() as stack:
         postgres = Postgres(arguments.postgres) if arguments.postgres else None
         if arguments.vs and not postgres:
@@ -110,10 +122,7 @@ def _compare_applications(arguments: argparse.Namespace) -> None:
             found = streaming.measure(arguments.streams, rounds, seconds, postgres, arguments.keep)
         else:
             found = run(applications.measure(rounds, seconds, postgres, keep=arguments.keep))
-    if arguments.json:
-        print(json.dumps({"host": host_facts(), "set_ups": found}))
-    else:
-        print((streaming if arguments.streams else applications).as_markdown(found))
+    return found, (streaming if arguments.streams else applications).as_markdown(found)
 
 
 def _compare_servers(arguments: argparse.Namespace) -> None:
@@ -129,7 +138,8 @@ def _compare_servers(arguments: argparse.Namespace) -> None:
     )
     run(comparison.measure(cases, arguments.rounds))
     if arguments.json:
-        print(json.dumps({"host": host_facts(), "cases": [asdict(case) for case in cases]}))
+        others, found = other_load.as_json(others_shares(cases)), [asdict(case) for case in cases]
+        print(json.dumps({"host": host_facts(), "other_processes": others, "cases": found}))
     elif arguments.all is None:
         print_table(as_table(cases, arguments.workload))
     else:

@@ -51,7 +51,7 @@ async def _call(directory: Path) -> int:
         await nodes.register(uri, use_http_11=False)
         with closing(Caller(nodes.places[0].ingress_port)) as caller:
             for _ in range(CALLS):
-                status, answer = await caller.post(workload.next_path(), workload.body)
+                status, answer = await caller.post(workload.next_path(), workload.next_body())
                 if status != 200:
                     raise WorldFailed(f"a call got the status {status}: {answer[:200]!r}")
     return CALLS * PAYLOADS_PER_CALL * LARGE_BYTES

@@ -7,6 +7,7 @@
 One node gets calls at a fixed rate, and their latency counts from the time at which they were due.
 Each has a new payload of random hexadecimal text as its input, as the result of its step, and as
 its output. With `--vs`, both servers run at once, so other load on the machine affects both.
+With `--rounds`, all this is repeated on new nodes, and the medians count.
 """
 
 from __future__ import annotations
@@ -17,11 +18,13 @@ import json
 import os
 import shlex
 import shutil
+import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean
+from statistics import fmean, median
 from time import perf_counter
 from typing import Final, TypeAlias
 
@@ -33,7 +36,7 @@ from benchmarks.calling.duplex_service import duplex_service
 from benchmarks.calling.http_caller import Caller
 from benchmarks.calling.local_nodes import OUR_SERVER, LocalNodes, local_nodes
 from benchmarks.calling.workloads import WORKLOADS
-from benchmarks.common import processes
+from benchmarks.common import other_load, processes
 from benchmarks.common.host import host_facts
 from benchmarks.common.markdown import figure, markdown_table
 from benchmarks.common.measurement import MEGABYTE, percentile
@@ -45,9 +48,25 @@ TRIM_DELAY_S: Final = 600
 """The default of both servers. A shorter run has it in proportion."""
 CONNECTIONS_MAX: Final = 256
 PAYLOAD_BYTES_MAX: Final = 500_000
+P99: Final = "p99 ms"
 
 Interval: TypeAlias = dict[str, float]
 """The figures of one server, by their names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Round:
+    """One run on new nodes."""
+
+    servers: list[list[Interval]]
+    """The intervals of our server, and then those of the other one."""
+    others: dict[str, other_load.Share]
+    """The CPU time that other processes took in each interval."""
+
+    @property
+    def last_thirds(self) -> list[Interval]:
+        """For each server, the means of its last intervals."""
+        return [_combined(one[-(len(one) // 3) :], fmean) for one in self.servers]
 
 
 class _Server:
@@ -82,7 +101,7 @@ class _Server:
         written, self._written = self._written, processes.written_bytes(ids)
         return {
             "p50 ms": percentile(ordered, 0.5),
-            "p99 ms": percentile(ordered, 0.99),
+            P99: percentile(ordered, 0.99),
             "CPU ms per call": (self._used_s - used_s) * 1000 / calls,
             "written per input byte": (self._written - written) / calls / self._payload_bytes,
             "memory, MB": processes.resident_bytes(*ids) / MEGABYTE,
@@ -94,8 +113,8 @@ class _Server:
             self._idle.pop().close()
 
 
-async def measure(given: argparse.Namespace, directory: Path) -> list[list[Interval]]:
-    """The intervals of our server, and then those of the other one."""
+async def measure(given: argparse.Namespace, directory: Path) -> Round:
+    """One round. Raises WorldFailed."""
     seconds, servers = given.minutes * 60, list[_Server]()
     trim_delay_s = TRIM_DELAY_S * min(1, given.minutes / MINUTES)
     options = (
@@ -124,30 +143,74 @@ async def measure(given: argparse.Namespace, directory: Path) -> list[list[Inter
         return sampling.result()
 
 
-async def _sample(servers: Sequence[_Server], minutes: float) -> list[list[Interval]]:
-    found, began = [list[Interval]() for _ in servers], perf_counter()
+async def _sample(servers: Sequence[_Server], minutes: float) -> Round:
+    found, began = Round([[] for _ in servers], {}), perf_counter()
     count = max(MINUTES, round(minutes))
     await asyncio.gather(*(server.end_interval() for server in servers))  # of their starts
     for minute in (minutes * number / count for number in range(1, count + 1)):
+        others = other_load.OtherLoad()
         await sleep_until(began + minute * 60)
-        for server, intervals in zip(servers, found, strict=True):
+        for server, intervals in zip(servers, found.servers, strict=True):
             intervals.append(await server.end_interval())
-        row = _row(f"{minute:.3g}", [intervals[-1] for intervals in found])
-        if len(found[0]) == 1:
+        found.others[f"minute {minute:.3g}"] = share = others.share()
+        row = _row(f"{minute:.3g}", [intervals[-1] for intervals in found.servers])
+        row["other processes"] = other_load.percent(share)
+        if len(found.others) == 1:
             print(" | ".join(row), file=sys.stderr)
         print(" | ".join(row.values()), file=sys.stderr)
     return found
 
 
-def as_markdown(found: Sequence[Sequence[Interval]]) -> str:
-    """The first interval, and the means of the last third. Pairs are ours / theirs."""
-    thirds = [intervals[-(len(intervals) // 3) :] for intervals in found]
-    last = [{name: fmean(one[name] for one in third) for name in third[0]} for third in thirds]
-    rows = [_row("first", [intervals[0] for intervals in found]), _row("last third", last)]
-    for theirs in last[1:]:
-        ratios = {name: last[0][name] / value if value else 0 for name, value in theirs.items()}
-        rows.append(_row("last third, ratio", [ratios]))
-    return markdown_table(rows)
+def median_round(rounds: Sequence[Round]) -> Round:
+    """The round with our median p99 in the last third. Of two, it is the slower one."""
+    return sorted(rounds, key=lambda one: one.last_thirds[0][P99])[len(rounds) // 2]
+
+
+def as_markdown(rounds: Sequence[Round]) -> str:
+    """Medians of the rounds, and the range of several. Pairs are ours / theirs."""
+    firsts = [[intervals[0] for intervals in one.servers] for one in rounds]
+    lasts = [one.last_thirds for one in rounds]
+    rows = [_row("first", _over(firsts, median)), *_with_range("last third", lasts)]
+    if len(lasts[0]) > 1:
+        rows += _with_range("last third, ratio", [[_ratios(*sides)] for sides in lasts])
+    return markdown_table(rows, other_load.verdict(_others_shares(rounds)))
+
+
+def _with_range(title: str, rounds: Sequence[Sequence[Interval]]) -> list[dict[str, str]]:
+    medians = _row(title, _over(rounds, median))
+    if len(rounds) == 1:
+        return [medians]
+    ranges = {
+        name: " / ".join(
+            f"{figure(low[name])}–{figure(high[name])}"
+            for low, high in zip(_over(rounds, min), _over(rounds, max), strict=True)
+        )
+        for name in rounds[0][0]
+    }
+    return [medians, {"minute": f"range of {len(rounds)} rounds"} | ranges]
+
+
+def _over(
+    rounds: Sequence[Sequence[Interval]], choose: Callable[[list[float]], float]
+) -> list[Interval]:
+    """Each figure of each server, chosen from its values in the rounds."""
+    return [_combined(side, choose) for side in zip(*rounds, strict=True)]
+
+
+def _combined(intervals: Sequence[Interval], combine: Callable[[list[float]], float]) -> Interval:
+    return {name: combine([one[name] for one in intervals]) for name in intervals[0]}
+
+
+def _ratios(ours: Interval, theirs: Interval) -> Interval:
+    return {name: ours[name] / value if value else 0 for name, value in theirs.items()}
+
+
+def _others_shares(rounds: Sequence[Round]) -> dict[str, other_load.Share]:
+    return {
+        f"round {number}, {minute}" if len(rounds) > 1 else minute: share
+        for number, one in enumerate(rounds, start=1)
+        for minute, share in one.others.items()
+    }
 
 
 def _row(minute: str, sides: Sequence[Interval]) -> dict[str, str]:
@@ -161,34 +224,65 @@ def _parse() -> argparse.Namespace:
         description="Measure calls at a fixed rate, beyond the first trims and expiries.",
     )
     add = parser.add_argument
-    add("--minutes", type=float, default=MINUTES, help="length of the run (%(default)s)")
+    add("--minutes", type=float, default=MINUTES, help="length of a round (%(default)s)")
+    add("--rounds", type=int, default=1, help="the median of the rounds counts (%(default)s)")
     add("--rate", type=int, default=60, help="calls a second, for each server (%(default)s)")
     add("--bytes", type=int, default=4000, help="of input, step and output (%(default)s)")
     add("--vs", type=shlex.split, metavar="COMMAND", help="another server, such as restate-server")
-    add("--plot", type=Path, metavar="FILE", help="also draw the figures over time (SVG)")
+    add("--plot", type=Path, metavar="FILE", help="also draw the median round over time (SVG)")
     add("--json", action="store_true", help="print each interval as JSON")
     add("--directory", type=Path, help="where the servers keep their data (a temporary one)")
     add("--keep", action="store_true", help="do not remove their data")
     given = parser.parse_args()
-    if min(given.minutes, given.rate, given.bytes) <= 0 or given.bytes > PAYLOAD_BYTES_MAX:
+    numbers = given.minutes, given.rounds, given.rate, given.bytes
+    if min(numbers) <= 0 or given.bytes > PAYLOAD_BYTES_MAX:
         parser.error(f"use positive numbers, and at most {PAYLOAD_BYTES_MAX} for --bytes")
     if given.vs and shutil.which(given.vs[0]) is None:
         parser.error(f"--vs needs the program {given.vs[0]} on the PATH")
     return given
 
 
+def _measure_round(given: argparse.Namespace, number: int) -> Round:
+    wanted = given.directory
+    if wanted and given.keep and given.rounds > 1:
+        wanted /= f"round-{number}"
+    with workplace("sustained", wanted, keep=given.keep) as directory:
+        found = run(measure(given, directory))
+    if given.rounds > 1:
+        print(f"\nround {number} of {given.rounds}\n\n{as_markdown([found])}\n", file=sys.stderr)
+    return found
+
+
+def _report(given: argparse.Namespace, rounds: Sequence[Round]) -> None:
+    def by_name(one: Round) -> dict[str, list[Interval]]:
+        return dict(zip(("ours", shlex.join(given.vs or ())), one.servers, strict=False))
+
+    title = f"{given.rate:,} calls a second of {given.bytes:,} bytes"
+    servers = by_name(median_round(rounds))
+    content = {
+        "what": title,
+        "host": host_facts(),
+        "other_processes": other_load.as_json(_others_shares(rounds)),
+        "servers": servers,
+        "rounds": [by_name(one) for one in rounds],
+    }
+    print(json.dumps(content, indent=2) if given.json else as_markdown(rounds))
+    if given.plot is not None:
+        given.plot.write_text(draw_over_time(title, given.minutes, servers), encoding="utf-8")
+
+
 def main() -> int:
     """Entry point; returns the exit code."""
-    given = _parse()
-    title = f"{given.rate:,} calls a second of {given.bytes:,} bytes"
+    given, rounds = _parse(), list[Round]()
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # It cleans up.
     try:
-        with workplace("sustained", given.directory, keep=given.keep) as directory:
-            found = run(measure(given, directory))
-        servers = dict(zip(("ours", shlex.join(given.vs or ())), found, strict=False))
-        content = {"what": title, "host": host_facts(), "servers": servers}
-        print(json.dumps(content, indent=2) if given.json else as_markdown(found))
-        if given.plot is not None:
-            given.plot.write_text(draw_over_time(title, given.minutes, servers), encoding="utf-8")
+        try:
+            while len(rounds) < given.rounds:
+                rounds.append(_measure_round(given, len(rounds) + 1))
+        finally:
+            if rounds:  # Finished rounds count, also if a later one fails or is interrupted.
+                _report(given, rounds)
     except KeyboardInterrupt:
         return 130
     except (WorldFailed, OSError, EOFError) as error:

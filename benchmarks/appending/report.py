@@ -12,7 +12,8 @@ from rich.table import Table
 from benchmarks.appending.cases import Case
 from benchmarks.appending.plot import Point
 from benchmarks.calling.failover import FailOver
-from benchmarks.common.host import host_facts
+from benchmarks.common import other_load
+from benchmarks.common.host import host_facts, host_line
 from benchmarks.common.markdown import ratios
 from benchmarks.common.measurement import Figures
 
@@ -53,9 +54,12 @@ class Report:
     description: str
     rows: list[tuple[Case, Row]] = field(default_factory=list[tuple[Case, Row]])
     sweep: list[Point] = field(default_factory=list[Point])
+    others: dict[str, other_load.Share] = field(default_factory=dict[str, other_load.Share])
+    """The CPU time that other processes took during each case, by its name."""
 
-    def add(self, case: Case, row: Row) -> None:
+    def add(self, case: Case, row: Row, others: other_load.Share = None) -> None:
         self.rows.append((case, row))
+        self.others[case.name] = others
 
 
 def append_row(figures: Figures, peers: Mapping[str, Figures] | None = None) -> Row:
@@ -138,7 +142,7 @@ def as_wide_table(report: Report) -> Table:
     for case, row in report.rows:
         raw, *disk = row.disk or ("",)
         table.add_row(case.title, *row.cells[:4], raw, *row.cells[4:], *disk)
-    table.caption = " · ".join(host_facts().values())
+    table.caption = host_line(other_load.verdict(report.others))
     return table
 
 
@@ -161,7 +165,7 @@ def as_table(report: Report) -> Group:
             for name, one in {"restate-node": row, **row.peers}.items():
                 rates = "  ".join(f"{rate:,.0f}" for rate in one.intervals)
                 course.add_row(name, rates, f"{one.intervals[-1] / max(1, one.intervals[0]):.2f}")
-    cases.caption = " · ".join(host_facts().values())
+    cases.caption = host_line(other_load.verdict(report.others))
     return Group(cases, *(table for table in (disk, compared, course) if table.row_count))
 
 
@@ -178,6 +182,7 @@ def as_json(report: Report) -> str:
     content = {
         "what": report.description,
         "host": host_facts(),
+        "other_processes": other_load.as_json(report.others),
         "cases": [row.values for _, row in report.rows],
         "sweep": [
             {"in_flight": point.in_flight, "records_per_s": round(point.records_per_s)}

@@ -13,6 +13,7 @@ from benchmarks.calling.http_caller import Caller
 from benchmarks.calling.local_nodes import LocalNodes
 from benchmarks.calling.workloads import Workload
 from benchmarks.common.measurement import MEGABYTE, percentile
+from benchmarks.common.other_load import Share
 from benchmarks.common.processes import processor_seconds, resident_bytes
 
 ANSWER_WITHIN_S = 60.0
@@ -29,6 +30,8 @@ class CallRound:
     """Per call, of all nodes. 0 if their processes are not known."""
     memory_mb: float = 0.0
     """Of the largest node with all its processes, at the end of the round."""
+    others_share: Share = None
+    """The CPU time that other processes took meanwhile."""
 
 
 def caller_of(url: str) -> Caller:
@@ -52,8 +55,9 @@ async def call_for(
 
     async def work(caller: Caller) -> None:
         try:
-            while (sent := perf_counter()) < began + seconds or not latencies_ms:
-                status, answer = await caller.post(workload.next_path(), workload.body)
+            while perf_counter() < began + seconds or not latencies_ms:
+                path, body, sent = workload.next_path(), workload.next_body(), perf_counter()
+                status, answer = await caller.post(path, body)
                 if status not in (200, 202):
                     raise WorldFailed(f"a call got the status {status}: {answer[:200]!r}")
                 latencies_ms.append((perf_counter() - sent) * 1000)

@@ -10,6 +10,7 @@ from typing import Final
 from benchmarks.calling.call_load import CallRound
 from benchmarks.calling.workloads import WORKLOADS
 from benchmarks.common.markdown import figure, markdown_table, ratios, spread
+from benchmarks.common.other_load import Share, mean_share, verdict
 
 RESTART: Final = "restart"
 """In place of a workload: the nodes start again, and answer one call."""
@@ -40,6 +41,10 @@ class Case:
         if self.workload == RESTART:
             return f"{nodes}{members}restart to the first call"
         return nodes + members + WORKLOADS[self.workload].title
+
+    @property
+    def full_title(self) -> str:
+        return f"{self.title}, {self.in_flight} in flight"
 
     def rows(self) -> list[list[str]]:
         """A row for each server, and one for their ratios."""
@@ -89,14 +94,25 @@ def all_cases() -> list[Case]:
         Case(1, workload="fanout"),
         Case(64, workload="delayed"),
         Case(16, workload="large"),
+        Case(16, workload="repeated"),
         Case(64, workload="steps", members=2),
+        Case(64, workload="workflow", members=2),
         Case(64, workload="object", members=2),
+        Case(64, workload="delayed", members=2),
         Case(1, workload="steps", nodes=3),
         Case(64, workload="steps", nodes=3),
         Case(64, workload="object", nodes=3),
     ]
 
 
+def others_shares(cases: Sequence[Case]) -> dict[str, Share]:
+    """What other processes took during the rounds of each case, on both servers."""
+    return {
+        case.full_title: mean_share(one.others_share for one in (*case.ours, *case.theirs))
+        for case in cases
+    }
+
+
 def as_markdown(cases: Sequence[Case]) -> str:
     """Medians as ours / theirs. The ratio compares rates, so above 1 is better for us."""
-    return markdown_table([case.cells() for case in cases])
+    return markdown_table([case.cells() for case in cases], verdict(others_shares(cases)))

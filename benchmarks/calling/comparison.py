@@ -10,7 +10,7 @@ import json
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Final
 
@@ -23,6 +23,7 @@ from benchmarks.calling.sleeping_service import sleeping_service
 from benchmarks.calling.workloads import WORKLOADS
 from benchmarks.common import processes
 from benchmarks.common.markdown import figure
+from benchmarks.common.other_load import OtherLoad, percent
 from benchmarks.common.workplace import workplace
 
 WARM_UP_S_MAX: Final = 2.0
@@ -33,9 +34,16 @@ class _Server:
     ingress: str
     nodes: LocalNodes | None
     """None if the benchmark has not started them."""
+    beside_running: bool
+    """A node runs that the benchmark has not started. It would count as another process."""
     is_warm: bool = False
 
     async def measure(self, case: Case, seconds: float) -> CallRound:
+        others = OtherLoad()
+        found = await self._measure(case, seconds)
+        return found if self.beside_running else replace(found, others_share=others.share())
+
+    async def _measure(self, case: Case, seconds: float) -> CallRound:
         if case.workload == RESTART:
             assert self.nodes, "only --all restarts, and it starts its own nodes"
             self.is_warm = False
@@ -77,8 +85,9 @@ class Comparison:
                 for side in sides[:: 1 if number % 2 else -1]:
                     found = await servers[side].measure(case, self.seconds)
                     getattr(case, side).append(found)
-                    place = f"round {number}, {side}, {case.title}, {case.in_flight} in flight"
-                    print(f"{place}: {figure(found.calls_per_s)} calls/s", file=sys.stderr)
+                    place = f"round {number}, {side}, {case.full_title}"
+                    rate, others = figure(found.calls_per_s), percent(found.others_share)
+                    print(f"{place}: {rate} calls/s, other processes {others}", file=sys.stderr)
 
     async def _warm_up(self, server: _Server, case: Case) -> None:
         if not server.is_warm and case.workload != RESTART:
@@ -94,7 +103,7 @@ class Comparison:
                 serve = sleeping_service if is_noop else duplex_service
                 uri = await stack.enter_async_context(serve(*processes.free_ports(1)))
                 await _register(self.running[1], uri, is_noop)
-                yield _Server(self.running[0], None)
+                yield _Server(self.running[0], None, beside_running=True)
                 return
             ours = (*OUR_SERVER, "--members", str(cases[0].members))
             command = self.other_command if side == "theirs" and self.other_command else ours
@@ -103,7 +112,8 @@ class Comparison:
             starting = local_nodes(directory, cases[0].nodes, self.partitions, command)
             nodes = await stack.enter_async_context(starting)
             await nodes.register(uri, use_http_11=False)
-            yield _Server(f"http://127.0.0.1:{nodes.places[0].ingress_port}", nodes)
+            ingress = f"http://127.0.0.1:{nodes.places[0].ingress_port}"
+            yield _Server(ingress, nodes, beside_running=bool(self.running))
 
 
 async def _register(admin: str, uri: str, is_http1: bool) -> None:

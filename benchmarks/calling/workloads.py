@@ -12,7 +12,8 @@ from base64 import b64encode
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial
-from random import getrandbits, randbytes, randrange
+from random import getrandbits, randbytes, randrange, sample
+from string import ascii_letters, digits
 from typing import Final, TypeAlias
 
 from google.protobuf.message import Message
@@ -55,13 +56,30 @@ class Workload:
     path: str
     body: bytes = b""
     keys: int = KEYS
+    new_payload: Callable[[], bytes] | None = None
+    """Makes a payload for each call, which follows the handler's name in `body`."""
 
     def next_path(self) -> str:
         return self.path.format(key=randrange(self.keys), new=getrandbits(64))
 
+    def next_body(self) -> bytes:
+        if self.new_payload is None:
+            return self.body
+        return b'%s %s"' % (self.body.removesuffix(b'"'), self.new_payload())
+
+
+_BASE64: Final = f"{ascii_letters}{digits}+/".encode()
+_LARGE: Final = b64encode(randbytes(LARGE_BYTES * 3 // 4))
+
+
+def _new_large_payload() -> bytes:
+    """Random base64 with a newly shuffled alphabet. To a compressor or a cache that is new random
+    text, and it takes a fifth of the time to make.
+    """
+    return _LARGE.translate(bytes.maketrans(_BASE64, bytes(sample(_BASE64, len(_BASE64)))))
+
 
 _RUN: Final = f"/{SERVICE}/run"
-_LARGE: Final = b'"large %s"' % b64encode(randbytes(LARGE_BYTES * 3 // 4))
 WORKLOADS: Final = {
     "noop": Workload("a handler that returns at once", NAP),
     "steps": Workload("3 steps", _RUN, b'"steps"'),
@@ -73,7 +91,10 @@ WORKLOADS: Final = {
     "chain": Workload("service → service → object", _RUN, b'"chain"'),
     "fanout": Workload("fan-out of 100", _RUN, b'"fanout"'),
     "delayed": Workload("delayed send", f"{_RUN}/send?delay=100h", b'"noop"'),
-    "large": Workload("input, step and output of 100 kB", _RUN, _LARGE),
+    "large": Workload(
+        "input, step and output of 100 kB", _RUN, b'"large"', new_payload=_new_large_payload
+    ),
+    "repeated": Workload("100 kB, always the same payload", _RUN, b'"large %s"' % _LARGE),
 }
 
 

@@ -24,6 +24,11 @@ def host_facts() -> dict[str, str]:
     }
 
 
+def host_line(*notes: str) -> str:
+    """Those facts and the notes on a run, for the line below a table."""
+    return " · ".join([*host_facts().values(), *notes])
+
+
 def _processor() -> str:
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()

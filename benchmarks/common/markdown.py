@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
-from benchmarks.common.host import host_facts
+from benchmarks.common.host import host_line
 
 
 def figure(value: float) -> str:
@@ -26,11 +26,11 @@ def ratios(ours: Sequence[float], theirs: Sequence[float]) -> str:
     return spread([left / right for left, right in zip(ours, theirs, strict=False) if right], ".2f")
 
 
-def markdown_table(rows: Sequence[Mapping[str, str]]) -> str:
-    """Rows are cells by the titles of their columns. A line about the machine follows."""
+def markdown_table(rows: Sequence[Mapping[str, str]], *notes: str) -> str:
+    """Rows are cells by the titles of their columns. A line on the machine and `notes` follows."""
 
     def line(cells: Iterable[str]) -> str:
         return f"| {' | '.join(cells)} |"
 
     lines = [line(rows[0]), "|---" * len(rows[0]) + "|", *(line(row.values()) for row in rows)]
-    return "\n".join([*lines, "", " · ".join(host_facts().values())])
+    return "\n".join([*lines, "", host_line(*notes)])

@@ -135,7 +135,7 @@ async def _start_served(
 
     async def call(caller: int, number: int) -> None:
         path = workload.path.format(key=number % KEYS, new=number)
-        status, answer = await callers[caller].post(path, workload.body)
+        status, answer = await callers[caller].post(path, workload.next_body())
         if status not in (200, 202):
             raise WorldFailed(f"a call got the status {status}: {answer[:200]!r}")
 

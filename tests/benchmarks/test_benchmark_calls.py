@@ -6,6 +6,7 @@ import asyncio
 import json
 import subprocess
 import sys
+import zlib
 from contextlib import closing
 from pathlib import Path
 from urllib.request import Request, urlopen
@@ -44,6 +45,23 @@ def test_a_row_of_the_manual() -> None:
         "| 147 / 259 |",
     ]
     assert "| 3 steps | 1 | 1,500 | 42.0 |" in as_markdown([Case(1, ours, workload="steps")])
+
+
+def test_a_disturbed_row_is_named() -> None:
+    """Goal: the rounds of both servers count. How: a row whose other server was disturbed."""
+    quiet, loud = (CallRound(1, 1, 1, 1, others_share=share) for share in (0.01, 0.2))
+    cases = [Case(1, [quiet], [quiet], "steps"), Case(64, [quiet], [loud], "steps")]
+    assert as_markdown(cases).endswith("CPU time in: 3 steps, 64 in flight (10.5 %)")
+
+
+@pytest.mark.parametrize(("name", "gains"), [("large", False), ("repeated", True)])
+def test_only_the_repeated_payload_repeats(name: str, gains: bool) -> None:
+    """Goal: no server gains from earlier calls. How: compress with another call as dictionary."""
+    first, second = (WORKLOADS[name].next_body() for _ in range(2))
+    assert len(json.loads(second).removeprefix("large ")) == LARGE_BYTES
+    compressor = zlib.compressobj(zdict=first[:20_000])
+    compressed = compressor.compress(second[:20_000]) + compressor.flush()
+    assert (len(compressed) < 0.74 * 20_000) == gains  # Random base64 shrinks by a quarter.
 
 
 def test_the_table_has_each_workload() -> None:
@@ -183,11 +201,11 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
         async with duplex_service(*free_ports(1)) as uri:
             await post(node.admin, "/deployments", json.dumps({"uri": uri}).encode())
             answers = {
-                name: await post(node.ingress, workload.next_path(), workload.body)
+                name: await post(node.ingress, workload.next_path(), workload.next_body())
                 for name, workload in WORKLOADS.items()
                 if name != "noop"
             }
-        assert len(answers.pop("large")) == LARGE_BYTES + 2
+        assert len(answers.pop("large")) == len(answers.pop("repeated")) == LARGE_BYTES + 2
         assert json.loads(answers.pop("delayed"))["status"] == "Accepted"
         assert set(answers.values()) == {b'"done"'}
 
@@ -200,8 +218,8 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
     finally:
         end([node])
     counts = {row["entry_type"]: row["n"] for row in rows}
-    wanted = {"Run": 2 * STEPS + 9 + 1000 + 1, "SetState": 3, "Call": 2 + FANOUT}
-    wanted["Output"] = 9 + wanted["Call"]
+    wanted = {"Run": 2 * STEPS + 9 + 1000 + 2, "SetState": 3, "Call": 2 + FANOUT}
+    wanted["Output"] = 10 + wanted["Call"]
     assert {name: counts[f"Command: {name}"] for name in wanted} == wanted
 
 

@@ -34,7 +34,7 @@ def measured() -> Report:
     report = Report("three nodes")
     report.add(find("single"), append_row(Figures("single", 1, 1, 128, (one,))))
     report.add(find("1024"), append_row(Figures("1024", 1024, 1, 128, (one,))))
-    report.add(find("idle"), idle_row(81.4, 1.96))
+    report.add(find("idle"), idle_row(81.4, 1.96), 0.25)
     found = [FailOver(0.03, 1.2), FailOver(0.02, 1.0), FailOver(0.05, 2.0)]
     report.add(find("failover"), failover_row(found))
     report.sweep.append(Point(1, 700.4))
@@ -62,6 +62,7 @@ def test_table_shows_figures_beside_the_limit_of_the_disk() -> None:
     assert "50.0 × rate" in lines["append, 1024 in flight"]
     assert "81 MB" in lines["idle node"]
     assert "2.0 %" in lines["idle node"]
+    assert "DISTURBED" in output.getvalue()
     assert "1,200" in lines["leader killed → next append"]
 
 
@@ -77,6 +78,7 @@ def test_json_holds_every_case() -> None:
     assert failover["seconds"] == 1.2
     assert failover["log_seconds"] == 0.03
     assert content["sweep"] == [{"in_flight": 1, "records_per_s": 700}]
+    assert content["other_processes"]["disturbed"] == ["idle"]
     assert set(content["host"]) >= {"processor", "python"}
 
 
