@@ -66,7 +66,16 @@ def read_timer(tables: TableReader, key: bytes) -> Timer | None:
 
 def first_timers(tables: TableReader, rows_max: int) -> list[Timer]:
     """The earliest timers."""
-    rows = tables.scan(TIMER, successor(TIMER), rows_max=rows_max)
+    return _timers_before(tables, successor(TIMER), rows_max)
+
+
+def due_timers(tables: TableReader, now_ms: int, rows_max: int) -> list[Timer]:
+    """The earliest timers that are due."""
+    return _timers_before(tables, TIMER + TIMER_HEAD.pack(now_ms + 1, 0), rows_max)
+
+
+def _timers_before(tables: TableReader, end: bytes, rows_max: int) -> list[Timer]:
+    rows = tables.scan(TIMER, end, rows_max=rows_max)
     return [_timer(key[len(TIMER) :], value) for key, value in rows]
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows import tables, timer_table
 from restate_node.protocol.partition.rows.timer_table import Timer, without_timer, write_timer
 from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.leader.timers import EXPIRY_STEP_MS, TimerService
@@ -84,3 +84,11 @@ def test_only_expiries_wait(expiries: int, sleeps: int, slow_seconds: float) -> 
 def test_expiries_share_appends(expiries: int, appends_max: int) -> None:
     """Goal: one append for each second, or for eight expiries. How: count the distinct times."""
     assert len({at_ms for _, at_ms in fire(expiries, 0)}) <= appends_max
+
+
+def test_a_portion_reads_no_later_timers(monkeypatch) -> None:
+    """Goal: steady expiry costs few reads of each timer. How: count the decoded rows."""
+    decode, keys = timer_table._timer, []
+    monkeypatch.setattr(timer_table, "_timer", lambda *row: keys.append(row[0]) or decode(*row))
+    fire(1200, 0)
+    assert len(keys) <= 1200 * 6
