@@ -45,6 +45,8 @@ class LocalNode:
     command: tuple[str, ...]
     addresses: str
     log: Path
+    shortcut: str = ""
+    """A shorter way to type the command, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +70,15 @@ def _local_node(path: Path, base_directory: Path) -> LocalNode:
     options = load_config(arguments, os.environ, read_text).options
     command = (sys.executable, "-m", "restate_node.node", *arguments)
     log = base_directory / f"{options.node_name}.log"
-    return LocalNode(str(options.node_name), command, _addresses(options), log)
+    shortcut = _make_command(path, base_directory)
+    return LocalNode(str(options.node_name), command, _addresses(options), log, shortcut)
+
+
+def _make_command(path: Path, base_directory: Path) -> str:
+    """The Makefile of the clone starts the nodes of the default directories."""
+    if (path.parent, base_directory) != (Path(CONFIG_DIRECTORY), Path(BASE_DIRECTORY)):
+        return ""
+    return f"make node N={path.stem.removeprefix('node-')}"
 
 
 def _addresses(options: NodeOptions) -> str:
@@ -123,7 +133,7 @@ def ending(child: NodeProcess) -> str:
     """How a child ended, and what to do about it."""
     code = child.process.returncode
     how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with code {code}"
-    again = " ".join(child.node.command)
+    again = child.node.shortcut or " ".join(child.node.command)
     return f"{child.node.name} {how} {_last_words(child.node.log)}\n  again: {again}"
 
 

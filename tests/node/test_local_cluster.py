@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -69,6 +70,22 @@ def test_one_ends_and_the_others_go_on(tmp_path: Path) -> None:
         "a ended with code 3 (logs/a.log: port in use)",
         "b was ended by SIGKILL (logs/b.log: empty)",
     ]
+
+
+@pytest.mark.parametrize(
+    ("base", "advice"),
+    [("cluster-data", "again: make node N=2"), ("elsewhere", "node-2.toml --base-dir elsewhere")],
+)
+def test_the_advice_starts_the_same_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, base: str, advice: str
+) -> None:
+    """Goal: the README's command, unless it would use other data. How: a killed node-2."""
+    monkeypatch.chdir(tmp_path)
+    Path("config").symlink_to(CONFIG.parent)
+    node = local_nodes(Path("config/three-nodes"), Path(base))[1]
+    node.log.parent.mkdir()
+    node.log.touch()
+    assert ending(NodeProcess(node, SimpleNamespace(returncode=-signal.SIGKILL))).endswith(advice)
 
 
 def test_stop_asks_first(tmp_path: Path) -> None:
