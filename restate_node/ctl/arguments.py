@@ -6,6 +6,7 @@ from typing import Annotated
 
 from typer import Argument, Option
 
+from restate_node.ctl.bounds import bounds
 from restate_node.types.nodes import StorageState
 from restate_node.types.partitions import PARTITIONS_MAX
 
@@ -18,8 +19,10 @@ Ranges = Annotated[list[str], Argument(metavar="RANGES", help=_IDS)]
 RangesOrAll = Annotated[
     list[str] | None, Argument(metavar="[RANGES]", help=f"{_IDS} Default: all.")
 ]
-OneLog = Annotated[int, Argument(metavar="LOG_ID", min=0, help="The id of a log.")]
-OnePartition = Annotated[int, Argument(metavar="PARTITION_ID", min=0, help="A partition's id.")]
+OneLog = Annotated[int, Argument(metavar="LOG_ID", **bounds(0), help="The id of a log.")]
+OnePartition = Annotated[
+    int, Argument(metavar="PARTITION_ID", **bounds(0), help="A partition's id.")
+]
 Nodes = Annotated[list[str], Argument(metavar="NODES", help=_NODES)]
 NodesOption = Annotated[list[str], Option("--nodes", "--node", metavar="NODES", help=_NODES)]
 NewStorageState = Annotated[StorageState, Option(help="The state to set.")]
@@ -37,12 +40,13 @@ LogReplication = Annotated[
 PartitionReplication = Annotated[str | None, Option(metavar="R", help="Replicas of a partition.")]
 LogProvider = Annotated[str | None, Option(help="The kind of logs: replicated or local.")]
 NodesetSize = Annotated[
-    int | None, Option(min=0, max=128, help="Log servers per segment; 0: as replication requires.")
+    int | None,
+    Option(**bounds(0, 128), help="Log servers per segment; 0: as replication requires."),
 ]
 PartitionCount = Annotated[
     int | None,
-    Option("--num-partitions", "-n", min=1, max=PARTITIONS_MAX, help="Can be set only once."),
+    Option("--num-partitions", "-n", **bounds(1, PARTITIONS_MAX), help="Can be set only once."),
 ]
 
-DraftVersion = Annotated[int, Option(min=1, max=2**32 - 1, help="The version in the draft.")]
+DraftVersion = Annotated[int, Option(**bounds(1, 2**32 - 1), help="The version in the draft.")]
 Pretty = Annotated[bool, Option("--pretty", help="Indent the JSON.")]

@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 import typer
 
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.address import DEFAULT_ADDRESS, Address, parse_address, parse_addresses
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.output.times import TimeFormat
@@ -68,11 +69,11 @@ class RawOptions:
     json: Annotated[bool, typer.Option("--json", help="Print one JSON document.")] = False
     connect_timeout: Annotated[
         int | None,
-        typer.Option(min=1, max=TIMEOUT_MS_MAX, metavar="MS", help="Per node. [default: 3000]"),
+        typer.Option(**bounds(1, TIMEOUT_MS_MAX), metavar="MS", help="Per node. [default: 3000]"),
     ] = None
     request_timeout: Annotated[
         int | None,
-        typer.Option(min=1, max=TIMEOUT_MS_MAX, metavar="MS", help="Per call. [default: 13000]"),
+        typer.Option(**bounds(1, TIMEOUT_MS_MAX), metavar="MS", help="Per call. [default: 13000]"),
     ] = None
     time_format: Annotated[
         TimeFormat | None, typer.Option(help="The format of times. [default: human]")

@@ -9,6 +9,7 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.deployments import ask
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import UsageError
@@ -86,7 +87,7 @@ async def check(
     *,
     source: Annotated[str | None, typer.Option("--from", metavar="DEPLOYMENT", help=_FROM)] = None,
     completed: Annotated[
-        int, typer.Option(min=0, max=COMPLETED_MAX, metavar="N", help=_COMPLETED)
+        int, typer.Option(**bounds(0, COMPLETED_MAX), metavar="N", help=_COMPLETED)
     ] = 0,
     skip: Skip = None,
     accept_unproven: AcceptUnproven = False,

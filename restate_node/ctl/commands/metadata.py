@@ -12,6 +12,7 @@ from typing import Annotated, Any, cast
 import msgspec
 import typer
 
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.json_patch import PatchError, apply_patch, parse_patch
 from restate_node.ctl.edits.metadata_store import put_blob, read_blob
@@ -36,7 +37,7 @@ KEY_HELP = "nodes_config, bifrost_config, partition_table, schema_registry or pp
 
 Key = Annotated[str, typer.Option("--key", "-k", help=KEY_HELP)]
 Version = Annotated[
-    int | None, typer.Option(min=0, help="Fail unless this version is stored; 0: a new key.")
+    int | None, typer.Option(**bounds(0), help="Fail unless this version is stored; 0: a new key.")
 ]
 PrintOnly = Annotated[
     bool, typer.Option("--dry-run", "-n", help="Print what would be written; write nothing.")

@@ -13,6 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from restate_node.ctl.arguments import DryRun, Replication
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.connection import failures_text
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, single
@@ -60,8 +61,7 @@ async def restore(
         typer.Option(
             "--num-partitions",
             "-n",
-            min=1,
-            max=PARTITIONS_MAX,
+            **bounds(1, PARTITIONS_MAX),
             help="A multiple of the former number.",
         ),
     ] = None,

@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import LSN_MAX, RangesOrAll
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.epochs import chosen_partitions
@@ -62,7 +63,7 @@ async def create_snapshot(
     min_lsn: Annotated[
         int | None,
         typer.Option(
-            "--min-lsn", "-m", min=1, max=LSN_MAX, help="The snapshot must include this LSN."
+            "--min-lsn", "-m", **bounds(1, LSN_MAX), help="The snapshot must include this LSN."
         ),
     ] = None,
     trim_log: Annotated[

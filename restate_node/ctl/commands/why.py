@@ -14,6 +14,7 @@ from typing import Annotated, Literal
 import typer
 
 from restate_node.ctl.arguments import OneLog, OnePartition
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
@@ -45,7 +46,9 @@ app = noun("Why a log or a partition is where it is, and what an invocation wait
 
 Last = Annotated[
     int | None,
-    typer.Option("--last", min=1, help="Show the last N decisions. Default: 3, or 20 in JSON."),
+    typer.Option(
+        "--last", **bounds(1), help="Show the last N decisions. Default: 3, or 20 in JSON."
+    ),
 ]
 
 EVENTS = Columns[Event](

@@ -11,13 +11,14 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import DryRun
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.invocations.batches import act
 from restate_node.ctl.commands.invocations.selection import Filter, filtered
 from restate_node.ctl.output.render import Report
 from restate_node.types.execution.batches import BatchAction
 
-Rate = Annotated[int | None, typer.Option(min=1, metavar="N", help="At most N in a second.")]
+Rate = Annotated[int | None, typer.Option(**bounds(1), metavar="N", help="At most N in a second.")]
 
 app = part()
 

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final
 import typer
 from msgspec.structs import asdict
 
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.admin_api import NodesTooOld, call_admin_api
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.invocations.selection import Filter, Row, filtered, query
@@ -71,7 +72,7 @@ app = part()
 async def list_invocations(
     session: Session,
     chosen: Filter,
-    limit: Annotated[int, typer.Option(min=1, help="Show at most this many.")] = 50,
+    limit: Annotated[int, typer.Option(**bounds(1), help="Show at most this many.")] = 50,
 ) -> Report:
     """The invocations that match, the newest first.
 

@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.edits.trim_safety import confirm_trim
@@ -60,7 +61,9 @@ Outcome = tuple[tuple[str, ...], Json]
 
 LastSegment = Annotated[
     int | None,
-    typer.Option("--segment-index", "-i", min=0, help="Fail unless this is the last segment."),
+    typer.Option(
+        "--segment-index", "-i", **bounds(0), help="Fail unless this is the last segment."
+    ),
 ]
 Reason = Annotated[str, typer.Option(help="A note that is stored with the seal.")]
 
@@ -76,7 +79,8 @@ async def reconfigure(
     ] = None,
     segment_index: LastSegment = None,
     min_version: Annotated[
-        int, typer.Option("--min-version", "-m", min=1, help="Wait for this version of the logs.")
+        int,
+        typer.Option("--min-version", "-m", **bounds(1), help="Wait for this version of the logs."),
     ] = 1,
     replication: Annotated[
         str | None, typer.Option(metavar="R", help="Copies of each record.")
@@ -150,7 +154,7 @@ async def forced_seal(
     session: Session,
     log_id: OneLog,
     tail_lsn: Annotated[
-        int, typer.Argument(metavar="LSN", min=1, max=LSN_MAX, help="The new tail.")
+        int, typer.Argument(metavar="LSN", **bounds(1, LSN_MAX), help="The new tail.")
     ],
     reason: Reason = DEFAULT_REASON,
 ) -> Report:
@@ -178,7 +182,11 @@ async def trim(
     trim_point: Annotated[
         int,
         typer.Option(
-            "--trim-point", "-t", min=1, max=LSN_MAX, metavar="LSN", help="The last LSN to delete."
+            "--trim-point",
+            "-t",
+            **bounds(1, LSN_MAX),
+            metavar="LSN",
+            help="The last LSN to delete.",
         ),
     ],
 ) -> Report:
@@ -213,7 +221,7 @@ async def generate_metadata(
     nodeset: Annotated[list[str], typer.Option(metavar="NODES", help="Log servers: N1,N2,N4.")],
     sequencer: Annotated[str, typer.Option(metavar="NODE", help="Node and generation: N1:1.")],
     num_logs: Annotated[
-        int, typer.Option("--num-logs", "-n", min=0, max=PARTITIONS_MAX, help="Number of logs.")
+        int, typer.Option("--num-logs", "-n", **bounds(0, PARTITIONS_MAX), help="Number of logs.")
     ],
     version: DraftVersion = 2,
     pretty: Pretty = False,

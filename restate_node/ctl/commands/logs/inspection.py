@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import LSN_MAX, OneLog, Ranges, RangesOrAll
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.log_pages import followed, pages, tail_of
 from restate_node.ctl.command import Session, command, emit, part
 from restate_node.ctl.errors import CtlError, UsageError
@@ -77,12 +78,14 @@ async def describe_logs(
     session: Session,
     ranges: RangesOrAll = None,
     from_segment_id: Annotated[
-        int | None, typer.Option(min=0, help="Begin with this segment.")
+        int | None, typer.Option(**bounds(0), help="Begin with this segment.")
     ] = None,
-    skip: Annotated[int, typer.Option(min=0, help="Skip the first N segments.")] = 0,
-    head: Annotated[int | None, typer.Option(min=1, help="Show the first N segments.")] = None,
+    skip: Annotated[int, typer.Option(**bounds(0), help="Skip the first N segments.")] = 0,
+    head: Annotated[
+        int | None, typer.Option(**bounds(1), help="Show the first N segments.")
+    ] = None,
     tail: Annotated[
-        int, typer.Option(min=1, help="Show the last N segments.")
+        int, typer.Option(**bounds(1), help="Show the last N segments.")
     ] = SEGMENTS_SHOWN_DEFAULT,
     show_all: Annotated[bool, typer.Option("--all", help="Show all segments.")] = False,
     extra: Annotated[
@@ -135,12 +138,15 @@ async def read_log(
     session: Session,
     log: OneLog,
     first: Annotated[
-        int, typer.Option("--from", min=0, max=LSN_MAX, metavar="LSN", help="The first record.")
+        int, typer.Option("--from", **bounds(0, LSN_MAX), metavar="LSN", help="The first record.")
     ] = 1,
     last: Annotated[
         int | None,
         typer.Option(
-            "--to", min=1, max=LSN_MAX, metavar="LSN", help="The last record. Default: the newest."
+            "--to",
+            **bounds(1, LSN_MAX),
+            metavar="LSN",
+            help="The last record. Default: the newest.",
         ),
     ] = None,
     payloads: Payloads = False,
@@ -172,7 +178,7 @@ async def tail_log(
     session: Session,
     log: OneLog,
     last: Annotated[
-        int, typer.Option("--last", "-n", min=0, help="Begin with the last N records.")
+        int, typer.Option("--last", "-n", **bounds(0), help="Begin with the last N records.")
     ] = 10,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Go on with new records, until Ctrl-C.")

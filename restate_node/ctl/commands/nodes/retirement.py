@@ -15,6 +15,7 @@ from typing import Annotated, Final
 import typer
 
 from restate_node.ctl.arguments import DryRun
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes, resolve_nodes
@@ -50,7 +51,7 @@ async def retire(
     ],
     dry_run: DryRun = False,
     timeout: Annotated[
-        int, typer.Option(min=1, metavar="SECONDS", help="How long to wait for all steps.")
+        int, typer.Option(**bounds(1), metavar="SECONDS", help="How long to wait for all steps.")
     ] = 3600,
 ) -> Report:
     """Move leaders, replicas, records and the metadata vote off a node, then remove it.

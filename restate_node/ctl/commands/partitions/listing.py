@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import DraftVersion, Pretty
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.output.columns import ABSENT, Column, Columns, precisely, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style, draft_report
@@ -209,8 +210,7 @@ async def generate_metadata(
             "--num-partition",
             "--num-partitions",
             "-n",
-            min=1,
-            max=PARTITIONS_MAX,
+            **bounds(1, PARTITIONS_MAX),
             help="Partition count.",
         ),
     ],

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
+from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.node_states import set_storage_states, storage_cell
 from restate_node.ctl.errors import parsing
@@ -116,9 +117,11 @@ async def loglet_digest(
     session: Session,
     loglet: Loglet,
     first: Annotated[
-        int | None, typer.Option("--from", min=1, help="First offset, included.")
+        int | None, typer.Option("--from", **bounds(1), help="First offset, included.")
     ] = None,
-    last: Annotated[int | None, typer.Option("--to", min=1, help="Last offset, included.")] = None,
+    last: Annotated[
+        int | None, typer.Option("--to", **bounds(1), help="Last offset, included.")
+    ] = None,
     under_replicated_only: Annotated[
         bool, typer.Option("--under-replicated-only", "-u", help="Show only offsets with issues.")
     ] = False,

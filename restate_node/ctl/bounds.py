@@ -1,0 +1,13 @@
+"""The range of a number on the command line, for each supported release of Typer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+def bounds(lowest: int, highest: int | None = None) -> dict[str, Any]:
+    """The keywords for an `Option` or `Argument` that accepts this inclusive range.
+
+    Typer deprecates these keywords for `ge` and `le`, which its releases before 0.33 lack.
+    """
+    return {"min": lowest, "max": highest}
