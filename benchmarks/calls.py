@@ -96,6 +96,9 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
 
 
 def _compare_applications(arguments: argparse.Namespace) -> None:
+    from restate_node.tasks.guard import adopt_orphans
+
+    adopt_orphans()  # Embedded nodes and PostgreSQL detach themselves, and are no other processes.
     others = other_load.OtherLoad()
     found, table = _measure_applications(arguments)
     # A database that the benchmark has not started would count as another process.
