@@ -6,6 +6,7 @@ Disk, network and service take no virtual time here. So time passes only if the 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from functools import partial
 from math import inf
 
@@ -45,14 +46,14 @@ async def add(ctx: restate.ObjectContext) -> None:
     ctx.set("items", 1)
 
 
-def instant_world(loop: SimLoop) -> NodeWorld:
+def instant_world(loop: SimLoop, services: Sequence[object] = (service, cart)) -> NodeWorld:
     world = NodeWorld(loop)
     world.volume(NAME).options = DiskOptions(sync_seconds_max=0, sync_seconds_min=0)
     world.network.links.default = LinkOptions(0, 0, bytes_per_second=inf)
     world.services.options = SimServiceOptions(0, 0)
     life = loop.boot("shop")
     life.keeps_order = True
-    world.services.serve(URI, AsgiService(restate.app([service, cart]), loop, life, None, None))
+    world.services.serve(URI, AsgiService(restate.app(services), loop, life, None, None))
     return world
 
 
@@ -125,5 +126,27 @@ def test_the_partition_of_a_waiting_call_opens_first(is_locked: bool) -> None:
             assert len(node.partitions.stores()) <= 2
         assert await until(lambda: world.leads(NAME) == 24 - is_locked) < 1
         assert call.cancel() is is_locked
+
+    simulate(1, scenario, LoopOptions(executor_seconds_max=0))
+
+
+def test_no_further_store_opens_until_the_first_result() -> None:
+    """Goal: the steps of the first call do not wait for the stores of other partitions. How: count
+    the open stores in its handler, and at its result.
+    """
+    opened: list[int] = []
+    census = restate.Service("Census")
+
+    async def scenario(loop: SimLoop) -> None:
+        @census.handler()
+        async def count(ctx: restate.Context) -> None:
+            opened.append(len(node.partitions.stores()))
+            await ctx.run_typed("step", asyncio.sleep, delay=0.01)
+
+        world = instant_world(loop, [census])
+        node = await started(world, 24)
+        await world.run(NAME, first_call(node, "/Census/count"))
+        assert opened == [len(node.partitions.stores())] and opened[0] < 24
+        assert await until(lambda: world.leads(NAME) == 24) < 1
 
     simulate(1, scenario, LoopOptions(executor_seconds_max=0))

@@ -25,6 +25,10 @@ PAUSE_TURNS: Final = 16
 """Enough turns of the loop to answer a request."""
 DEFERRED_S_MAX: Final = 0.5
 """A partition that gets no leader must not keep the others closed."""
+ANSWER_S: Final = 0.05
+"""The pause for calls that have just got their leader. Otherwise each of their steps would wait
+for the opening of another store. A call that needs another store ends the pause.
+"""
 
 
 @asynccontextmanager
@@ -50,6 +54,8 @@ async def turn_to_open(context: WorkerContext, partition: PartitionId) -> AsyncG
                 return
         await wait_at_most(DEFERRED_S_MAX, context.awaited.until(is_next))
         is_overdue = not is_next(context.awaited.value)
+        if not context.awaited.value:
+            await wait_at_most(ANSWER_S, context.awaited.until(bool))
 
 
 async def _run_ready_work() -> None:
