@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -9,7 +10,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from restate_node.installation import Extra
-from restate_node.node.imports import prepare_imports, speed_up_imports
+from restate_node.node.imports import prepare_imports
 from restate_node.node.reloading.sighup import hold_hangups
 from restate_node.version import RESTATE_VERSION, __version__
 
@@ -29,7 +30,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if reason := why_no_node():
         return _fail(reason)
     ends_with_terminal = hold_hangups()
-    speed_up_imports()
+    was_collecting = gc.isenabled()
+    prepare_imports()
+    try:
+        return _load_and_run(argv, ends_with_terminal)
+    finally:
+        if was_collecting:  # After `--help` no loop has run, and our caller may continue.
+            gc.enable()
+
+
+def _load_and_run(argv: Sequence[str], ends_with_terminal: bool) -> int:
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
     from restate_node.node.config.sources import read_text
@@ -88,7 +98,6 @@ def _discard_output() -> None:
 
 def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_terminal: bool) -> int:
     """Run the node, and return the exit code. `text` is that of the configuration file."""
-    prepare_imports()
     logger = _begin_log(loaded)
     from restate_node.node.log_setup import print_failure
     from restate_node.node.process import StartError, run_process

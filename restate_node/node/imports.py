@@ -15,9 +15,7 @@ from restate_node.node.lazy_dataclasses import compile_methods_lazily
 
 @cache
 def speed_up_imports() -> None:
-    """Make later imports cheaper, and switch off pydantic's plugins. A program calls this before it
-    loads its configuration, and so before it knows that it will run a node.
-    """
+    """Make later imports cheaper, and switch off pydantic's plugins."""
     # The application's environment may have plugins that record each validation, with our secrets.
     os.environ["PYDANTIC_DISABLE_PLUGINS"] = "true"
     compile_methods_lazily()

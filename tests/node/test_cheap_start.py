@@ -9,6 +9,31 @@ from pathlib import Path
 import pytest
 
 from restate_node.node.serving.control_endpoints import METHODS_MODULE
+from tests.process.node_processes import READY_WITHIN_S, NodeProcess, end
+
+NOT_AT_START = {
+    *("rich", "pygments", "typer", "click", "restate", "httpx"),
+    *("starlette", "jsonschema", "connectrpc", "grpc", "h2", "hypercorn", "prometheus_client"),
+    *("aiobotocore", "botocore", "aiohttp", "cryptography", "opentelemetry"),
+    *("datafusion", "pyarrow", "numpy"),
+}
+WRAPPER = """
+import os, signal, sys
+from restate_node.__main__ import main
+
+packages = set()
+
+def stop_at_first_late_import(event, arguments):
+    if event == "exec" and arguments[0].co_filename.endswith("/node/replays.py"):
+        packages.update(name.partition(".")[0] for name in list(sys.modules))
+        os.kill(os.getpid(), signal.SIGTERM)
+
+sys.addaudithook(stop_at_first_late_import)
+assert main() == 0
+import restate_node.runtime.real.empty_ranges
+from restate_node.wire.value_splitter import ValueCutter
+print("imported:", *packages)
+"""
 
 
 def holds(program: str) -> bool:
@@ -36,6 +61,30 @@ def test_a_node_starts_without_its_late_parts() -> None:
     assert holds(
         "import restate_node.node.embedded.process; "
         f"found = {late} & set(sys.modules); assert not found, found"
+    )
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_a_real_start_imports_only_what_it_needs(tmp_path: Path) -> None:
+    """Goal: no import sneaks into the start, and a program that wraps `main` keeps its former
+    import paths. How: such a program looks at its modules when the late imports begin.
+    """
+    keys = ["default-num-partitions = 1"]
+    node = NodeProcess(tmp_path, "alone", keys, program=[sys.executable, "-c", WRAPPER])
+    try:
+        assert node.start().running.wait(READY_WITHIN_S) == 0, node.last_lines()
+    finally:
+        end([node])
+    packages = set(node.log.read_text().rpartition("imported:")[2].split())
+    assert {"rocksdict", "structlog"} <= packages
+    assert packages & NOT_AT_START == set()
+
+
+def test_help_leaves_the_collector_running() -> None:
+    """Goal: a program can continue after `main`. How: a flag for which no loop runs."""
+    assert holds(
+        "import gc; from restate_node.__main__ import main; main(['-V']); assert gc.isenabled()"
     )
 
 

@@ -12,7 +12,6 @@ Importing this module is slow, so `loading` does that only when it loads a confi
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
 from operator import attrgetter
 from typing import Annotated, Any, Final
 
@@ -62,14 +61,18 @@ def _fields(defaults: object, path: str = "") -> Iterator[tuple[str, Any]]:
         name, text = key.rpartition(".")[2], about.documentation
         if isinstance(about, Setting):
             field = Field(description=text, ge=about.minimum, le=about.maximum)
-            validator = WrapValidator(partial(_validate, key, entry))
-            yield name, (Annotated[entry.annotation, field, validator], default)
+            yield name, (Annotated[entry.annotation, field, _validator(key, entry)], default)
         elif about.prefix:
             yield from _fields(default, f"{key}-")
         else:
             fields = dict(_fields(default, f"{key}."))
             table = create_model(key.replace(".", "_"), __config__=_CONFIG, **fields)
             yield name, (table, Field(default_factory=table.model_construct, description=text))
+
+
+def _validator(key: str, entry: OptionField) -> WrapValidator:
+    """pydantic inspects the signature of each validator, which is slow for a `partial`."""
+    return WrapValidator(lambda raw, typed, info: _validate(key, entry, raw, typed, info))
 
 
 def _validate(
