@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 MANUAL: Final = Path(__file__).parent.with_name("manual")
 SUGGESTIONS_MAX: Final = 5
 MERGED: Final = {
-    "failures": "invocations",
     "kubernetes": "production",
     "large-clusters": "production",
     "start-errors": "errors",
@@ -27,8 +26,11 @@ SPLIT: Final = {
     "backup": ("backup-reference",),
     "cluster": ("addresses", "growing", "reliability"),
     "embedded": ("hosting",),
+    "failures": ("invocations",),
     "install": ("packages", "production"),
+    "invocations": ("failures",),
     "monitoring": ("traces",),
+    "operations": ("disk-space",),
     "reliability": ("growing",),
     "replay": ("tutorial",),
     "service-types": ("tutorial",),
@@ -68,6 +70,7 @@ MOVED: Final = {
     "install/from-a-clone": "install",
     "install/in-containers": "install/other-installations",
     "invocations/act-on-many": "invocations/bulk-operations",
+    "invocations/failures": "failures",
     "invocations/why-it-does-not-move": "troubleshooting/a-call-that-does-not-end",
     "limits/calls-at-a-time": "limits/concurrency",
     "limits/times": "limits/timeouts-and-retention",

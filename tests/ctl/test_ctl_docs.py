@@ -90,7 +90,21 @@ def test_a_former_page_leads_to_its_section() -> None:
     for former, page in MERGED.items():
         assert former not in page_files()
         assert find(former)[0] == f"{page}/{former}"
-    assert find("docs/failures.md#hooks")[0] == "invocations/hooks"
+    assert find("docs/kubernetes.md#sizing")[0] == "production/sizing"
+
+
+@pytest.mark.parametrize(
+    ("wanted", "topic"),
+    [
+        ("failures/failures", "failures"),
+        ("failures/act-on-many", "invocations/bulk-operations"),
+        ("failures/chains-of-calls", "invocations/chains-of-calls"),
+        ("docs/invocations.md#hooks", "failures/hooks"),
+    ],
+)
+def test_failures_and_invocations_share_their_sections(wanted: str, topic: str) -> None:
+    """Goal: what worked while the two were one page still works. How: a table."""
+    assert find(wanted)[0] == topic
 
 
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])

@@ -1,4 +1,4 @@
-"""The section about failures: its commands against a real node."""
+"""The page about failures: its commands against a real node."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.ports import free_ports
-from tests.promises.pages import clone, pastes, perform, section, with_ports
+from tests.promises.pages import clone, pastes, perform, with_ports
 from tests.promises.test_readme_first_service import FEW_PARTITIONS, OWN
 from tests.tidy.sources import ROOT
 
-PAGE = section((ROOT / "docs" / "invocations.md").read_text("utf-8"), "Failures")
+PAGE = (ROOT / "docs" / "failures.md").read_text("utf-8")
 
 
 @pytest.mark.slow

@@ -92,14 +92,14 @@ class FindingCode(Enum):
     )
     LOG_STORE_FAILED = (
         "The disk of a log server has failed to write, or has not finished a write for seconds.",
-        "Check the disk. Meanwhile [other nodes lead](operations.md#a-hung-or-slow-disk). After a "
+        "Check the disk. Meanwhile [other nodes lead](disk-space.md#a-hung-or-slow-disk). After a "
         "failed write, the log server takes records again only when its node was restarted.",
     )
     DISK_SLOW = (
         "The disk of a node hangs or is much slower than those of the other hosts, or was so a "
         "moment ago.",
         "Check the disk. Other nodes lead meanwhile, and the node returns by itself; see "
-        "[A hung or slow disk](operations.md#a-hung-or-slow-disk).",
+        "[A hung or slow disk](disk-space.md#a-hung-or-slow-disk).",
     )
     NODE_PAUSES = (
         "The process of a node was stopped for more than five of ten seconds, in pauses that are "
@@ -280,7 +280,7 @@ class FindingCode(Enum):
     HOOK_UNUSABLE = (
         "A service or `default-on-failure` names a hook that cannot be called.",
         "Register the hook, or correct its name. Until then no event is sent; see "
-        "[Failures](invocations.md#failures).",
+        "[Failures](failures.md).",
     )
     REPOSITORY_FAILS = (
         "Workers cannot read or write the repository of snapshots.",
@@ -328,11 +328,11 @@ class FindingCode(Enum):
         "a tenth of the disk and 10 GiB.",
         "The finding says what fills the disk. Enlarge the disk, delete other programs' files, or "
         "shorten the retention of invocations. Check that logs are "
-        "[trimmed](operations.md#trimming).",
+        "[trimmed](disk-space.md#trimming).",
     )
     LOGS_NOT_TRIMMED = (
         "With this configuration the logs are never trimmed, so they fill the disks.",
-        "See [Trimming](operations.md#trimming) for what a cluster needs.",
+        "See [Trimming](disk-space.md#trimming) for what a cluster needs.",
     )
     CERTIFICATE_EXPIRES = (
         "A certificate expires within 14 days. If the node has seen it renewed, it warns only in "
