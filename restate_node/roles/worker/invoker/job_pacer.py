@@ -49,13 +49,20 @@ class _Line:
         self.passed = set[_Run]()
         """The runs that have had their turn, until they end."""
         self.inherited = set[_Run]()
-        """The runs of an earlier leader, until it is known whether a worker still runs them."""
+        """The runs whose job a worker may still run, as after a change of the leader. They count,
+        but need a turn to start their job again.
+        """
         self.window = StartWindow()
         self.has_shrunk = asyncio.Event()
 
+    @property
+    def count(self) -> int:
+        """The jobs that count for the concurrency."""
+        return len(self.passed) + len(self.inherited)
+
     def pause_ms(self, limits: Limits, now_ms: int) -> int:
         """How long the first job in line waits before it asks again. 0 if it may go."""
-        if len(self.passed) + len(self.inherited) >= (limits.concurrency or inf):
+        if self.count >= (limits.concurrency or inf):
             return POLL_MS
         return min(self.window.pause_ms(limits.rate, now_ms), POLL_MS)
 
@@ -90,11 +97,11 @@ class JobPacer:
         on a worker only counts.
         """
         run, line = self._join(scope)
-        if run in line.passed and len(line.passed) <= (self._limits(scope).concurrency or inf):
+        if run in line.passed and line.count <= (self._limits(scope).concurrency or inf):
             return False
         self._leave(run, line)
         if is_running:
-            line.passed.add(run)
+            line.inherited.add(run)
             return False
         has_waited = bool(line.delayed)
         line.delayed.add(run)
@@ -117,6 +124,11 @@ class JobPacer:
         """Count the start of the calling run, if it has had its turn."""
         if (line := self._starting.pop(asyncio.current_task(), None)) is not None:
             line.window.started(self._clock.unix_ms())
+
+    def give_up_turn(self, scope: str | None) -> None:
+        """The calling run waits for other code. Its job has not started, so it needs a new turn."""
+        if (line := self._lines.get(scope or "")) is not None:
+            self._leave(asyncio.current_task(), line)
 
     def follow_limits(self) -> set[_Run]:
         """Call this after a change of the registry or the rules. Returns the runs of the tasks with

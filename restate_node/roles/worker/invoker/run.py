@@ -552,6 +552,7 @@ class InvocationRun:
                 self._note((), Failed(CANCELLED))
             case AwaitCode():
                 self._code_waits += 1
+                context.pacer.give_up_turn(target.scope)
                 await self._wait(target, step.reason, step, ())
                 self.machine.recovered()
             case _:
