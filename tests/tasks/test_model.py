@@ -11,9 +11,12 @@ from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.invoker import Invoker
 from tests.tasks.model import lived
 
-SLOW = [pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(9, 101), 402)]
+SLOW = [pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(9, 101), 178, 263, 367, 402)]
 SEEDS = [*range(1, 9), *SLOW]
-"""The first eight have each form. In 402, a node restarts while too many jobs have a slot."""
+"""The first eight have each form. In 178, a job has had its turn when its task is withdrawn. In
+263, a begun job is with a version that does not fit it. In 367, a job is cancelled after its
+worker has crashed. In 402, a node restarts while too many jobs have a slot.
+"""
 
 
 async def never_answered(*_: object) -> None:

@@ -7,12 +7,14 @@
 from __future__ import annotations
 
 import traceback
+from importlib import import_module
 from random import Random
 
 import pytest
 
 from restate_node.application.api import declarations
-from restate_node.tasks import job_log
+from restate_node.node.serving.http_ports import ADMIN_MODULE
+from restate_node.tasks import job_log, node_calls
 from tests.embedding.test_embedded_versions import use_embedded_sessions
 from tests.tasks.model.rules import Rules
 from tests.tasks.model.team import Form, Team
@@ -36,7 +38,9 @@ def lived(seed: int) -> Rules:
             team.rules.say(traceback.format_exc())
             team.rules.check(False, "an event fails", repr(error))
 
+    import_module(ADMIN_MODULE)  # Otherwise it takes virtual time in the first seed only.
     job_log.warn_once.cache_clear()
+    node_calls._checked_scopes.clear()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(declarations, "SETTLE_S", SETTLE_S)
         if form == "directory":

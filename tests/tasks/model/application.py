@@ -54,6 +54,8 @@ class Sent:
     """Where it runs now."""
     failed_s: float | None = None
     """Of its last failure, unless an operator has ended the wait for its retry."""
+    leased_until_s: float = 0
+    """Its worker has crashed. Until then, the node must assume that the job still runs."""
     has_started: bool = False
     is_paused: bool = False
     is_done: bool = False

@@ -6,19 +6,21 @@ runs twice           no job runs beside itself, after its cancellation, or while
 concurrency, rate    the limits of the version that the team means hold, also during a restart
 own limits           the workers of a new version keep its limits from their first job on
 schedules            they become those of that version, and a paused one stays paused
-slow cancel          a cancelled job ends at once, as cancelled
+slow cancel          a cancelled job ends at once, or with the lease of its crashed worker
 worker cannot start
 never ends, fails    with code that fits, each job succeeds
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from math import inf
 
+from restate_node.types.workers.link import LEASE_S
 from tests.tasks.model.application import Release, Sent, Spec
 
 RETRY_S = 40
+ON_ITS_WAY_S = 0.2
 GRACE_S = 1.0
 """After a change of the version, the limits of the former one may hold for so long."""
 FALLBACK_S = 3.5
@@ -80,12 +82,19 @@ class Rules:
         """Of a node, or of the worker of this version. A failure on its way may get lost."""
         now_s = self._crashed_s = self.changed_s = self._now_s()
         for job in self.jobs:
-            if job.failed_s is not None and job.failed_s > now_s - 0.2:
+            if job.failed_s is not None and job.failed_s > now_s - ON_ITS_WAY_S:
                 job.failed_s, job.ready_s = None, job.failed_s + RETRY_S
             if version is not None and job.version == version:
-                job.version, job.ready_s = None, now_s
+                job.version, job.ready_s, job.leased_until_s = None, now_s, now_s + LEASE_S
 
     # ------------------------------------------------------------ what the tasks see
+
+    def note_failure(self, job: Sent) -> None:
+        """Right after a crash, the worker still sends the failure to the dead node."""
+        if (now_s := self._now_s()) < self._crashed_s + ON_ITS_WAY_S:
+            job.ready_s = now_s + RETRY_S
+        else:
+            job.failed_s = now_s
 
     def check_start(self, number: int, version: int) -> None:
         job, now_s = self.jobs[number], self._now_s()
@@ -143,9 +152,12 @@ class Rules:
         for name, (_, is_paused) in wanted.items():
             self.check(not is_paused or found.get(name, (0, True))[1], "pause undone", name)
 
-    def check_waits(self) -> None:
+    def check_waits(self, served: Collection[int]) -> None:
+        """A job that has begun stays with its version while that is among those with a worker."""
         release, now_s = self.releases[self.meant], self._now_s()
         for number, job in enumerate(self.jobs):
+            if job.has_started and not all(job.fits(self.releases[one]) for one in served):
+                continue
             due_s = max(job.ready_s, (job.failed_s or -inf) + RETRY_S)
             if job.is_waiting and job.fits(release) and now_s > due_s + CALM_S - 2:
                 self.check(self._is_limited(job), "needless wait", number)

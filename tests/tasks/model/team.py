@@ -150,7 +150,7 @@ class Team:
         if job and await job.handle.acancel():
             self.rules.say(f"  job {number} is cancelled")
             job.cancelled_s = self._now_s
-            await asyncio.sleep(2)
+            await asyncio.sleep(2 + max(0, job.leased_until_s - self._now_s))
             status = await job.handle.astatus()
             has_ended = status in ("cancelled", None) or (job.is_done and status == "succeeded")
             self.rules.check(has_ended, "slow cancel", f"job {number} is {status}")
@@ -181,7 +181,7 @@ class Team:
     async def rest(self) -> None:
         await asyncio.sleep(max(0, self.rules.changed_s + CALM_S - self._now_s))
         self.rules.check_schedules(await self._schedules())
-        self.rules.check_waits()
+        self.rules.check_waits(self._workers)
 
     async def _finish(self) -> None:
         """A last release can run all jobs, so each must end."""
@@ -222,7 +222,8 @@ class Team:
             raise
         job.version, job.ready_s = None, self._now_s
         if job.failures_left:
-            job.failures_left, job.failed_s = job.failures_left - 1, self._now_s
+            job.failures_left -= 1
+            self.rules.note_failure(job)
             self.rules.say(f"  job {number} fails")
             raise RetryableError("busy", retry_after=timedelta(seconds=RETRY_S))
         job.is_done = True
