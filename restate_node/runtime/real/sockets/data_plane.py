@@ -228,16 +228,23 @@ class _Connection(asyncio.Protocol):
         self._receiver = receiver
 
     def data_received(self, data: bytes) -> None:
-        if self._chunks:
-            self._chunks.append(data)
-            self._chunks_bytes += len(data)
-            if self._chunks_bytes < self._wanted_bytes:
-                return
-            data = b"".join(self._chunks)
-            self._chunks.clear()
         if self._close_reason:
             return
-        frames, position = self._split(data)
+        frames: list[bytes] = []
+        position = 0
+        if self._chunks:
+            missing_bytes = self._wanted_bytes - self._chunks_bytes
+            if len(data) < missing_bytes:
+                self._chunks.append(data)
+                self._chunks_bytes += len(data)
+                return
+            if self._wanted_bytes == LENGTH_BYTES:
+                data = b"".join((*self._chunks, data))
+            else:
+                position = missing_bytes
+                frames.append(self._whole_frame(memoryview(data)[:position]))
+            self._chunks.clear()
+        position = self._split(data, position, frames)
         if position < len(data):
             # Copy only the incomplete tail, so that 3 bytes do not keep a whole read in memory.
             self._chunks.append(data[position:])
@@ -268,19 +275,23 @@ class _Connection(asyncio.Protocol):
 
     # ------------------------------------------------------------ small parts
 
-    def _split(self, data: bytes) -> tuple[list[bytes], int]:
-        """The complete frames, and where the rest begins. Closes the connection if a frame is too
-        large.
+    def _whole_frame(self, rest: memoryview) -> bytes:
+        """The frame that has arrived in chunks, with one copy. The first chunk has its length."""
+        first, *others = self._chunks
+        self._frame_bytes_max = self._options.frames.frame_bytes_max
+        return b"".join((memoryview(first)[LENGTH_BYTES:], *others, rest))
+
+    def _split(self, data: bytes, position: int, frames: list[bytes]) -> int:
+        """Add the complete frames from a position, and return where the rest begins. Closes the
+        connection if a frame is too large.
         """
-        frames: list[bytes] = []
-        position = 0
         available = len(data)
         self._wanted_bytes = LENGTH_BYTES
         while available - position >= LENGTH_BYTES:
             (length,) = LENGTH.unpack_from(data, position)
             if length > self._frame_bytes_max:
                 self.close(f"frame of {length} bytes, {self._frame_bytes_max} allowed")
-                return frames, available
+                return available
             start = position + LENGTH_BYTES
             if available - start < length:
                 self._wanted_bytes = LENGTH_BYTES + length
@@ -288,7 +299,7 @@ class _Connection(asyncio.Protocol):
             position = start + length
             frames.append(data[start:position])
             self._frame_bytes_max = self._options.frames.frame_bytes_max
-        return frames, position
+        return position
 
     def _flush(self) -> None:
         """Pass the queue to the transport. Has no effect if the queue is empty."""

@@ -9,11 +9,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from restate_node.runtime.ports import FrameConnection, Swimlane, Unreachable
+from restate_node.runtime.ports import FrameConnection, FrameLimits, Swimlane, Unreachable
 from restate_node.runtime.real.sockets.data_plane import (
+    LENGTH,
     DataPlane,
     DataPlaneOptions,
     Endpoint,
+    _Connection,
     addresses_of,
     parse_address,
 )
@@ -128,6 +130,21 @@ async def test_bytes_may_arrive_one_by_one() -> None:
         writer.write_eof()
         await asyncio.wait_for(frames.lost.wait(), WAIT_S_MAX)
     assert [frame for call in frames.calls for frame in call] == [b"ab", b"", b"c"]
+
+
+async def test_reads_may_end_anywhere() -> None:
+    """Goal: frames are whole, and the limit of the first one applies to no other. How: feed a
+    connection with reads of each size.
+    """
+    options = DataPlaneOptions(FrameLimits(first_frame_bytes_max=9))
+    sent = [b"the first", b"", b"a longer second frame", b"c", b"the last"]
+    stream = b"".join(LENGTH.pack(len(frame)) + frame for frame in sent)
+    for step in range(1, len(stream) + 1):
+        connection, frames = _Connection(options, "a peer"), Frames()
+        connection.deliver_to(frames)
+        for start in range(0, len(stream), step):
+            connection.data_received(stream[start : start + step])
+        assert [frame for call in frames.calls for frame in call] == sent, step
 
 
 @pytest.mark.parametrize(
