@@ -24,6 +24,7 @@ from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, Sig
 from restate_node.types.execution.progress import COUNTS, RETRY_AT, BackingOff
 from restate_node.types.execution.schedules import Detach, Update
 from restate_node.types.execution.workflow_transfer import KeptText
+from restate_node.types.log.records import RecordBatch, pack_parts
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
@@ -68,13 +69,22 @@ _decoder = msgspec.msgpack.Decoder(Envelope)
 
 def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
     """The record to append. All nodes of the cluster know the format `known`."""
+    return b"".join(_parts(envelope, known))
+
+
+def encode_batch(envelope: Envelope, known: int) -> RecordBatch:
+    """A batch of that one record. It saves a copy of the payload."""
+    return pack_parts(*_parts(envelope, known))
+
+
+def _parts(envelope: Envelope, known: int) -> tuple[bytes, bytes]:
     assert 0 <= envelope.partition_key <= _KEY_MAX, "a partition key has 64 bits"
     command, payload = envelope.command, _encoder.encode(envelope)
     needed = _lowest_format(command)
     for feature in _applied_differently(command, len(payload)):
         if needed < feature.since <= known:
             needed = feature.since
-    return _PREFIXES[needed] + payload
+    return _PREFIXES[needed], payload
 
 
 def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:

@@ -36,6 +36,7 @@ from restate_node.wire.wal import (
     LARGE_BYTES,
     TAGS,
     decode_record,
+    encode_batch,
     encode_record,
     format_of_record,
 )
@@ -129,6 +130,8 @@ def test_a_record_has_the_lowest_format_that_knows_it(
     record = encode_record(Envelope(None, 7, command), known)
     assert format_of_record(record) == expected
     assert decode_record(record) == Envelope(None, 7, command)
+    batch = encode_batch(Envelope(None, 7, command), known)
+    assert (batch.records(), batch.records_bytes) == ([record], len(record))
 
 
 @given(some.binary(max_size=200))

@@ -47,6 +47,11 @@ class RecordBatch(msgspec.Struct, frozen=True, gc=False):
             raise MalformedBatch(f"the body has {len(found)} records instead of {self.count}")
         return found
 
+    @property
+    def records_bytes(self) -> int:
+        """The size of the records, without their lengths."""
+        return len(self.body) - self.count * _LENGTH_BYTES
+
 
 def pack(records: Sequence[bytes]) -> RecordBatch:
     """Join records into a batch."""
@@ -56,6 +61,11 @@ def pack(records: Sequence[bytes]) -> RecordBatch:
     for record in records:
         parts += _LENGTH.pack(len(record)), record
     return RecordBatch(len(records), b"".join(parts))
+
+
+def pack_parts(head: bytes, rest: bytes) -> RecordBatch:
+    """The batch of the one record `head + rest`, with one copy of it."""
+    return RecordBatch(1, b"".join((_LENGTH.pack(len(head) + len(rest)), head, rest)))
 
 
 def join(batches: Sequence[RecordBatch]) -> RecordBatch:

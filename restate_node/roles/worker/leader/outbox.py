@@ -32,7 +32,6 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.execution.large_values import LargeValue, Piece
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.log.records import pack
 from restate_node.types.partitions import Partition, PartitionTable
 from restate_node.types.producers import PartitionProducer
 from restate_node.types.wal import Envelope, StorePiece, TruncateOutbox
@@ -118,7 +117,7 @@ class Outbox:
             message = read_message(self._store, number)
             assert message is not None, "only this leader removes messages, after it has sent them"
             appender = await self._appender(group, message.partition_key)
-            batch = pack([self._term.encode(self._envelope(number, message))])
+            batch = self._term.batch_of(self._envelope(number, message))
             if (value := large_value_in(self._store, batch.body)) is not None:
                 await self._send_pieces(appender, number, message, value)
             await appender.room()
@@ -139,7 +138,7 @@ class Outbox:
             envelope = Envelope(None, message.partition_key, command, message.at_ms)
             async with self._window.slot():
                 await appender.room()
-                await appender.append(pack([self._term.encode(envelope)]))
+                await appender.append(self._term.batch_of(envelope))
 
     def _envelope(self, number: int, message: OutboxMessage) -> Envelope:
         producer = PartitionProducer(self._partition.id, number)

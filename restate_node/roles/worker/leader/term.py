@@ -21,9 +21,9 @@ from restate_node.runtime.ports import Clock
 from restate_node.types import wal
 from restate_node.types.ids import LeaderEpoch
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.log.records import pack
+from restate_node.types.log.records import RecordBatch
 from restate_node.types.producers import IngressProducer, SelfProposal
-from restate_node.wire.wal import encode_record
+from restate_node.wire.wal import encode_batch
 
 OnCommitted = Callable[[Lsn | AppendFailed], None]
 
@@ -76,17 +76,17 @@ class Term:
         self._submit(number, key, command, on_committed)
         self._client_sequence += 1
 
-    def encode(self, envelope: wal.Envelope) -> bytes:
-        """The record, in a form that all nodes of the cluster understand."""
-        return encode_record(envelope, self._limit.cluster_format())
+    def batch_of(self, envelope: wal.Envelope) -> RecordBatch:
+        """One record, in a form that all nodes of the cluster understand."""
+        return encode_batch(envelope, self._limit.cluster_format())
 
     def _submit(
         self, number: wal.Dedup, key: int, command: wal.Command, on_committed: OnCommitted
     ) -> None:
         envelope = wal.Envelope(number, key, command, self._clock.unix_ms())
-        record = encode_record(envelope, self._limit.cluster_format())
-        self._limit.check(len(record))
-        self.appender.submit(pack([record]), on_committed)
+        batch = encode_batch(envelope, self._limit.cluster_format())
+        self._limit.check(batch.records_bytes)
+        self.appender.submit(batch, on_committed)
 
     def _own_committed(
         self, written: Callable[[], None] | None, result: Lsn | AppendFailed
