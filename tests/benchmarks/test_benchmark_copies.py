@@ -11,8 +11,8 @@ import pytest
 from tests.tidy.sources import ROOT
 
 COUNTS_MAX = {
-    "calls of 100 kB, one node": {"copies in memory": 30, "bytes written": 3.7},
-    "appends of 16 KiB, three nodes": {"copies in memory": 27.8, "bytes written": 6.3},
+    "calls of 100 kB, one node": {"copies in memory": 25.5, "bytes written": 3.35},
+    "appends of 16 KiB, three nodes": {"copies in memory": 26.5, "bytes written": 6.3},
 }
 
 
