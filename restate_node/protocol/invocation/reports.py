@@ -33,9 +33,16 @@ HeldEntry = tuple[ProposedEntry, float]
 """The beginning of a step that is not reported yet, and its time."""
 
 
-def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
+def report_bytes_max(record_bytes_max: int) -> int:
+    """For the entries of one report. Half of a small record is left for its other parts."""
+    return min(REPORT_BYTES_MAX, record_bytes_max // 2)
+
+
+def in_pieces(
+    entries: list[ProposedEntry], bytes_max: int = REPORT_BYTES_MAX
+) -> list[tuple[ProposedEntry, ...]]:
     """The entries in order, cut into reports; at least one, which may be empty."""
-    room = REPORT_BYTES_MAX
+    room = bytes_max
     if len(entries) <= REPORT_ENTRIES_MAX and sum(map(len, map(_PAYLOAD, entries))) <= room:
         return [tuple(entries)]
     pieces: list[list[ProposedEntry]] = [[]]
@@ -43,7 +50,7 @@ def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
         room -= len(entry.payload)
         if (room < 0 and pieces[-1]) or len(pieces[-1]) == REPORT_ENTRIES_MAX:
             pieces.append([])
-            room = REPORT_BYTES_MAX - len(entry.payload)
+            room = bytes_max - len(entry.payload)
         pieces[-1].append(entry)
     return [tuple(piece) for piece in pieces]
 

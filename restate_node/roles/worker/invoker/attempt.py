@@ -400,7 +400,8 @@ class Attempt:
         if end is None and not self.machine.unacknowledged and may_hold(entries, len(self._held)):
             self._hold(entries)
             return None
-        *pieces, last = in_pieces(self._take_held() + entries if self._held else entries)
+        entries = self._take_held() + entries if self._held else entries
+        *pieces, last = in_pieces(entries, self._context.log.report_bytes_max)
         for piece in pieces:
             self._report(piece, None)
         if isinstance(end, _RUN_ENDS):

@@ -172,6 +172,9 @@ class Run(Protocol):
 class RunLog(Protocol):
     """Where runs report to: the partition's log."""
 
+    report_bytes_max: int
+    """For entries that share a report."""
+
     @property
     def is_full(self) -> bool:
         """Whether reports have to wait for `room`."""

@@ -18,6 +18,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, assert_never, cast
 
+from restate_node.protocol.invocation.reports import report_bytes_max
 from restate_node.protocol.partition.effects import (
     ArgumentMissing,
     BacklogAppended,
@@ -111,6 +112,7 @@ class LeaderServices:
         self._observer = InvocationObserver(partition.id, store, context)
         leases = services.pool and services.pool.leases
         leases = leases and TermLeases(leases, partition, term.epoch, store, services.schema)
+        self.report_bytes_max = report_bytes_max(context.record_limit.configured_bytes)
         runs = RunContext(store, services, self, context.tasks, context.clock, context.rng, leases)
         self.invoker = Invoker(runs, self._observer, term.over.set)
         self.rules = RuleSync(partition.key_range, store, term, context.rules)

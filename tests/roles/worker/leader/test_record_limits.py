@@ -101,6 +101,24 @@ def test_a_value_above_the_limit_ends_the_invocation() -> None:
     run(main, 1)
 
 
+def test_entries_that_each_fit_a_lowered_limit() -> None:
+    """Goal: they do not fail together. How: state and a result of 15 kB each, a limit of 20 kB."""
+
+    async def main(world: World) -> None:
+        async def add(ctx: SdkContext) -> bytes:
+            ctx.set("x", bytes(15_000))
+            return bytes(15_000)
+
+        world.record_bytes_max = 20_000
+        play = Playground(world, {"Counter/add": add})
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        done = await submit(worker, play.call("Counter", "add", "k", b""))
+        assert done.outcome == Success(bytes(15_000))
+
+    run(main, 1)
+
+
 @pytest.mark.medium
 def test_a_result_above_32_mib() -> None:
     """Goal: a raised limit counts; while a node of an older release is present, the handler is
