@@ -24,6 +24,7 @@ from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, simulate
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.volume import DiskOptions
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.testing.asgi import AsgiService
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import ReadRows, Rows
@@ -126,6 +127,28 @@ def test_the_partition_of_a_waiting_call_opens_first(is_locked: bool) -> None:
             assert len(node.partitions.stores()) <= 2
         assert await until(lambda: world.leads(NAME) == 24 - is_locked) < 1
         assert call.cancel() is is_locked
+
+    simulate(1, scenario, LoopOptions(executor_seconds_max=0))
+
+
+def test_a_client_that_retries_keeps_no_store_closed() -> None:
+    """Goal: the other partitions open. How: its own cannot, and it gives up after each 0.3 s."""
+
+    async def scenario(loop: SimLoop) -> None:
+        world = instant_world(loop)
+        node = await started(world, 24)
+        node.ports.disk.open_store(store_path(PartitionId(0)), STORE_OPTIONS)
+        await node.ready.until(bool)
+
+        async def retry() -> None:
+            while True:
+                call = node.parts.calls.call(0, partial(ReadRows, table="state"), Rows)
+                await wait_at_most(0.3, call)
+                await asyncio.sleep(0.02)
+
+        client = asyncio.ensure_future(world.run(NAME, retry()))
+        assert await until(lambda: world.leads(NAME) == 23) < 1
+        client.cancel()
 
     simulate(1, scenario, LoopOptions(executor_seconds_max=0))
 

@@ -40,7 +40,8 @@ async def turn_to_open(context: WorkerContext, partition: PartitionId) -> AsyncG
             yield
         return
 
-    is_overdue = False
+    is_overdue, now_s = False, context.clock.monotonic
+    due_s = now_s() + DEFERRED_S_MAX
 
     def is_next(awaited: Collection[PartitionId]) -> bool:
         return is_overdue or not awaited or partition in awaited
@@ -53,7 +54,7 @@ async def turn_to_open(context: WorkerContext, partition: PartitionId) -> AsyncG
                 yield
                 return
         await wait_at_most(DEFERRED_S_MAX, context.awaited.until(is_next))
-        is_overdue = not is_next(context.awaited.value)
+        is_overdue = not is_next(context.awaited.value) or now_s() >= due_s
         if not context.awaited.value:
             await wait_at_most(ANSWER_S, context.awaited.until(bool))
 
