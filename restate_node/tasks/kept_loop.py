@@ -25,6 +25,8 @@ from restate_node.tasks.node_access import is_virtual
 
 Work: TypeAlias = Coroutine[Any, Any, object]
 
+LAST_TURNS: Final = 8
+
 _idle: Final[dict[int, asyncio.Runner]] = {}
 """By the id of the process, because a fork must not use the loop of its parent."""
 
@@ -45,7 +47,7 @@ class ProcessLoop:
             try:
                 return self._runner.run(work, context=copy_context())
             finally:
-                if asyncio.all_tasks(loop):
+                if _has_left_tasks(loop):
                     self.is_closed = True
                     self._runner.close()
 
@@ -85,9 +87,17 @@ def _keeping(runner: asyncio.Runner) -> Generator[asyncio.Runner]:
     try:
         yield runner
     finally:
-        may_stay = not (is_virtual() or asyncio.all_tasks(runner.get_loop()))
+        may_stay = not (is_virtual() or _has_left_tasks(runner.get_loop()))
         if not may_stay or _idle.setdefault(os.getpid(), runner) is not runner:
             runner.close()
+
+
+def _has_left_tasks(loop: asyncio.AbstractEventLoop) -> bool:
+    """Tasks that end at once do not count. asyncio makes one for each unfinished generator."""
+    for _ in range(LAST_TURNS):
+        loop.call_soon(loop.stop)
+        loop.run_forever()
+    return bool(asyncio.all_tasks(loop))
 
 
 def _new_runner() -> asyncio.Runner:

@@ -70,6 +70,24 @@ def test_the_tasks_of_a_job_end_with_it(run) -> None:
     assert not run(own_loop()).is_closed()
 
 
+@pytest.mark.parametrize("run", [run_on_kept_loop, run_as_django, None])
+def test_an_unfinished_generator_keeps_the_loop(run) -> None:
+    """Goal: it is no task of the job. How: the job returns from within `async for`."""
+
+    async def rows():
+        yield asyncio.get_running_loop()
+
+    async def job() -> asyncio.AbstractEventLoop | None:
+        async for loop in rows():
+            return loop
+        return None
+
+    process = kept_loop.ProcessLoop()
+    with process._runner:
+        run = run or process.run
+        assert run(job()) is run(job())
+
+
 def test_a_coroutine_runs_in_the_thread_of_its_decorator() -> None:
     """Goal: it can use what the decorator has opened. How: SQLite checks the thread."""
 
