@@ -106,11 +106,13 @@ def all_cases() -> list[Case]:
 
 
 def others_shares(cases: Sequence[Case]) -> dict[str, Share]:
-    """What other processes took during the rounds of each case, on both servers."""
-    return {
-        case.full_title: mean_share(one.others_share for one in (*case.ours, *case.theirs))
-        for case in cases
-    }
+    """What other processes took during the rounds of each case, on the more disturbed server."""
+
+    def share_of(case: Case) -> Share:
+        means = (mean_share(one.others_share for one in side) for side in (case.ours, case.theirs))
+        return max((mean for mean in means if mean is not None), default=None)
+
+    return {case.full_title: share_of(case) for case in cases}
 
 
 def as_markdown(cases: Sequence[Case]) -> str:

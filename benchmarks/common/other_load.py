@@ -20,6 +20,7 @@ from time import monotonic
 from typing import Final, TypeAlias
 
 UNDISTURBED_SHARE_MAX: Final = 0.05
+ROUNDING_S: Final = 0.1
 PROC: Final = Path("/proc")
 _KERNEL_THREAD: Final = 0x0020_0000
 """`PF_KTHREAD`, in the flags of a process."""
@@ -39,6 +40,8 @@ class OtherLoad:
         taken_s = others_seconds()
         if taken_s is None or self._taken_s is None:
             return None
+        if taken_s < self._taken_s - ROUNDING_S:
+            return None  # A process has ended whose parent is hidden, as after `docker exec`.
         available_s = (monotonic() - self._began) * (os.cpu_count() or 1)
         return max(0, taken_s - self._taken_s) / available_s
 

@@ -67,6 +67,12 @@ def test_the_share_is_of_all_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     assert OtherLoad().share() == 0.25
 
 
+def test_time_that_vanishes_is_not_called_quiet(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the share is unknown. How: an old process ends, and no parent gets its time."""
+    monkeypatch.setattr(other_load, "others_seconds", iter([500, 400]).__next__)
+    assert OtherLoad().share() is None
+
+
 @pytest.mark.parametrize(
     ("shares", "line"),
     [
