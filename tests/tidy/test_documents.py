@@ -122,8 +122,10 @@ def test_headline_figures_are_those_of_the_benchmarks() -> None:
         (ROOT / page).read_text(encoding="utf-8") for page in ("README.md", "docs/benchmarks.md")
     )
     table = readme.split("| what | measured |", 1)[1].split("\n\n", 1)[0]
-    figures = re.findall(r"\| ([\d.,]+) [^|]+\|$", table, re.MULTILINE)
+    cells = [cell for row in table.splitlines()[2:] for cell in row.split("|")[2:]]
+    figures = re.findall(r"\d[\d.,]*\d", " ".join(cells))
     assert figures
+    figures += re.findall(r"^client, 64 in flight +([\d,]+)$", readme, re.MULTILINE)
     assert [figure for figure in figures if f"| {figure} " not in benchmarks] == []
 
 
