@@ -48,10 +48,10 @@ def test_a_row_of_the_manual() -> None:
 
 
 def test_a_disturbed_row_is_named() -> None:
-    """Goal: the rounds of both servers count. How: a row whose other server was disturbed."""
+    """Goal: a quiet server hides nothing. How: a row whose other server was disturbed."""
     quiet, loud = (CallRound(1, 1, 1, 1, others_share=share) for share in (0.01, 0.2))
     cases = [Case(1, [quiet], [quiet], "steps"), Case(64, [quiet], [loud], "steps")]
-    assert as_markdown(cases).endswith("CPU time in: 3 steps, 64 in flight (10.5 %)")
+    assert as_markdown(cases).endswith("CPU time in: 3 steps, 64 in flight (20.0 %)")
 
 
 @pytest.mark.parametrize(("name", "gains"), [("large", False), ("repeated", True)])
