@@ -108,7 +108,7 @@ class HabitService:
             "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
             for row in self.bucket.listing(prefix)
         )
-        return _xml("ListBucketResult", rows)
+        return _xml("ListBucketResult", f"<IsTruncated>false</IsTruncated>{rows}")
 
     def _version(self, key: str) -> str:
         content = self.bucket.objects.get(key)
