@@ -47,6 +47,8 @@ REVERSED = {
     "(test_a_wrong_value_fails and (None-value or float-nan or bytes--))": "these values travel",
 }
 """Behaviour that harmed other programs. `docs/upgrading.md` lists each change."""
+RACES = {"test_runserver_and_commands": "0.9.0"}
+"""Tests with a race of their own, and the release that corrected it. Only corrected copies run."""
 
 
 @pytest.mark.slow
@@ -58,10 +60,11 @@ def test_programs_of_the_release_still_work(tmp_path: Path, release: str, suite:
     (tree / "restate_node").symlink_to(ROOT / "restate_node")
     paths = [sorted(tree.glob(pattern)) for pattern in SUITES[suite].split()]
     assert all(paths)
+    racy = [name for name, corrected in RACES.items() if release < corrected]
     command = [
         *(sys.executable, "-m", "pytest", "--tb=short", "-m", ""),
         *("-W", "ignore::DeprecationWarning"),
-        *("-k", f"not ({' or '.join(LEFT_OUT | REVERSED)})"),
+        *("-k", f"not ({' or '.join([*LEFT_OUT, *REVERSED, *racy])})"),
         *(path for found in paths for path in found),
     ]
     assert subprocess.run(command, cwd=tree).returncode == 0
