@@ -1,4 +1,4 @@
-"""`make test-long`: the slow tests, the seeds of all simulators, the mutants and chaos.
+"""`make test-long`: slow tests, released programs, seeds of all simulators, mutants and chaos.
 
 Each step is a command with a log of its own. Results are kept for one state of the tree, so a run
 that was interrupted, or that failed, repeats only the steps that have not passed.
@@ -23,6 +23,7 @@ from typing import Final
 
 ROOT: Final = Path(__file__).parents[1]
 MUTANTS: Final = "tests/sim/test_mutants.py"
+PROGRAMS: Final = "tests/promises/test_released_programs.py"
 SLOW_TESTS: Final = (sys.executable, "-m", "pytest", "-m", "slow")
 TEST_S_MAX: Final = 3600
 """A test that takes longer prints its stack, and ends its step."""
@@ -43,12 +44,15 @@ class StepResult:
 def all_steps(seeds: int, minutes: float) -> dict[str, list[str]]:
     """The commands by the names of their steps. Real nodes get the machine to themselves."""
     from restate_node.sim.simulators import SIMULATORS  # takes a second, and only this needs it
+    from tests.promises.test_released_programs import RELEASES
 
     pytest = [*SLOW_TESTS, "-o", f"faulthandler_timeout={TEST_S_MAX}"]
     marked = (path for path in ROOT.glob("tests/*/**/*.py") if "mark.slow" in path.read_text())
     folders = sorted({path.relative_to(ROOT).parts[1] for path in marked})
     steps = {f"slow-{folder}": [*pytest, f"tests/{folder}"] for folder in folders}
     steps["slow-sim"] += ["-n", "auto", "--ignore", MUTANTS]
+    steps["slow-promises"] += ["--ignore", PROGRAMS]
+    steps |= {f"programs-{release}": [*pytest, PROGRAMS, "-k", release] for release in RELEASES}
     for name in SIMULATORS:
         command = [sys.executable, "-m", "restate_node.sim", name, "--seeds", f"1-{seeds}"]
         steps[f"seeds-{name}"] = command
