@@ -298,7 +298,13 @@ class SimulatedRun:
             forming = asyncio.ensure_future(grow(world, self.operator))
         else:
             forming = asyncio.ensure_future(form_cluster(world, world.options.forms, rng))
-        if await self._until(lambda: forming.done() and world.all_ready, BOOT_SECONDS_MAX):
+        # A node starts before it is a voter, and two voters do not tolerate the loss of one.
+        loses_a_node = self.scenario.losses in (DataLossKind.STORE, DataLossKind.HOST)
+
+        def is_up() -> bool:
+            return forming.done() and world.all_ready and (world.all_vote or not loses_a_node)
+
+        if await self._until(is_up, BOOT_SECONDS_MAX):
             return True
         self.found(f"the cluster is not up after {BOOT_SECONDS_MAX:.0f}s without any fault")
         return False

@@ -200,6 +200,13 @@ class World:
         lost = [host for host in self.machines.values() if host.has_lost_store]
         return len(self.lives) == len(self.machines) - len(lost)
 
+    @property
+    def all_vote(self) -> bool:
+        """Whether each host is a voter of the metadata store, and all of them know it."""
+        servers = [life.node.metadata_server for life in self.lives]
+        groups = [server.replica.voters for server in servers if server and server.replica]
+        return [len(voters) for voters in groups] == [len(self.hosts)] * len(self.hosts)
+
     def volume(self, host: str) -> SimVolume:
         return self.machines[host].volume
 

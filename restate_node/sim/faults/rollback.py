@@ -28,7 +28,7 @@ async def roll_back(fault: Rollback, world: World) -> None:
     """Returns when all hosts are started again."""
     host, volume = fault.host, world.volume(fault.host)
     absent, *others = (name for name in world.hosts if name != host)
-    was_whole = _all_vote(world)
+    was_whole = world.all_vote
     world.crash(host, CrashKind.KILLED)
     copy = volume.copy()
     world.start(host)
@@ -52,15 +52,9 @@ async def _all_learn_of_restart(world: World, host: str) -> bool:
     for _ in range(POLLS_MAX):
         await asyncio.sleep(POLL_SECONDS)
         restarted = next((life for life in world.lives if life.host == host), None)
-        if restarted and _all_vote(world) and all(_knows(life, restarted) for life in world.lives):
+        if restarted and world.all_vote and all(_knows(life, restarted) for life in world.lives):
             return True
     return False
-
-
-def _all_vote(world: World) -> bool:
-    servers = [life.node.metadata_server for life in world.lives]
-    groups = [server.replica.voters for server in servers if server and server.replica]
-    return [len(voters) for voters in groups] == [len(world.hosts)] * len(world.hosts)
 
 
 def _knows(life: NodeIncarnation, restarted: NodeIncarnation) -> bool:
