@@ -122,6 +122,10 @@ jobs:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        only: [slow, programs, seeds, mutants, chaos] # together, they exceed the limit of one job
     steps:
       - uses: actions/checkout@v5
         with:
@@ -135,9 +139,9 @@ jobs:
       # The tests of power loss need root. Root in a user namespace cannot enter a private home.
       - run: chmod o+x "$HOME"
       # An interrupted run still prints its table, so stop it before the job's limit.
-      - run: sudo env "PATH=$PATH:$CONDA/condabin" PYTHON=python3.11 timeout 340m .ci/run test-long SEEDS=200 MINUTES=30
+      - run: sudo env "PATH=$PATH:$CONDA/condabin" PYTHON=python3.11 timeout 340m .ci/run test-long SEEDS=200 MINUTES=30 ARGS=${{ matrix.only }}
       - uses: actions/upload-artifact@v6
         if: always()
         with:
-          name: logs
+          name: logs-${{ matrix.only }}
           path: build/test-long
