@@ -18,6 +18,8 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Final
 
+from restate_node.types.texts.timestamps import LAST_MS
+
 EXPECTED: Final = "write a duration such as 500ms, 10s, 1m 30s, 2h, 1d or PT10S"
 TEXT_CHARACTERS_MAX: Final = 256
 DURATION_MS_MAX: Final = 1 << 53
@@ -79,6 +81,13 @@ def duration_text(duration_ms: int) -> str:
         if count:
             parts.append(f"{count}{unit}")
     return " ".join(parts) or "0s"
+
+
+def shown_duration_text(duration_ms: int) -> str:
+    """A duration in an answer of the admin API: at most 8,030 years, as in SQL. Restate's command
+    rejects the whole answer if one duration exceeds 20,000 years.
+    """
+    return duration_text(min(duration_ms, LAST_MS))
 
 
 def _of_words(written: str) -> Fraction | None:

@@ -51,7 +51,7 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.retry import InvocationRetryOptions
-from restate_node.types.texts.durations import duration_text
+from restate_node.types.texts.durations import shown_duration_text
 from restate_node.types.texts.timestamps import moment_text
 
 _HANDLER_TYPES = {
@@ -114,7 +114,7 @@ def service_view(
         deployment_id=deployment.id,
         revision=service.revision,
         public=service.public,
-        **written_durations(applied, duration_text, COMMON_NAMES),
+        **written_durations(applied, shown_duration_text, COMMON_NAMES),
         workflow_completion_retention=_text(_workflow_retention(service, applied)),
         enable_lazy_state=bool(own.enable_lazy_state),
         state_preload_policy=_preload(own),
@@ -204,8 +204,8 @@ def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> list[Note
     if timeout_ms is None or deployment.mode is ProtocolMode.BIDIRECTIONAL:
         return None
     message = (
-        f"The configured inactivity_timeout {duration_text(timeout_ms)} will not be applied "
-        f"because the {noun} is exposed in Request/Response mode."
+        f"The configured inactivity_timeout {shown_duration_text(timeout_ms)} will not be "
+        f"applied because the {noun} is exposed in Request/Response mode."
     )
     return [Note("RT0021", message)]
 
@@ -216,10 +216,10 @@ def _preload(own: Overrides) -> PreloadPolicy:
 
 def _retry(policy: InvocationRetryOptions) -> ServiceRetryPolicy:
     return ServiceRetryPolicy(
-        initial_interval=duration_text(policy.initial_interval_ms),
+        initial_interval=shown_duration_text(policy.initial_interval_ms),
         exponentiation_factor=policy.exponentiation_factor,
         max_attempts=policy.attempts_max,
-        max_interval=duration_text(policy.interval_max_ms),
+        max_interval=shown_duration_text(policy.interval_max_ms),
         on_max_attempts=policy.on_attempts_max.value.title(),
     )
 
@@ -274,4 +274,4 @@ def input_content_type(rules: InputRules) -> ContentPattern | None:
 
 
 def _text(duration_ms: int | None) -> str | None:
-    return None if duration_ms is None else duration_text(duration_ms)
+    return None if duration_ms is None else shown_duration_text(duration_ms)

@@ -556,3 +556,20 @@ async def test_bulk_delete(bench: Bench) -> None:
     assert [failed["deployment_id"] for failed in reported["failed"]] == [UNKNOWN]
     schema = bench.cache.schema.value
     assert (list(schema.deployments), schema.version) == ([kept], before + 1)
+
+
+async def test_no_view_shows_a_duration_that_restates_command_rejects(bench: Bench) -> None:
+    """Goal: one duration "for ever" does not break the list of all services. How: set each duration
+    of a workflow and of its handlers to the largest number, and read each view.
+    """
+    names = ("inactivityTimeout", "abortTimeout", "journalRetention", "retryPolicyMaxInterval")
+    for_ever = dict.fromkeys((*names, "retryPolicyInitialInterval"), (1 << 63) - 1)
+    run = {"name": "run", "ty": "WORKFLOW", "workflowCompletionRetention": 1 << 62, **for_ever}
+    status = {"name": "status", "ty": "SHARED", "idempotencyRetention": 1 << 62, **for_ever}
+    bench.endpoints.manifests[URI] = manifest(service("W", "WORKFLOW", run, status) | for_ever)
+    replies = [await bench.post("/deployments", uri=URI)]
+    replies.append(await bench.patch("/services/W", idempotency_retention="104249991d"))
+    paths = ("/services", "/services/W/handlers", f"/deployments/{replies[0].json['id']}")
+    replies += [await bench.call("GET", path) for path in paths]
+    for reply in replies:
+        assert max(map(int, re.findall(r'"(\d+)d', json.dumps(reply.json)))) == 2_932_896
