@@ -46,7 +46,7 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.choices import OnAttemptsExhausted
-from restate_node.types.texts.json_depth import pruned
+from restate_node.types.texts.json_depth import decode_at_any_depth, pruned
 
 VERSION_MIN: Final = 1
 VERSION_MAX: Final = 5
@@ -61,6 +61,7 @@ HANDLERS_MAX: Final = 10_000
 """The maximum number of handlers in one service."""
 LEVELS_MAX: Final = 100
 """The nesting of a service's description. Deeper parts of a JSON schema allow any value."""
+_LEVELS_AROUND_SERVICE: Final = 2
 
 _CONTENT_TYPE = re.compile(r"application/vnd\.restate\.endpointmanifest\.v([0-9]{1,3})\+json")
 _MEDIA_RANGE = re.compile(
@@ -168,7 +169,7 @@ def parse_manifest_in_steps(content_type: str | None, body: bytes) -> Steps[Mani
 
 def _decode(text: bytes, shape: type[_Shape], what: str) -> _Shape:
     try:
-        return msgspec.json.decode(text, type=shape)
+        return decode_at_any_depth(text, shape, _LEVELS_AROUND_SERVICE + LEVELS_MAX)
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
         raise BadManifest(f"{what} cannot be read: {error}") from None
 

@@ -20,7 +20,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.texts.json_depth import pruned
+from restate_node.types.texts.json_depth import decode_at_any_depth
 from restate_node.wire.flexbuffers import FlexError, read_flexbuffer
 from restate_node.wire.unknown_fields import keep_unknown
 
@@ -53,17 +53,10 @@ def decode_shape(data: bytes, shape: type[Shape]) -> Shape:
     codec, body = _frame(data)
     try:
         if codec == _JSON:
-            return _decode_at_any_depth(body, shape)
+            return decode_at_any_depth(body, shape, LEVELS_MAX)
         return msgspec.convert(read_flexbuffer(bytes(body)), type=shape)
     except (msgspec.MsgspecError, FlexError, RecursionError, UnicodeDecodeError) as error:
         raise CodecError(f"metadata object cannot be decoded: {error}") from error
-
-
-def _decode_at_any_depth(text: memoryview, shape: type[Shape]) -> Shape:
-    try:
-        return msgspec.json.decode(text, type=shape)
-    except RecursionError:
-        return msgspec.json.decode(pruned(bytes(text), LEVELS_MAX), type=shape)
 
 
 def decode_json(text: bytes | str, shape: type[Shape]) -> Shape:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import datetime, timedelta
+import json
+from datetime import UTC, datetime, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -286,6 +287,14 @@ async def test_a_stored_step_beyond_its_field(
     assert view.started == len(jobs.moments) == 2
 
 
+async def test_a_very_long_interval_is_shown_as_8030_years(restate: Cluster) -> None:
+    """Goal: the limit of all durations in the APIs. How: a schedule that runs only at its start."""
+    await Jobs(restate).register()
+    start = datetime(8000, 1, 1, tzinfo=UTC)
+    view = await restate.schedules.create("a", "Jobs/work", 0, every="9999999d", start=start)
+    assert view.every == "2932896d 23h 59m 59s 999ms"
+
+
 BAD: list[tuple[dict[str, Any], str]] = [
     ({"name": "a/b"}, "invalid name"),
     ({"target": "Jobs"}, "write Service/handler"),
@@ -293,6 +302,8 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"target": "Jobs/key/work"}, "write Jobs/work"),
     ({"target": "Billing/run", "body": None}, "write Billing/KEY/run"),
     ({"body": "x" * 40_000}, "body is larger"),
+    ({"body": json.loads("[" * 502 + "]" * 502)}, "more than 500 levels"),
+    ({"body": ["x" * 40_000, json.loads("[" * 502 + "]" * 502)]}, "body is larger"),
     ({"cron": None}, "either cron or every"),
     ({"every": "1h"}, "either cron or every"),
     ({"cron": "0 0 30 2 *"}, "bad day-of-month"),

@@ -53,7 +53,9 @@ def registry_with(json_schema: bytes) -> Schema:
     return Schema(Version(3), {"dp_1": deployment})
 
 
-@pytest.mark.parametrize(("levels", "kept"), [(90, 90), (96, 96), (97, 96), (600, 96)])
+@pytest.mark.parametrize(
+    ("levels", "kept"), [(90, 90), (96, 96), (97, 96), (600, 96), (960, 96), (50_000, 96)]
+)
 def test_a_registration_keeps_the_upper_levels(levels: int, kept: int) -> None:
     """Goal: the service is still accepted, and its stored form is read whole."""
     stored = decode_schema(encode_schema(registry_with(nested(levels))))

@@ -40,7 +40,7 @@ from restate_node.types.execution.schedules import (
 from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import Target
-from restate_node.types.texts.durations import duration_text, parse_duration_ms
+from restate_node.types.texts.durations import duration_text, parse_duration_ms, shown_duration_text
 from restate_node.types.texts.json_depth import pruned
 
 BODY_BYTES_MAX: Final = 32 * 1024
@@ -111,11 +111,11 @@ def view_of(record: ScheduleRecord) -> ScheduleView:
         scope=schedule.target.scope,
         limit_key=schedule.limit_key,
         cron=timing.rule if isinstance(timing.rule, str) else None,
-        every=duration_text(timing.rule) if isinstance(timing.rule, int) else None,
+        every=shown_duration_text(timing.rule) if isinstance(timing.rule, int) else None,
         time_zone=timing.time_zone,
         start=None if timing.start_ms is None else utc_of(timing.start_ms),
         end=None if timing.end_ms is None else utc_of(timing.end_ms),
-        jitter=duration_text(timing.jitter_ms),
+        jitter=shown_duration_text(timing.jitter_ms),
         overlap=schedule.overlap,
         catch_up=timing.catch_up,
         status="ended" if record.next is None else "paused" if record.is_paused else "active",
@@ -212,10 +212,7 @@ def _limit_key(new: NewSchedule) -> str | None:
 
 
 def _argument(new: NewSchedule) -> bytes:
-    argument = b"" if new.body is msgspec.UNSET else _encoded_body(new.body)
-    if len(argument) > BODY_BYTES_MAX:
-        raise InvalidSchedule(f"body is larger than {BODY_BYTES_MAX} bytes: pass a reference")
-    return argument
+    return b"" if new.body is msgspec.UNSET else _encoded_body(new.body)
 
 
 def _duration_ms(field: str, text: str) -> int:
@@ -235,6 +232,8 @@ def _time_ms(field: str, time: datetime | None) -> int | None:
 def _encoded_body(body: object) -> bytes:
     with suppress(RecursionError):
         text = msgspec.json.encode(body)
+        if len(text) > BODY_BYTES_MAX:  # First, because the depth of megabytes takes seconds.
+            raise InvalidSchedule(f"body is larger than {BODY_BYTES_MAX} bytes: pass a reference")
         if pruned(text, BODY_LEVELS_MAX) == text:
             return text
     raise InvalidSchedule(f"body has more than {BODY_LEVELS_MAX} levels: pass it as a string")

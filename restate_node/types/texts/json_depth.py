@@ -10,11 +10,27 @@ can be that deep: a handler's schema, in which `{}` allows any value, or a sched
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, TypeVar
 
-_TOKEN: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?|[][{}]', re.DOTALL)
+import msgspec
+
+_Shape = TypeVar("_Shape")
+
+_TOKEN: Final = re.compile(
+    rb'(?:[^][{}"]++|"(?:[^"\\]++|\\.)*+"?)*+(?:(?P<opening>[\[{]++)|(?P<closing>[]}]++)|\Z)',
+    re.DOTALL,
+)
+"""The text up to the next brackets outside of a string, and those of them that point one way."""
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _OTHER_BYTES: Final = bytes(set(range(256)) - set(b'"[]{}'))
+
+
+def decode_at_any_depth(text: bytes | memoryview, shape: type[_Shape], levels_max: int) -> _Shape:
+    """Decode a text. Only if it is too deep for the stack, prune it first."""
+    try:
+        return msgspec.json.decode(text, type=shape)
+    except RecursionError:
+        return msgspec.json.decode(pruned(bytes(text), levels_max), type=shape)
 
 
 def pruned(text: bytes, levels_max: int) -> bytes:
@@ -24,15 +40,13 @@ def pruned(text: bytes, levels_max: int) -> bytes:
     parts: list[bytes] = []
     level = kept_from = 0
     for token in _TOKEN.finditer(text):
-        if token[0] in (b"[", b"{"):
-            if level == levels_max:
-                parts.append(text[kept_from : token.end()])
-                kept_from = len(text)
-            level += 1
-        elif token[0] in (b"]", b"}"):
-            level -= 1
-            if level == levels_max:
-                kept_from = token.start()
+        before = level
+        level += len(token["opening"] or b"") - len(token["closing"] or b"")
+        if before <= levels_max < level:
+            parts.append(text[kept_from : token.end() - (level - levels_max) + 1])
+            kept_from = len(text)
+        elif level <= levels_max < before:
+            kept_from = token.end() - (levels_max - level) - 1
     return b"".join((*parts, text[kept_from:]))
 
 
@@ -40,6 +54,8 @@ def _is_deeper(text: bytes, levels: int) -> bool:
     """Without a loop over the tokens, because a text may have megabytes."""
     marks = text.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_AS_ARRAYS, _OTHER_BYTES)
     brackets = b"".join(marks.replace(b'""', b"").split(b'"')[::2])
+    if b"[" * (levels + 1) in brackets:
+        return True
     for _ in range(levels):
         if not brackets:
             return False
