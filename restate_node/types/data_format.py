@@ -37,6 +37,8 @@ class Format(IntEnum):
     """Release 0.9.0."""
     TENTH = 10
     """Release 0.10.0."""
+    ELEVENTH = 11
+    """Release 0.11.0."""
 
 
 @unique

@@ -38,7 +38,9 @@ def meanings(targets: Mapping[str, str]) -> set[tuple[str, str]]:
     return found
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize(
+    "release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"]
+)
 def test_abbreviations_stay(release: str) -> None:
     """Goal: scripts keep working. How: all prefixes of the names and aliases of that release."""
     former = json.loads(Path(__file__).with_name(f"commands_{release}.json").read_text("utf-8"))
