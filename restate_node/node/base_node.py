@@ -27,6 +27,7 @@ from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.protocol.readiness import NOT_STARTED
 from restate_node.roles.admin.sql.engine import QueryResources
 from restate_node.roles.admin.sql.query_process import QueryProcesses
+from restate_node.roles.admin.sql.rate_limit import QueryRateLimit
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter
@@ -75,8 +76,7 @@ class BaseNode:
         self.has_joined_before = marker is not None and marker.is_provisioned
         self.shares = MemoryQuotas.of(ports.memory_bytes)
         self.memory = MemoryBudget(self.shares.payloads)
-        pool = QueryProcesses(ports.start_query_process) if ports.start_query_process else None
-        self.queries = QueryResources(self.tasks, pool, self.shares.query, self.shares.queries_max)
+        self.queries = self._build_queries()
         self.cluster_format = CachedClusterFormat(lambda: self.cache.nodes.value)
         self.record_limit = RecordLimit(
             options.bifrost.record_size_limit_bytes, self.cluster_format
@@ -111,6 +111,13 @@ class BaseNode:
         self.closing = AsyncExitStack()
         """Closes stores and ports. Runs after the tasks have stopped, the newest part first."""
         self._plan_stop()
+
+    def _build_queries(self) -> QueryResources:
+        start, shares = self.ports.start_query_process, self.shares
+        pool = QueryProcesses(start) if start else None
+        rate = self.options.admin.query_engine.rate_limiting.limit
+        limit = rate and QueryRateLimit(rate, self.ports.clock)
+        return QueryResources(self.tasks, pool, shares.query, shares.queries_max, limit)
 
     def _build_workers(self) -> WorkerPool:
         return WorkerPool(self.ports.services, self.cache.schema, self.tasks, self._may_overflow)

@@ -28,6 +28,7 @@ def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None)
         transport or node.workers,
         node.cluster_format,
         node.ports.disk.in_thread,
+        node.options.admin.deployment_routing_headers,
     )
 
 

@@ -8,6 +8,9 @@
 Each function returns the next schema, one version higher, or a Refusal with an error code of
 Restate.
 
+An address may lead to a proxy that chooses the code by *routing headers*. The same address with
+another `Route` is then another deployment.
+
 Registration gives every service in a deployment the next revision, so new calls go there.
 
 Rules:
@@ -81,23 +84,35 @@ class ServiceChange(Durations[int | None]):
 
 
 Decision: TypeAlias = RegistrationResult | RegistrationRejection
+Route: TypeAlias = tuple[tuple[str, str | None], ...]
+"""The name and the value of each routing header. None: the request lacks it."""
 
 
-def deployment_at(schema: Schema, uri: str) -> Deployment | None:
+def route_of(headers: Mapping[str, str], routing_headers: Iterable[str]) -> Route:
+    """The route of requests with these headers. The case of names does not matter."""
+    values = {name.lower(): value for name, value in headers.items()}
+    return tuple((name, values.get(name.lower())) for name in routing_headers)
+
+
+def deployment_at(schema: Schema, uri: str, route: Route = ()) -> Deployment | None:
     """The deployment at an address that was registered last, or None. Others may have moved to the
     same address. The query is ignored, because it contains changing keys.
     """
     address = uri.partition("?")[0]
     there = [d for d in schema.deployments.values() if d.uri.partition("?")[0] == address]
+    if names := [name for name, _ in route]:
+        there = [d for d in there if route_of(d.additional_headers, names) == route]
     return there[-1] if there else None
 
 
-def register(schema: Schema, discovered: Deployment, *, force: bool, breaking: bool) -> Decision:
+def register(
+    schema: Schema, discovered: Deployment, *, force: bool, breaking: bool, route: Route = ()
+) -> Decision:
     """Register a discovered deployment. Revisions in `discovered` are ignored. A deployment already
     registered at this address stays unchanged. With `force` it is replaced and keeps its id, unless
     its workers have registered it.
     """
-    known = deployment_at(schema, discovered.uri)
+    known = deployment_at(schema, discovered.uri, route)
     if known is not None and (known.is_connected or not force):
         return RegistrationResult(schema, known, is_new=False)
     if (refusal := objection(schema, discovered, is_breaking=force or breaking)) is not None:

@@ -34,6 +34,7 @@ from restate_node.tasks.process_main import FUNCTIONS
 from restate_node.tasks.records import CurrentJob, EncodedArguments, JobAttempt, TaskName
 from restate_node.types.execution.jobs import (
     ATTEMPT_HEADER,
+    ATTEMPTS_CAP_HEADER,
     CHANGES_HEADER,
     DECLARATION_KEY,
     EXPIRY_HEADER,
@@ -41,6 +42,7 @@ from restate_node.types.execution.jobs import (
     NO_WORKER,
     POSITIONS_HEADER,
     RESULT_BYTES_HEADER,
+    RETENTION_CAP_HEADER,
     SCHEDULE_HEADER,
     SIGNATURE_HEADER,
     TASK_KEY,
@@ -101,7 +103,10 @@ class TaskHandler:
 
     async def _handle(self, ctx: restate.Context, body: bytes) -> bytes:
         request = ctx.request()
-        attempt = self._attempt_of(request, f"{request.id}/{ctx.uuid()}", body)
+        attempts, options = self._attempts_max(request), self._step_options
+        if attempts != options.max_attempts:
+            options = replace(options, max_attempts=attempts)
+        attempt = self._attempt_of(request, f"{request.id}/{ctx.uuid()}", body, attempts)
         is_async = self._function.is_async and self._time_limit_s is None
         step = self._run_on_loop if is_async else self._run_in_thread
         while True:
@@ -110,23 +115,40 @@ class TaskHandler:
             if may_wait and (reason := await self._why_declined(attempt)) is not None:
                 warn_once(f"a job waits for a worker with other code: {reason}")
                 if attempt.failed_starts:  # A node moves the job to new code only within a step.
-                    _ = ctx.run_typed(self._task.handler, step, self._step_options, attempt)
+                    _ = ctx.run_typed(self._task.handler, step, options, attempt)
                 raise RetryableError(NO_WORKER + reason)
-            result = await ctx.run_typed(self._task.handler, step, self._step_options, attempt)
+            result = await ctx.run_typed(self._task.handler, step, options, attempt)
             if result != _NOT_STARTED:
                 return result
             attempt = replace(attempt, failed_starts=attempt.failed_starts + 1)
+
+    def _attempts_max(self, request: Request) -> int:
+        """The attempts that the job gets. Logs once what a cap of the node shortens."""
+        if (retention := request.attempt_headers.get(RETENTION_CAP_HEADER)) is not None:
+            warn_once(
+                f"the keys and results of {self._task} are kept for only {retention}: "
+                "the node sets max-idempotency-retention"
+            )
+        cap, retries = request.attempt_headers.get(ATTEMPTS_CAP_HEADER), self._options.retries
+        if cap is None or int(cap) > retries:
+            return retries + 1
+        warn_once(
+            f"{self._task} gets {int(cap) - 1} of its {retries} retries: "
+            f"the node sets max-retry-policy-max-attempts = {cap}"
+        )
+        return int(cap)
 
     async def _why_declined(self, attempt: JobAttempt) -> str | None:
         if self._pause_reason and now_s() < self._paused_until_s:
             return self._pause_reason
         return await self._function.why_unfit(attempt)
 
-    def _attempt_of(self, request: Request, unique_id: str, body: bytes) -> JobAttempt:
+    def _attempt_of(self, request: Request, unique_id: str, body: bytes, last: int) -> JobAttempt:
+        """`last` is the number of the job's last attempt."""
         number = int(request.attempt_headers.get(ATTEMPT_HEADER, 1))
         positions, expiry = map(request.headers.get, (POSITIONS_HEADER, EXPIRY_HEADER))
         return JobAttempt(
-            CurrentJob(request.id, number, is_last_attempt=number > self._options.retries),
+            CurrentJob(request.id, number, is_last_attempt=number >= last),
             request.headers.get(NAME_HEADER) or str(self._task),
             unique_id,
             EncodedArguments(

@@ -47,6 +47,7 @@ BY_KIND: dict[ValueKind, Callable[[Random], Any]] = {
     ValueKind.URLS: lambda rng: tuple(some_url(rng) for _ in range(rng.randint(1, 3))),
     ValueKind.REPLICATION: some_replication,
     ValueKind.HEADERS: lambda rng: (("x-a", str(rng.random())), ("x-b", '"é\\')),
+    ValueKind.RATE: lambda rng: f"{rng.randint(1, 10**9)}/{rng.choice('smh')}",
     ValueKind.LOCATION: lambda rng: NodeLocation.parse(rng.choice(("", "eu", "eu.a1"))),
 }
 
@@ -71,7 +72,9 @@ def some_options(rng: Random) -> NodeOptions:
 
     def drawn(key: str, entry: OptionField, default: Any) -> Any:
         assert isinstance(entry.about, Setting)
-        if entry.optional and rng.random() < 0.3:
+        if key.endswith("routing-headers"):
+            return ("x-version", "x-b")[: rng.randint(0, 2)]
+        if entry.optional and entry.about.kind is not ValueKind.RATE and rng.random() < 0.3:
             return None
         is_name = key.endswith(("bind-ip", "advertised-host", "node-name", "cluster-name"))
         return rng.choice(NAMES) if is_name else some_value(entry.about, rng)

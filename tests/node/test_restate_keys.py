@@ -154,10 +154,10 @@ def test_a_harmless_value_of_such_a_key_is_taken() -> None:
 
 
 def test_what_somebody_relies_on_is_one_warning() -> None:
-    """Goal: a missing feature is seen once. How: two of them, and one that is switched off."""
-    text = 'max-journal-retention = "1d"\n[[ingress.kafka-clusters]]\nname = "k"\nbrokers = []'
+    """Goal: a missing feature is seen once. How: a cluster of Kafka, and an empty list."""
+    text = '[[ingress.kafka-clusters]]\nname = "k"\nbrokers = []'
     (warning,) = load(text).warnings
-    assert "ingress.kafka-clusters" in warning and "max-journal-retention" in warning
+    assert "ingress.kafka-clusters" in warning
     assert load("[ingress]\nkafka-clusters = []").warnings == ()
 
 

@@ -31,6 +31,7 @@ LIVE_READERS = {
     "node/start_roles.py": ("worker.invoker.concurrent-invocations-limit",),
     "runtime/real/services/transport.py": ("worker.invoker.concurrent-invocations-limit",),
     "runtime/real/sockets/certificates.py": ("tls.",),
+    "types/execution/handler_caps.py": ("max-", "default-retry-policy."),
     "types/execution/schema.py": ("default-", "worker.invoker.inactivity", "worker.invoker.abort"),
     # They read the live value at each use, and their waits end when it changes, or within seconds.
     "node/base_node.py": ("workers.overflow",),

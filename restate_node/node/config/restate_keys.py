@@ -61,14 +61,7 @@ because its values meant something else.
 """
 
 MISSED: Final = (
-    "admin.deployment-routing-headers",
-    "admin.query-engine.rate-limiting*",
-    "disable-prometheus",
     "ingress.kafka-clusters",
-    "max-idempotency-retention",
-    "max-journal-retention",
-    "max-retry-policy-max-attempts",
-    "max-workflow-completion-retention",
     "worker.invoker.action-throttling.*",
     "worker.invoker.invocation-throttling.*",
 )

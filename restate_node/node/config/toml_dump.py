@@ -16,6 +16,7 @@ from restate_node.types.options.settings import Setting, ValueKind, entries
 _EXAMPLE_UNIT = {
     ValueKind.DURATION: "duration, such as 250ms, 5s or 10m",
     ValueKind.SIZE: "size, such as 64KiB or 32MiB",
+    ValueKind.RATE: "rate, such as 100/s, 30/m or 500/h",
 }
 
 WITHOUT_EFFECT: Final = "processes"
@@ -61,7 +62,7 @@ def _kind(about: Setting) -> str:
     if about.choices is not None:
         return f"{about.kind.value} " + ", ".join(choice.value for choice in about.choices)
     bounds = [
-        f"{word} {limit:g}"
+        f"{word} {limit:.10g}"
         for word, limit in (("at least", about.minimum), ("at most", about.maximum))
         if limit and about.kind in (ValueKind.COUNT, ValueKind.RATIO)
     ]

@@ -71,7 +71,9 @@ UNUSED: Final = {
         "admin.log-*",
     ),
     "the node divides its free memory itself": (
-        "admin.query-engine.*",
+        "admin.query-engine.memory-size",
+        "admin.query-engine.query-parallelism",
+        "admin.query-engine.tmp-dir",
         "process-total-memory-size",
         "worker.data-service-memory-limit",
         "worker.invoker.memory-limit",
@@ -108,6 +110,9 @@ UNUSED: Final = {
         "tracing-filter",
         "tracing-json-path",
         "tracing-runtime-endpoint",
+    ),
+    "metrics are computed only when /metrics is requested; cluster-secret protects it": (
+        "disable-prometheus",
     ),
     "the node sends no telemetry": ("disable-telemetry",),
     "the node has no thread pool of this kind": ("default-thread-*", "tokio-console-*"),

@@ -28,6 +28,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.options.ports import PORT_MAX
 from restate_node.types.options.settings import HIDDEN, Setting, ValueKind
+from restate_node.types.options.throttling import RATE_REMEDY, parse_rate
 from restate_node.types.texts.durations import parse_duration_ms
 
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
@@ -63,6 +64,7 @@ _REMEDIES = {
     ValueKind.URLS: 'write a list such as ["http://127.0.0.1:5122/"]',
     ValueKind.REPLICATION: 'write a number such as 2, or scopes such as "{node: 3, zone: 2}"',
     ValueKind.LOCATION: "write region or region.zone",
+    ValueKind.RATE: RATE_REMEDY,
     ValueKind.HEADERS: 'write a table of HTTP headers such as {x-team = "payments"}',
 }
 
@@ -102,7 +104,9 @@ def render(setting: Setting, value: Any) -> str:
             found = cast(ReplicationProperty, value)
             is_plain = found == ReplicationProperty.of_nodes(found.copies)
             return str(found.copies) if is_plain else _toml(str(found))
-        case ValueKind.TEXT | ValueKind.ADDRESS | ValueKind.URL | ValueKind.LOCATION:
+        case (
+            ValueKind.TEXT | ValueKind.ADDRESS | ValueKind.URL | ValueKind.LOCATION | ValueKind.RATE
+        ):
             return _toml(str(value))
 
 
@@ -241,6 +245,11 @@ def _parse_location(raw: object) -> NodeLocation:
     return NodeLocation.parse(str(raw).strip().removesuffix("."))
 
 
+def _parse_rate(raw: object) -> str:
+    tokens, period = parse_rate(str(raw))
+    return f"{tokens}/{period[0]}"
+
+
 def _parse_word(raw: object) -> str:
     word = str(raw).lower()
     return _SAME_WORDS.get(word, word)
@@ -264,4 +273,5 @@ _PARSERS: dict[ValueKind, Callable[[object], Any]] = {
     ValueKind.REPLICATION: _parse_replication,
     ValueKind.LOCATION: _parse_location,
     ValueKind.HEADERS: _parse_headers,
+    ValueKind.RATE: _parse_rate,
 }

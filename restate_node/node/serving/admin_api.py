@@ -79,7 +79,7 @@ def admin_api(node: Node, authenticator: Authenticator | None = None) -> AsgiApp
                 ClusterRows(admin.sources), node.workers, registry, node.cluster_format
             ),
             origin_policy=_origin_policy(node.options),
-            query=query_endpoint(_query_engine(node)),
+            query=query_endpoint(_query_engine(node), node.queries.rate),
             no_room=node.cannot_write,
         )
     )
@@ -151,8 +151,10 @@ def deployment_service(node: Node) -> DeploymentService:
 
 
 def _registry(node: Node) -> SchemaRegistry:
-    rng = node.ports.stream()
-    return SchemaRegistry(node.cache, node.client, node.workers, node.clock, rng, node.synchronize)
+    rng, routing = node.ports.stream(), node.options.admin.deployment_routing_headers
+    return SchemaRegistry(
+        node.cache, node.client, node.workers, node.clock, rng, node.synchronize, routing
+    )
 
 
 def _batches(node: Node) -> BatchExecutor:

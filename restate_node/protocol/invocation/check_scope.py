@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.schema_registration import Route, deployment_at
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
@@ -78,7 +78,11 @@ class CheckScope:
 
 
 def scope_of_check(
-    schema: Schema, code: Deployment, source: str | None, skip: Iterable[str] = ()
+    schema: Schema,
+    code: Deployment,
+    source: str | None,
+    skip: Iterable[str] = (),
+    route: Route = (),
 ) -> CheckScope:
     """Decide which invocations a check covers. Without a `source`, the code is taken as the
     successor of the deployment at its address, and of all that have one of its services.
@@ -88,7 +92,7 @@ def scope_of_check(
         for known in schema.deployments.values()
         if not known.services.keys().isdisjoint(code.services)
     }
-    if (replaced := deployment_at(schema, code.uri)) is not None:
+    if (replaced := deployment_at(schema, code.uri, route)) is not None:
         related.add(replaced.id)
     sources = frozenset(related if source is None else [source])
     return CheckScope(schema, dict.fromkeys(code.services, code), sources, frozenset(skip))

@@ -3,7 +3,7 @@
     after                                        the run             its due time
     any failure of a cancelled job               ends as cancelled
     a job that needs other code                  waits, uncounted
-    the last attempt that `retry` allows         pauses, or fails
+    the last attempt under `retry`, or the cap   pauses, or fails
     a job's third crash as the only suspect      pauses
     a job's second crash as the only suspect     waits ten minutes   is stored
     a step, or a job, that names its interval    waits that long     is stored, if it is long
@@ -32,6 +32,7 @@ from restate_node.protocol.invocation.retry import (
     PauseInvocation,
     RetryAfter,
     RetryPolicy,
+    after_last_attempt,
     next_step,
 )
 from restate_node.protocol.invocation.run_state import SLOT_KEPT_MS_MAX, frees_slots
@@ -53,6 +54,10 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     """How often this run has waited for other code."""
     has_own_policy: bool = False
     """The user has given its task a retry policy, which then decides on crashes, too."""
+    is_at_cap: bool = False
+    """It has had all attempts that the node's cap allows. A worker then fails the job by itself,
+    unless it runs 0.10.0 or older.
+    """
 
 
 class FailedAttempt(msgspec.Struct, frozen=True):
@@ -98,6 +103,8 @@ def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
     has_run = failure.related_command_type == MessageType.RUN_COMMAND
     if job is not None and (jobs.is_declined(failure) or (job.lacks_task and not has_run)):
         return _await_code(failed, job.code_waits, jitter)
+    if job is not None and job.is_at_cap and has_run and not failed.limited:
+        return after_last_attempt(failed.policy)
     step = next_step(failed.policy, failed.attempts, failure, jitter, limited=failed.limited)
     if not isinstance(step, RetryAfter):
         return step

@@ -158,11 +158,15 @@ def next_step(
         case FailureBehavior.RETRY:
             is_last = policy.attempts_max is not None and attempts >= policy.attempts_max
             if (limited and is_last) or failure.code == UNSERIALIZABLE_RESULT:
-                kills = policy.on_exhausted is OnAttemptsExhausted.KILL
-                return Kill() if kills else PauseInvocation()
+                return after_last_attempt(policy)
             if failure.next_retry_delay_ms is not None:
                 return RetryAfter(failure.next_retry_delay_ms)
             return RetryAfter(round(_pause_ms(policy, attempts) * (1 + JITTER_SHARE * jitter)))
+
+
+def after_last_attempt(policy: RetryPolicy) -> PauseInvocation | Kill:
+    """What the policy does with an invocation that has no attempt left."""
+    return Kill() if policy.on_exhausted is OnAttemptsExhausted.KILL else PauseInvocation()
 
 
 def _pause_ms(policy: RetryPolicy, attempts: int) -> float:

@@ -30,6 +30,7 @@ from restate_node.protocol.schema_registration import (
     RegistrationResult,
     ServiceChange,
     deployment_at,
+    route_of,
 )
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.runtime.cooperative import run_steps
@@ -103,11 +104,13 @@ class SchemaRegistry:
         clock: Clock,
         rng: random.Random,
         publish: Callable[[], Awaitable[None]] | None = None,
+        routing_headers: Sequence[str] = (),
     ) -> None:
         """`publish` returns when all processes of the node have the schema of `metadata`. So the
         caller's next request to the ingress sees a change.
         """
         self._publish = publish
+        self._routing_headers = routing_headers
         self._metadata = metadata
         self._store = store
         self._transport = transport
@@ -130,10 +133,12 @@ class SchemaRegistry:
         Raises DiscoveryFailed, RegistryError, MetadataError, CodecError.
         """
         uri = wanted.address.uri
-        if (uri.startswith(CONNECTED) or not wanted.force) and deployment_at(self.schema, uri):
+        route = route_of(wanted.address.additional_headers, self._routing_headers)
+        may_exist = deployment_at(self.schema, uri, route) is not None
+        if may_exist and (uri.startswith(CONNECTED) or not wanted.force):
             # A registered deployment stays unchanged, even while it does not answer.
             stored = await self._edit(lambda schema: schema)
-            known = deployment_at(stored, uri)
+            known = deployment_at(stored, uri, route)
             if known is not None:
                 return await self._unchanged(stored, known, wanted)
         return await self.store(await discover(self._transport, wanted.address), wanted)
@@ -141,10 +146,11 @@ class SchemaRegistry:
     async def store(self, found: Deployment, wanted: Registration) -> RegistrationResult:
         """The second half of `register`, for what `discover` has returned."""
         found = replace(self.identified(found), metadata=wanted.metadata)
+        route = route_of(found.additional_headers, self._routing_headers)
 
         def decide(schema: Schema) -> Decision:
             return registration.register(
-                schema, found, force=wanted.force, breaking=wanted.breaking
+                schema, found, force=wanted.force, breaking=wanted.breaking, route=route
             )
 
         return await self.change(decide, dry_run=wanted.dry_run)

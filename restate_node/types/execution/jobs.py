@@ -55,6 +55,10 @@ ATTEMPT_HEADER: Final = "x-restate-job-attempt"
 """The number of this attempt. The first attempt lacks it."""
 TIMED_OUT_HEADER: Final = "x-restate-job-timed-out"
 """The timeout of its step has ended the previous attempt."""
+ATTEMPTS_CAP_HEADER: Final = "x-restate-job-attempts-max"
+"""The node's `max-retry-policy-max-attempts`, if it is set."""
+RETENTION_CAP_HEADER: Final = "x-restate-job-retention-max"
+"""The node's `max-idempotency-retention` as text, if it shortens the retention of this job."""
 
 
 def rule_of(service: str, handler: str, limits: Mapping[str, Any]) -> dict[str, Any]:

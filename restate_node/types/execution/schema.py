@@ -8,7 +8,7 @@ A deployment is one version of a user's code at one address. Each registration g
 new revision. A call that has started stays on its deployment. New calls use the latest revision.
 
 Users can set options (retentions, timeouts, retries) for a handler or a service. Otherwise the
-node's configuration applies. `Schema.handler` combines all three.
+node's configuration applies. `Schema.handler` combines all three, within the node's caps.
 
 Invariants: values never change. Service names are unique in a deployment, and handler names in a
 service. The latest revision of a service is the highest.
@@ -22,6 +22,7 @@ from enum import Enum
 from typing import Any, Final, TypeAlias
 
 from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.handler_caps import HandlerCaps
 from restate_node.types.execution.handler_durations import Durations, first_durations
 from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.invocations import Retention
@@ -246,7 +247,7 @@ class Deployment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandlerDefaults(Durations[int]):
-    """The options where neither handler nor service sets a value."""
+    """The options where neither handler nor service sets a value, and the caps on all three."""
 
     idempotency_retention_ms: int = _DAY_MS
     workflow_completion_retention_ms: int = _DAY_MS
@@ -257,12 +258,14 @@ class HandlerDefaults(Durations[int]):
     on_failure: str = ""
     has_timeouts: bool = False
     """Whether the configuration sets one of the two."""
+    caps: HandlerCaps = field(default_factory=HandlerCaps)
 
     @staticmethod
     def of(options: NodeOptions) -> HandlerDefaults:
         """The defaults from a node's configuration."""
         inactivity_ms = options.worker.invoker.inactivity_timeout_ms
         abort_ms = options.worker.invoker.abort_timeout_ms
+        caps = HandlerCaps.of(options)
         return HandlerDefaults(
             idempotency_retention_ms=options.default_idempotency_retention_ms,
             workflow_completion_retention_ms=options.default_workflow_completion_retention_ms,
@@ -270,8 +273,9 @@ class HandlerDefaults(Durations[int]):
             inactivity_timeout_ms=_INACTIVITY_MS if inactivity_ms is None else inactivity_ms,
             abort_timeout_ms=_ABORT_MS if abort_ms is None else abort_ms,
             has_timeouts=(inactivity_ms, abort_ms) != (None, None),
-            retry=options.default_retry_policy,
+            retry=caps.capped_policy(options.default_retry_policy),
             on_failure=options.default_on_failure or "",
+            caps=caps,
         )
 
 
@@ -300,6 +304,8 @@ class ResolvedHandler(Durations[int]):
     """Whether handler, service or configuration sets the inactivity or the abort timeout."""
     is_task: bool = False
     """Its invocations are jobs (`types.execution.jobs`)."""
+    capped: tuple[str, ...] = ()
+    """The names of the durations that a cap has shortened."""
 
     @property
     def step_timeout_ms(self) -> int:
@@ -438,7 +444,8 @@ class Schema:
 def _resolve(
     deployment: Deployment, service: Service, handler: Handler, defaults: HandlerDefaults
 ) -> ResolvedHandler:
-    own, around = handler.overrides, service.overrides
+    own, around, caps = handler.overrides, service.overrides, defaults.caps
+    asked = applied_durations(deployment, own, around, defaults)
     return ResolvedHandler(
         service=service.name,
         handler=handler.name,
@@ -454,10 +461,11 @@ def _resolve(
         ),
         input=handler.input,
         output=handler.output,
-        **applied_durations(deployment, own, around, defaults),
+        **caps.capped_durations(asked),
+        capped=caps.exceeded_by(asked),
         preload=(own if own.tells_preload else around).preload,
         tells_preload=own.tells_preload or around.tells_preload,
-        retry=own.retry.apply(around.retry.apply(defaults.retry)),
+        retry=caps.capped_policy(own.retry.apply(around.retry.apply(defaults.retry))),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated
 
 from restate_node.types.options.auth import PORT_AUTH_MODE
@@ -24,9 +24,20 @@ from restate_node.types.options.settings import (
     flag,
     of_kind,
     reloaded,
+    table,
     text,
 )
+from restate_node.types.options.throttling import ThrottlingOptions
 from restate_node.types.options.tls import PORT_MODE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueryEngineOptions:
+    """SQL queries."""
+
+    rate_limiting: Annotated[
+        ThrottlingOptions, table("Requests to POST /query of this node. Further ones get 429.")
+    ] = field(default_factory=ThrottlingOptions)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,4 +70,13 @@ class AdminOptions:
     disable_web_ui: Annotated[bool, flag("Serve no web UI at /ui.")] = False
     web_ui_read_only: Annotated[bool, flag("The web UI shows everything, and changes nothing.")] = (
         False
+    )
+    deployment_routing_headers: Annotated[
+        tuple[str, ...],
+        of_kind(
+            ValueKind.TEXTS, "One address with other values of these headers is another deployment."
+        ),
+    ] = ()
+    query_engine: Annotated[QueryEngineOptions, table("SQL queries.")] = field(
+        default_factory=QueryEngineOptions
     )

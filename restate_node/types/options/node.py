@@ -46,6 +46,7 @@ PARTITIONS_MAX = 65_535
 
 _ONE_COPY = ReplicationProperty.of_nodes(1)
 _NOWHERE = NodeLocation()
+_CAP = "A cap on how long {} kept, whatever a service asks for. Unset: no cap."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +170,30 @@ class NodeOptions:
     default_workflow_completion_retention_ms: Annotated[
         int, reloaded(duration("How long a completed workflow is kept.", minimum=0))
     ] = DAY_MS
+    journal_retention_ms_max: Annotated[
+        int | None,
+        reloaded(duration(_CAP.format("journals are"), "max-journal-retention", minimum=0)),
+    ] = None
+    idempotency_retention_ms_max: Annotated[
+        int | None,
+        reloaded(duration(_CAP.format("results are"), "max-idempotency-retention", minimum=0)),
+    ] = None
+    workflow_completion_retention_ms_max: Annotated[
+        int | None,
+        reloaded(
+            duration(_CAP.format("workflows are"), "max-workflow-completion-retention", minimum=0)
+        ),
+    ] = None
+    retry_attempts_max: Annotated[
+        int | None,
+        reloaded(
+            count(
+                "A cap on the attempts of all retry policies, and of jobs. Unset: no cap.",
+                "max-retry-policy-max-attempts",
+                minimum=1,
+            )
+        ),
+    ] = None
     default_on_failure: Annotated[
         str | None,
         reloaded(text("The hook of handlers that name none, such as `Alerts/failed`.")),

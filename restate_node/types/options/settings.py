@@ -51,6 +51,7 @@ class ValueKind(Enum):
     REPLICATION = "replication property"
     LOCATION = "region.zone"
     HEADERS = "table of headers"
+    RATE = "rate"
 
 
 _UNIT_SUFFIX = {ValueKind.DURATION: "_ms", ValueKind.SIZE: "_bytes"}

@@ -25,6 +25,7 @@ SECRET_CHARACTERS_MIN = 16
 NAME_CHARACTERS_MAX = 128
 _ANY_TIME_MS = 1 << 41
 _AUDIENCE_CLAIMS = ("aud", "client_id", "azp", "cid", "appid")
+_HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 _JOINERS = {0x200C: None, 0x200D: None}
 """Parts of emoji and of words in some scripts, which Python does not call printable."""
 
@@ -86,6 +87,10 @@ VALUE_CHECKS: Final[Mapping[str, Callable[[Any], object]]] = {
     "restore-from": destination_of,
     "restore-to-time": lambda text: parse_moment_ms(text, _ANY_TIME_MS),
     "default-on-failure": parse_hook_name,
+    "admin.deployment-routing-headers": _rule(
+        lambda names: all(map(_HEADER_NAME.fullmatch, names)),
+        'write names of HTTP headers such as ["x-version"]',
+    ),
     "auth.jwt.jwks-url": _rule(
         re.compile(r"https?://[^@/]+(/[!-~]*)?").fullmatch,
         "write a URL such as https://login.example.com/jwks.json",
@@ -107,7 +112,8 @@ VALUE_CHECKS: Final[Mapping[str, Callable[[Any], object]]] = {
 
 def validate(options: NodeOptions) -> list[str]:
     """One line for each contradiction between options."""
-    return [problem for check in (_relations, _tls, _auth, _workers) for problem in check(options)]
+    checks = _relations, _throttles, _tls, _auth, _workers
+    return [problem for check in checks for problem in check(options)]
 
 
 def _relations(options: NodeOptions) -> list[str]:
@@ -138,6 +144,16 @@ def _relations(options: NodeOptions) -> list[str]:
         ),
     ]
     return [line for holds, line in rules if not holds]
+
+
+def _throttles(options: NodeOptions) -> list[str]:
+    values = {key: value for key, _, value in walk(options)}
+    tables = [key.removesuffix(".rate") for key in values if key.endswith(".rate")]
+    return [
+        f'{table}.capacity: also set a rate, such as rate = "100/s"'
+        for table in tables
+        if values[f"{table}.capacity"] and not values[f"{table}.rate"]
+    ]
 
 
 def _tls(options: NodeOptions) -> list[str]:

@@ -38,7 +38,7 @@ from restate_node.protocol.invocation.check_scope import (
     without_waiting_jobs,
 )
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
-from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.schema_registration import deployment_at, route_of
 from restate_node.protocol.workers.releases import has_same_source
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.roles.admin.replay.invocation_reader import (
@@ -166,6 +166,7 @@ class ReplayChecker:
     transport: ServiceTransport
     cluster_format: ClusterFormat
     in_thread: InThread
+    routing_headers: tuple[str, ...] = ()
 
     async def check_all(
         self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
@@ -191,7 +192,8 @@ class ReplayChecker:
         self._require_format()
         source = None if wanted.source is None else self.deployment(wanted.source).id
         position, code = _position(wanted.after, CheckCursor), await self._code_at(address)
-        scope = scope_of_check(self.schema.value, code, source, wanted.skip)
+        route = route_of(code.additional_headers, self.routing_headers)
+        scope = scope_of_check(self.schema.value, code, source, wanted.skip, route)
         page = _PageBuilder(
             self, without_waiting_jobs(scope) if is_deploy else scope, position, act
         )
@@ -345,7 +347,12 @@ class _PageBuilder:
         self._position = position
         self._act = act
         self._follower = follower
-        self._replayer = Replayer(checks.transport, checks.in_thread, position.notes)
+        self._replayer = Replayer(
+            checks.transport,
+            checks.in_thread,
+            position.notes,
+            routing_headers=checks.routing_headers,
+        )
         self._report = CheckReport()
 
     async def check_schedules(self) -> None:
@@ -449,7 +456,7 @@ class _PageBuilder:
         if scope.is_move and journal.deployment not in scope.sources:
             return None if journal.deployment == code.id else _ENDED
         own = scope.schema.deployments.get(scope.home_of(one.service, journal.deployment) or "")
-        if own is not None and own.uri == code.uri and own.created_at_ms >= one.created_at_ms:
+        if own and self._replayer.replaces(code, own) and own.created_at_ms >= one.created_at_ms:
             own = None  # The new code is registered already, and other code took the call.
         verdict = await self._replayer.proof(journal, code, own)
         if _is_unproven(verdict) and own is not None and has_same_source(own, code):

@@ -42,6 +42,7 @@ from restate_node.protocol.invocation.session import (
     EntriesProposed,
     Session,
 )
+from restate_node.protocol.schema_registration import route_of
 from restate_node.runtime.services import Exchange, ExchangeBroken, ServiceError, ServiceTransport
 from restate_node.types.execution.attempts import (
     PYTHON_SDK,
@@ -99,21 +100,29 @@ class Replayer:
         in_thread: InThread,
         notes: HandlerInfoCache | None = None,
         timeout_s: float | None = TIMEOUT_S,
+        routing_headers: Sequence[str] = (),
     ) -> None:
         self._transport = transport
         self._in_thread = in_thread
         self._notes = notes or HandlerInfoCache()
         self._timeout_s = timeout_s
+        self._routing_headers = routing_headers
         self._first = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._destinations: dict[tuple[str, int], Destination] = {}
+
+    def replaces(self, code: Deployment, own: Deployment) -> bool:
+        """Whether requests for the deployment `own` now reach that code."""
+        first, second = (route_of(d.additional_headers, self._routing_headers) for d in (code, own))
+        return own.uri == code.uri and first == second
 
     async def proof(self, journal: Journal, code: Deployment, own: Deployment | None) -> Verdict:
         """Whether the code fits the journal. It must have the handler. `own` is the deployment on
         which the invocation runs now. It gets the journal if the partition knows too little.
         """
+        is_replaced = own is not None and self.replaces(code, own)
         if not has_progress(journal):
-            return await self._in_thread(partial(_input_mismatch, journal, code, own))
-        if own is not None and (own.uri == code.uri or _input_of(journal, own) is None):
+            return await self._in_thread(partial(_input_mismatch, journal, code, own, is_replaced))
+        if own is not None and (is_replaced or _input_of(journal, own) is None):
             own = None
         new = await self._ending(journal, code)
         if not isinstance(new, Ending):
@@ -255,13 +264,15 @@ class Replayer:
         return self._destinations[name, version]
 
 
-def _input_mismatch(journal: Journal, code: Deployment, own: Deployment | None) -> Mismatch | None:
+def _input_mismatch(
+    journal: Journal, code: Deployment, own: Deployment | None, is_replaced: bool
+) -> Mismatch | None:
     rules = _input_of(journal, code)
     assert rules is not None, "the code has the handler"
     value, _ = service_commands.argument(journal.entries[0])
     if own is None:
         return input_mismatch(value, rules, None)
-    return input_mismatch(value, rules, _input_of(journal, own), is_replaced=own.uri == code.uri)
+    return input_mismatch(value, rules, _input_of(journal, own), is_replaced=is_replaced)
 
 
 def _input_of(journal: Journal, code: Deployment) -> InputRules | None:

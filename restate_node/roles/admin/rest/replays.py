@@ -21,7 +21,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.schema_registration import deployment_at, route_of
 from restate_node.roles.admin.discovery import (
     DeploymentAddress,
     address_of_deployment,
@@ -157,7 +157,8 @@ def address_of_code(checks: ReplayChecker, wanted: CheckDeployment) -> Deploymen
         )
     except ApiError as refused:
         raise ReplayCheckError(HTTPStatus(refused.status), refused.message) from None
-    known = deployment_at(checks.schema.value, address.uri)
+    route = route_of(address.additional_headers, checks.routing_headers)
+    known = deployment_at(checks.schema.value, address.uri, route)
     if known is not None and known.uri == address.uri and (role, headers, old_http) == (None,) * 3:
         return address_of_deployment(known)
     return address

@@ -126,7 +126,8 @@ class ServiceHandlers:
     @serves("GET /services/{service}/handlers", {200: HandlerList}, role=AccessRole.READ)
     async def list_service_handlers(self, request: Request) -> Response:
         """List the handlers of a service."""
-        return json_response(200, HandlerList(handler_views(*self._find(request))))
+        views = handler_views(*self._find(request), self._defaults.value.caps)
+        return json_response(200, HandlerList(views))
 
     @serves("GET /services/{service}/handlers/{handler}", {200: HandlerView}, role=AccessRole.READ)
     async def get_service_handler(self, request: Request) -> Response:
@@ -139,7 +140,8 @@ class ServiceHandlers:
         if service is None or deployment is None or handler is None:
             text = f"The requested handler '{name}' on service '{service_name}' does not exist"
             raise ApiError(404, text)
-        return json_response(200, handler_view(deployment, service, handler))
+        caps = self._defaults.value.caps
+        return json_response(200, handler_view(deployment, service, handler, caps))
 
     @serves("GET /services/{service}/openapi", {200: dict[str, Any]}, role=AccessRole.READ)
     async def get_service_openapi(self, request: Request) -> Response:

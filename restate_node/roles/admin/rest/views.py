@@ -1,14 +1,13 @@
 """Deployments, services and handlers as the admin API shows them.
 
 A service is shown with the options that apply to it, defaults included; a handler with its own
-options only. Empty parts are left out.
+options only. Both stay within this node's caps. Empty parts are left out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import replace
-from typing import Any, cast
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -30,9 +29,11 @@ from restate_node.roles.admin.rest.view_types import (
     ServiceView,
 )
 from restate_node.types.cooperative import Steps, mapped
+from restate_node.types.execution.handler_caps import HandlerCaps
 from restate_node.types.execution.handler_durations import (
     COMMON_NAMES,
     Durations,
+    first_durations,
     written_durations,
 )
 from restate_node.types.execution.schema import (
@@ -60,6 +61,7 @@ _HANDLER_TYPES = {
     TargetKind.WORKFLOW_RUN: "Workflow",
     TargetKind.WORKFLOW_SHARED: "Shared",
 }
+_WORKFLOW_RETENTION: Final = "workflow_completion_retention_ms"
 
 
 def deployment_view(deployment: Deployment) -> DeploymentView:
@@ -103,36 +105,44 @@ def service_view(
     deployment: Deployment, service: Service, defaults: HandlerDefaults
 ) -> ServiceView:
     """One service with its handlers."""
-    own = service.overrides
-    applied: Durations[int] = Durations(**applied_durations(deployment, own, defaults))
+    own, caps = service.overrides, defaults.caps
+    asked = applied_durations(deployment, own, defaults)
+    asked[_WORKFLOW_RETENTION] = _workflow_retention(service, asked[_WORKFLOW_RETENTION])
+    applied: Durations[int | None] = Durations(**caps.capped_durations(asked))
+    notes = _not_applied(deployment, own, "service") + _capped(caps, asked, own.retry)
     return ServiceView(
         name=service.name,
         ty=service.type.label,
-        handlers=handler_views(deployment, service),
+        handlers=handler_views(deployment, service, caps),
         documentation=service.documentation,
         metadata=dict(service.metadata) or None,
         deployment_id=deployment.id,
         revision=service.revision,
         public=service.public,
         **written_durations(applied, shown_duration_text, COMMON_NAMES),
-        workflow_completion_retention=_text(_workflow_retention(service, applied)),
+        workflow_completion_retention=_text(applied.workflow_completion_retention_ms),
         enable_lazy_state=bool(own.enable_lazy_state),
         state_preload_policy=_preload(own),
-        retry_policy=_retry(own.retry.apply(defaults.retry)),
-        info=_not_applied(deployment, own, "service"),
+        retry_policy=_retry(caps.capped_policy(own.retry.apply(defaults.retry))),
+        info=notes or None,
     )
 
 
-def handler_views(deployment: Deployment, service: Service) -> list[HandlerView]:
+def handler_views(deployment: Deployment, service: Service, caps: HandlerCaps) -> list[HandlerView]:
     """All handlers of a service."""
-    return [handler_view(deployment, service, known) for known in service.handlers.values()]
+    return [handler_view(deployment, service, known, caps) for known in service.handlers.values()]
 
 
-def handler_view(deployment: Deployment, service: Service, handler: Handler) -> HandlerView:
+def handler_view(
+    deployment: Deployment, service: Service, handler: Handler, caps: HandlerCaps
+) -> HandlerView:
     """One handler."""
     own = handler.overrides
-    pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
-    shown = own if pausing else replace(own, inactivity_timeout_ms=None)
+    asked = first_durations(own) | {_WORKFLOW_RETENTION: None}  # The service's view shows it.
+    if deployment.mode is not ProtocolMode.BIDIRECTIONAL:
+        asked["inactivity_timeout_ms"] = None
+    shown: Durations[int | None] = Durations(**caps.capped_durations(asked))
+    notes = _not_applied(deployment, own, "handler") + _capped(caps, asked, own.retry)
     return HandlerView(
         name=handler.name,
         ty=_HANDLER_TYPES.get(handler.kind),
@@ -146,8 +156,8 @@ def handler_view(deployment: Deployment, service: Service, handler: Handler) -> 
         output_description=_describe_output(handler.output),
         input_json_schema=_input_schema(handler.input),
         output_json_schema=handler.output.json_schema,
-        retry_policy=_retry_overrides(own.retry),
-        info=_not_applied(deployment, own, "handler"),
+        retry_policy=_retry_overrides(own.retry, caps),
+        info=notes or None,
     )
 
 
@@ -186,7 +196,7 @@ def _address(deployment: Deployment) -> dict[str, Any]:
     }
 
 
-def _workflow_retention(service: Service, applied: Durations[int]) -> int | None:
+def _workflow_retention(service: Service, of_service_ms: int) -> int | None:
     """The retention of a workflow. That of its run handler, if set, takes precedence."""
     if service.type is not ServiceType.WORKFLOW:
         return None
@@ -195,19 +205,33 @@ def _workflow_retention(service: Service, applied: Durations[int]) -> int | None
         None,
     )
     own = None if run is None else run.overrides.workflow_completion_retention_ms
-    return applied.workflow_completion_retention_ms if own is None else own
+    return of_service_ms if own is None else own
 
 
-def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> list[Note] | None:
+def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> list[Note]:
     """A note for an option that the deployment cannot support."""
     timeout_ms = own.inactivity_timeout_ms
     if timeout_ms is None or deployment.mode is ProtocolMode.BIDIRECTIONAL:
-        return None
+        return []
     message = (
         f"The configured inactivity_timeout {shown_duration_text(timeout_ms)} will not be "
         f"applied because the {noun} is exposed in Request/Response mode."
     )
     return [Note("RT0021", message)]
+
+
+def _capped(caps: HandlerCaps, asked: Mapping[str, Any], retry: RetryOverrides) -> list[Note]:
+    """A note for each value that a cap lowers."""
+    lowered = [
+        (name, _text(asked[f"{name}_ms"]), f"max-{name.replace('_', '-')}")
+        for name in caps.exceeded_by(asked)
+    ]
+    if (attempts := retry.attempts_max) and caps.capped_attempts(attempts) != attempts:
+        lowered.append(("max_attempts", str(attempts), "max-retry-policy-max-attempts"))
+    return [
+        Note("RT0022", f"The node's option {key} lowers {name}, which would be {value}.")
+        for name, value, key in lowered
+    ]
 
 
 def _preload(own: Overrides) -> PreloadPolicy:
@@ -224,12 +248,12 @@ def _retry(policy: InvocationRetryOptions) -> ServiceRetryPolicy:
     )
 
 
-def _retry_overrides(retry: RetryOverrides) -> HandlerRetryPolicy:
+def _retry_overrides(retry: RetryOverrides, caps: HandlerCaps) -> HandlerRetryPolicy:
     kind = retry.on_attempts_max
     return HandlerRetryPolicy(
         initial_interval=_text(retry.initial_interval_ms),
         exponentiation_factor=retry.exponentiation_factor,
-        max_attempts=retry.attempts_max,
+        max_attempts=retry.attempts_max and caps.capped_attempts(retry.attempts_max),
         max_interval=_text(retry.interval_max_ms),
         on_max_attempts=None if kind is None else kind.value.title(),
     )

@@ -3,6 +3,7 @@
     {"query": "select …"} ─▶ 200 and an Arrow IPC stream, or {"rows":[…]} if JSON is accepted
                              400 {"message": …}  the query is wrong
                              415 {"message": …}  a web page does not say that it sends JSON
+                             429 {"message": …}  the node's rate of queries is used up
                              500 {"message": …}  it went wrong while it ran
                              501 {"message": …}  the SQL engine is not installed
                              503 {"message": …}  other queries use the places or the memory
@@ -30,6 +31,7 @@ from restate_node.roles.admin.sql.errors import (
     QueryTooLarge,
     TooManyQueries,
 )
+from restate_node.roles.admin.sql.rate_limit import QueryRateLimit
 from restate_node.roles.admin.sql.result_types import ResultFormat, SqlQuery
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.types.texts.decoding import is_json, utf8_json
@@ -41,7 +43,9 @@ RETRY_AFTER_S: Final = "5"
 Result = TypeVar("Result")
 
 
-def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Response]]:
+def query_endpoint(
+    engine: QueryEngine, rate: QueryRateLimit | None = None
+) -> Callable[[Request], Awaitable[Response]]:
     """The endpoint, for a route that takes POST."""
 
     async def answer(request: Request) -> Response:
@@ -56,6 +60,10 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
         except (msgspec.MsgspecError, UnicodeError, RecursionError, ValueError) as error:
             text = f'the body is not a query such as {{"query": "select …"}}: {error}'
             return _refusal(400, text)
+        if rate is not None and (wait_s := rate.take()):
+            refusal = _refusal(429, rate.refusal)
+            refusal.headers["retry-after"] = str(wait_s)
+            return refusal
         form = _form(request.headers.get("accept", ""))
         chunks = engine.query(sql, form)
         first = await _while_connected(request.receive, _first(chunks))

@@ -23,6 +23,7 @@ from restate_node.roles.admin.sql.errors import NoSqlEngine, TooManyQueries
 from restate_node.roles.admin.sql.query_child import Query
 from restate_node.roles.admin.sql.query_process import QueryProcesses
 from restate_node.roles.admin.sql.query_run import QueryLimits, QueryRun
+from restate_node.roles.admin.sql.rate_limit import QueryRateLimit
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import MissingNode, RowSource
 from restate_node.runtime.memory_budget import MemoryBudget
@@ -43,8 +44,10 @@ class QueryResources:
         processes: QueryProcesses | None,
         process_bytes_max: int,
         queries_max: int,
+        rate: QueryRateLimit | None = None,
     ) -> None:
         self.tasks = tasks
+        self.rate = rate
         self.processes = processes
         """None on a machine that cannot run the SQL engine."""
         self.process_bytes_max = process_bytes_max

@@ -6,6 +6,8 @@ Drives `protocol.invocation.jobs`.
 
 from __future__ import annotations
 
+from math import inf
+
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation import jobs
 from restate_node.protocol.invocation.next_attempt import JobFacts
@@ -17,15 +19,20 @@ from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.failures import FailureTracker
 from restate_node.roles.worker.invoker.spans import HEADERS_SEARCHED_BYTES
 from restate_node.runtime.services import Headers
+from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import CANCELLED, Failure, RawInvocationId
 from restate_node.types.execution.jobs import (
+    ATTEMPTS_CAP_HEADER,
     EARLY_HEADER,
     NAME_HEADER,
     POSITIONS_HEADER,
     RESULT_BYTES_HEADER,
+    RETENTION_CAP_HEADER,
     scope_of,
 )
+from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.targets import Target
+from restate_node.types.texts.durations import shown_duration_text
 from restate_node.wire.service_commands import input_headers
 
 
@@ -70,27 +77,39 @@ def refusal(
     return jobs.NOT_PUBLIC if EARLY_HEADER in headers_of(store, invocation) else None
 
 
-def job_headers(failures: FailureTracker | None, context: RunContext) -> Headers:
+def job_headers(
+    handler: ResolvedHandler, failures: FailureTracker | None, context: RunContext
+) -> Headers:
     """What the attempt of a job gets beyond the usual headers."""
     limit = RESULT_BYTES_HEADER, str(context.services.options.message_size_limit_bytes)
+    headers: Headers = (limit,)
+    if (cap := context.services.defaults.value.caps.attempts_max) is not None:
+        headers += ((ATTEMPTS_CAP_HEADER, str(cap)),)
+    if "idempotency_retention" in handler.capped:
+        headers += ((RETENTION_CAP_HEADER, shown_duration_text(handler.idempotency_retention_ms)),)
     if failures is None or failures.last is None:
-        return (limit,)
-    return (limit, *jobs.retry_headers(failures.counts, failures.last))
+        return headers
+    return headers + jobs.retry_headers(failures.counts, failures.last)
 
 
 def facts_of(
-    invocation: RawInvocationId, record: InvocationRecord, code_waits: int, context: RunContext
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    code_waits: int,
+    counts: FailureCounts,
+    context: RunContext,
 ) -> JobFacts | None:
     """For the decision after a failed attempt. None unless the invocation is a job."""
     if not is_job(invocation, record, context):
         return None
     to = context.destinations.find(record.target, record.pinned)
-    usual = context.services.defaults.value.retry
+    defaults = context.services.defaults.value
     return JobFacts(
         is_cancelled=stop_of(context.store, invocation, record) is not None,
         lacks_task=not isinstance(to, Destination),
         code_waits=code_waits,
-        has_own_policy=isinstance(to, Destination) and to.handler.retry != usual,
+        has_own_policy=isinstance(to, Destination) and to.handler.retry != defaults.retry,
+        is_at_cap=counts.since_entry >= (defaults.caps.attempts_max or inf),
     )
 
 

@@ -416,7 +416,7 @@ class InvocationRun:
         if is_event(self.invocation, record):
             headers += ((HOOK_HEADER, "1"),)
         if destination.handler.is_task:
-            headers += job_gate.job_headers(self._failures, self._context)
+            headers += job_gate.job_headers(destination.handler, self._failures, self._context)
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
         self.machine.attempt_began(self._context.clock.unix_ms())
@@ -544,7 +544,7 @@ class InvocationRun:
         context, record = self._context, self._journal.read_record()
         self._failures = self._failures or FailureTracker(self.invocation, record, context)
         limited, counts = self._failures.judge(failure, is_free=is_free)
-        job = job_gate.facts_of(self.invocation, record, self._code_waits, context)
+        job = job_gate.facts_of(self.invocation, record, self._code_waits, counts, context)
         target, policy = record.target, self._policy(record)
         failed = FailedAttempt(target, failure, policy, counts.against_policy, limited, job)
         match step := next_attempt(failed, context.rng.random()):

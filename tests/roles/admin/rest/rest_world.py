@@ -204,21 +204,27 @@ async def no_rows(_: Request) -> Response:
 class Bench:
     """One admin server."""
 
-    def __init__(self) -> None:
+    def __init__(self, routing_headers: tuple[str, ...] = ()) -> None:
         self.cache = MetadataCache("test")
         self.store = MemoryStore()
         self.endpoints = Endpoints()
         self.patches = Patches()
         self.controls = Controls()
         self.no_room: str | None = None
+        self.defaults = Watch(HandlerDefaults())
         registry = SchemaRegistry(
-            self.cache, self.store, self.endpoints, StoppedClock(), random.Random(1)
+            self.cache,
+            self.store,
+            self.endpoints,
+            StoppedClock(),
+            random.Random(1),
+            routing_headers=routing_headers,
         )
         no_partitions = cast(PartitionClient, None)
         self.application = AdminApplication(
             AdminContext(
                 about=ServerInfo("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
-                defaults=Watch(HandlerDefaults()),
+                defaults=self.defaults,
                 authenticator=Authenticator("admin", StoppedClock(), Meters(), is_for_ui=True),
                 nodes=self.cache.nodes,
                 registry=registry,

@@ -2,6 +2,7 @@
 
 const ANSWER_BYTES_MAX = 16 * 1024 * 1024;
 const TIMEOUT_MS = 75_000; // The node ends a query earlier, and says why.
+const RATE_WAIT_MS_MAX = 3000;
 
 /** The node did not answer. A change may have happened nevertheless. */
 export class Unreachable extends Error {}
@@ -16,6 +17,14 @@ export class NotAllowed extends Error {
 
 /** The request asks for too much: a narrower one may succeed. */
 export class TooLarge extends Error {}
+
+/** The node's limit on the rate of queries is reached. It has not run this one. */
+class RateLimited extends Error {
+  constructor(message, retryAfter) {
+    super(message);
+    this.waitMs = 1000 * Number(retryAfter ?? Infinity);
+  }
+}
 
 /** Returns the JSON of the answer. A `body` that is a string or bytes is sent as it is. */
 export async function request(method, path, body, options = {}) {
@@ -40,6 +49,7 @@ export async function request(method, path, body, options = {}) {
   const message = answer?.message ?? `The request failed with status ${response.status}.`;
   const challenge = response.headers.get("www-authenticate");
   if (challenge || response.status === 401) throw new NotAllowed(message, challenge ?? "");
+  if (response.status === 429) throw new RateLimited(message, response.headers.get("retry-after"));
   throw new (response.headers.has("x-restate-too-large") ? TooLarge : Error)(message);
 }
 
@@ -72,9 +82,15 @@ export function inTurn(send) {
   return lastQuery;
 }
 
+/** A view needs several queries in a row, so each waits briefly if the node limits their rate. */
 export async function query(statement, options) {
-  const body = { query: String(statement) };
-  return (await inTurn(() => request("POST", "query", body, options))).rows;
+  const send = () => request("POST", "query", { query: String(statement) }, options);
+  const sendAgain = async (error) => {
+    if (!(error instanceof RateLimited && error.waitMs <= RATE_WAIT_MS_MAX)) throw error;
+    await new Promise((resolve) => setTimeout(resolve, error.waitMs));
+    return send();
+  };
+  return (await inTurn(() => send().catch(sendAgain))).rows;
 }
 
 class Sql extends String {}
