@@ -21,6 +21,7 @@ class SlowNames:
         self.asked: list[str] = []
         self.answer = threading.Event()
         self.error: OSError | None = None
+        self.confirms_absence = True
 
     def __call__(self, host: Any, *arguments: Any, **named: Any) -> Any:
         if not str(host).endswith(".test"):
@@ -39,6 +40,7 @@ def slow_names() -> Generator[SlowNames]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(socket, "getaddrinfo", names)
         patch.setattr(resolver, "_known", OrderedDict())
+        patch.setattr(resolver, "confirm_absence", lambda _: names.confirms_absence)
         try:
             yield names
         finally:

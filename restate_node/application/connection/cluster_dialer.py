@@ -13,7 +13,7 @@ import os
 import random
 import socket
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -36,7 +36,7 @@ from restate_node.application.host.log_forwarding import logger
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
-from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
+from restate_node.runtime.real.resolver import AddressInfo, close_if_outdated, getaddrinfo, ips_of
 from restate_node.types.backoff import Backoff
 from restate_node.types.workers.link import JOIN, LEASE_S, PING_S, REDIAL_S, TOKEN, JoinRequest
 from restate_node.version import __version__
@@ -109,7 +109,7 @@ class ClusterDialer:
                     problems.append(resolved)
                     continue
                 for target in self._shuffled(resolved):
-                    yield partial(self._join_at, address, direct_route(target), owner)
+                    yield partial(self._join_directly, address, resolved, target, owner)
         finally:
             for lookup in lookups:
                 lookup.cancel()
@@ -135,7 +135,7 @@ class ClusterDialer:
         """See `Dialer`. A log that shows the loss MUST show this, too."""
         logger.warning("the link to the cluster is open again")
 
-    def _shuffled(self, items: tuple[Result, ...]) -> list[Result]:
+    def _shuffled(self, items: Sequence[Result]) -> list[Result]:
         return self._random.sample(items, len(items))
 
     async def _any_finished(self, tasks: Collection[asyncio.Task[Result]]) -> asyncio.Task[Result]:
@@ -150,6 +150,18 @@ class ClusterDialer:
         async with asyncio.timeout(TICK_S):
             if (await ask(link, "POST", TOKEN, [("authorization", token)])).status == 200:
                 self._sent = token
+
+    async def _join_directly(
+        self,
+        address: NodeAddress,
+        resolved: list[AddressInfo],
+        target: AddressInfo,
+        owner: DialerCallbacks,
+    ) -> LinkConnection:
+        link = await self._join_at(address, direct_route(target), owner)
+        if not address.has_tls:  # A node of another cluster may accept the same token.
+            close_if_outdated(resolved, ips_of([target]), link, LinkConnection.close)
+        return link
 
     async def _join_at(
         self,
@@ -195,10 +207,10 @@ def _explained(error: BaseException, address: NodeAddress) -> BaseException:
     return error
 
 
-async def _resolve(address: NodeAddress) -> tuple[AddressInfo, ...] | TransientConnectError:
+async def _resolve(address: NodeAddress) -> list[AddressInfo] | TransientConnectError:
     try:
         async with asyncio.timeout(RESOLVE_S_MAX):
-            return tuple(await getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
+            return await getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     except TimeoutError:
         return TransientConnectError(
             f"the DNS lookup for {address} has timed out: check the name server"

@@ -8,6 +8,9 @@ Each connection asks the name servers again. While they fail or are slow, the ca
 answer for that name, so their outage stops no connection to a known host. An answer that the name
 does not exist deletes the last one.
 
+The last answer may name an address that another program has by now. TLS and the handshake between
+nodes detect that. Any other caller MUST pass a connection that it keeps to `close_if_outdated`.
+
 Nodes, workers and tools call it from any loop, so it MUST need only the standard library.
 """
 
@@ -20,16 +23,24 @@ import ssl
 import threading
 import time
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from restate_node.runtime.real.name_servers import confirm_absence
 
 LOOKUPS_MAX: Final = 1024
 KNOWN_MAX: Final = 4096
 SLOW_S: Final = 1.0
 """A lookup that has taken this long is not waited for, if the name has an earlier answer."""
+PATIENCE_S: Final = 3.0
+"""Replaces SLOW_S for callers that cannot check whom they reach, until a lookup has failed."""
+RECHECK_S: Final = 1.0
+"""The pause after a failed lookup, while connections to the last answer are open."""
 FIRST_TURN_S: Final = 0.5
 """For one of several addresses. It doubles, so that a slow connection succeeds, too."""
 
@@ -43,15 +54,57 @@ _NO_SUCH_NAME: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.
 class _Lookup(Future[list[AddressInfo]]):
     def __init__(self) -> None:
         super().__init__()
-        self.slow_at_s = time.monotonic() + SLOW_S
+        self.began_s = time.monotonic()
         self.set_running_or_notify_cancel()  # A caller's timeout must not cancel it for the others.
 
 
-# Several threads use these two. Each access is one atomic operation.
+@dataclass(slots=True)
+class _Known:
+    addresses: list[AddressInfo]
+    has_failed_since: bool = False
+
+
+class _LastAnswer(list[AddressInfo]):
+    """What a caller gets instead of the result of `lookup`, which is slow or has failed."""
+
+    def __init__(self, known: _Known, query: _Query, lookup: _Lookup) -> None:
+        super().__init__(known.addresses)
+        self.query = query
+        self.lookup = lookup
+
+
+class _Recheck:
+    """Repeats a lookup until the name servers answer, and closes the connections to addresses that
+    the answer lacks. It ends early if no connection is left. Only its next callback keeps it alive.
+    """
+
+    def __init__(self, last: _LastAnswer) -> None:
+        self.connections = WeakKeyDictionary[Any, tuple[set[str], Callable[[Any], None]]]()
+        self._loop = asyncio.get_running_loop()
+        self._query = last.query
+        self._wait_for(last.lookup)
+
+    def _wait_for(self, lookup: _Lookup) -> None:
+        asyncio.wrap_future(lookup).add_done_callback(self._on_result)
+
+    def _on_result(self, lookup: asyncio.Future[list[AddressInfo]]) -> None:
+        has_failed = lookup.exception() is not None
+        if has_failed and self._query in _known and self.connections:
+            self._loop.call_later(RECHECK_S, lambda: self._wait_for(_lookup(self._query)))
+            return
+        del _rechecks[self._loop, self._query]
+        current = ips_of([] if has_failed else lookup.result())
+        for connection, (ips, close) in list(self.connections.items()):
+            if not ips <= current:
+                close(connection)
+
+
+# Several threads use these three. Each access is one atomic operation.
 _lookups: dict[_Query, _Lookup] = {}
 """Those that have a thread."""
-_known: OrderedDict[_Query, list[AddressInfo]] = OrderedDict()
+_known: OrderedDict[_Query, _Known] = OrderedDict()
 """The last answers, the oldest first."""
+_rechecks = WeakValueDictionary[tuple[asyncio.AbstractEventLoop, _Query], _Recheck]()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_lookups.clear)  # The child lacks their threads.
 
@@ -64,20 +117,46 @@ async def getaddrinfo(
     type: int = 0,
     proto: int = 0,
     flags: int = 0,
+    patience_s: float = 0.0,
 ) -> list[AddressInfo]:
-    """Like the method of an event loop. Raises OSError, UnicodeError."""
+    """Like the method of an event loop. Raises OSError, UnicodeError.
+
+    `patience_s` extends the wait for name servers that are slow, but have not failed.
+    """
     query = host, port, family, type, proto, flags
     if isinstance(host, str) and _is_ip_address(host):
         return list(socket.getaddrinfo(*query))
+    lookup, wait_s = _lookup(query), None
+    if (known := _known.get(query)) is not None:
+        slow_s = SLOW_S if known.has_failed_since else max(SLOW_S, patience_s)
+        wait_s = lookup.began_s + slow_s - time.monotonic()
     try:
-        lookup = _lookup(query)
-        wait_s = lookup.slow_at_s - time.monotonic() if query in _known else None
         async with asyncio.timeout(wait_s):
             return list(await asyncio.wrap_future(lookup))
     except OSError as error:
         if (known := _known.get(query)) is not None:
-            return list(known)
+            return _LastAnswer(known, query, lookup)
         raise _unanswered() if isinstance(error, TimeoutError) else error from None
+
+
+def close_if_outdated(
+    found: list[AddressInfo],
+    ips: Iterable[str],
+    connection: Connection,
+    close: Callable[[Connection], None],
+) -> None:
+    """If `found` was only the last answer, call `close` as soon as the name servers give one that
+    lacks any of `ips`. `close` MUST NOT refer to the connection, which is held weakly.
+    """
+    if isinstance(found, _LastAnswer):
+        key = asyncio.get_running_loop(), found.query
+        recheck = _rechecks[key] = _rechecks.get(key) or _Recheck(found)
+        recheck.connections[connection] = set(ips), close
+
+
+def ips_of(found: Iterable[AddressInfo]) -> set[str]:
+    """The IP addresses in an answer."""
+    return {str(socket_address[0]) for *_, socket_address in found}
 
 
 def use_resolver(loop: asyncio.AbstractEventLoop) -> None:
@@ -144,9 +223,11 @@ def _unanswered() -> socket.gaierror:
 
 
 def _lookup(query: _Query) -> _Lookup:
-    if len(_lookups) >= LOOKUPS_MAX and query not in _lookups:
-        raise socket.gaierror(socket.EAI_AGAIN, f"{LOOKUPS_MAX} DNS lookups have no answer yet")
     new = _Lookup()
+    if len(_lookups) >= LOOKUPS_MAX and query not in _lookups:
+        reason = f"{LOOKUPS_MAX} DNS lookups have no answer yet"
+        new.set_exception(socket.gaierror(socket.EAI_AGAIN, reason))
+        return new
     lookup = _lookups.setdefault(query, new)
     if lookup is new:
         try:
@@ -160,11 +241,14 @@ def _run(query: _Query) -> None:
     try:
         found = list(socket.getaddrinfo(*query))
     except Exception as error:
-        if isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME:
-            _known.pop(query, None)
+        if (known := _known.get(query)) is not None:
+            known.has_failed_since = True
+            is_absent = isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME
+            if is_absent and confirm_absence(query[0] or ""):
+                _known.pop(query, None)
         _lookups.pop(query).set_exception(error)
         return
-    _known[query] = found
+    _known[query] = _Known(found)
     with suppress(KeyError):  # Another thread has just dropped it as the oldest.
         _known.move_to_end(query)
     if len(_known) > KNOWN_MAX:

@@ -2,6 +2,9 @@
 
 If there is a proxy, the node connects to it, and the proxy resolves the name.
 
+Without TLS, nothing shows that an address from an earlier DNS answer is still the service's. So the
+node waits longer for slow name servers, and closes the connection if they contradict it later.
+
 One timeout covers all steps. Every failure becomes `ServiceUnreachable`, because no request was
 sent yet.
 """
@@ -11,11 +14,16 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import cast
 
-from restate_node.runtime.real.resolver import getaddrinfo
+from restate_node.runtime.real.resolver import (
+    PATIENCE_S,
+    AddressInfo,
+    close_if_outdated,
+    getaddrinfo,
+)
 from restate_node.runtime.real.services.http1 import Http1Connection
 from restate_node.runtime.real.services.http2 import Http2Connection
 from restate_node.runtime.real.services.stream import (
@@ -71,15 +79,23 @@ async def connect(
     """Open a connection for exchanges, with TLS if the address requires it. Raises
     ServiceUnreachable within the connect timeout. Cancellation closes the connection.
     """
+    timeout_s = options.connect_timeout_ms / 1000
     try:
-        async with asyncio.timeout(options.connect_timeout_ms / 1000):
+        async with asyncio.timeout(timeout_s):
             if peer.proxy is not None:
                 _allowed(peer, _written_address(peer.uri.host), options)
-            allowed = _allowed(peer, await _resolve(peer), options)
-            return await _connect_to_first(peer, options, pool, allowed, security)
+            patience_s = 0.0 if security else min(PATIENCE_S, timeout_s / 2)
+            found = await _resolve(peer, patience_s)
+            allowed = _allowed(peer, _addresses_of(found), options)
+            connection, (_, ip) = await _connect_to_first(peer, options, pool, allowed, security)
     except TimeoutError as error:
         detail = f"no answer within {options.connect_timeout_ms} ms"
         raise peer.unreachable(FailureCause.TIMEOUT, detail) from error
+    if security is None:
+        # Running exchanges end, too: another service may be executing them.
+        reason = f"DNS no longer has the address {ip} for {peer.next_hop.host}"
+        close_if_outdated(found, [ip], connection, lambda outdated: outdated.close(reason))
+    return connection
 
 
 def _allowed(
@@ -105,20 +121,22 @@ def allowed_addresses(addresses: list[Address], options: ServiceTransportOptions
 def _written_address(host: str) -> list[Address]:
     """The addresses of a host that is a number in any notation. Empty for a name."""
     try:
-        found = socket.getaddrinfo(host, None, flags=socket.AI_NUMERICHOST)
+        return _addresses_of(socket.getaddrinfo(host, None, flags=socket.AI_NUMERICHOST))
     except (OSError, UnicodeError):
         return []
+
+
+def _addresses_of(found: Iterable[AddressInfo]) -> list[Address]:
     return [(family, str(where[0])) for family, _, _, _, where in found]
 
 
-async def _resolve(peer: Peer) -> list[Address]:
+async def _resolve(peer: Peer, patience_s: float) -> list[AddressInfo]:
     uri = peer.next_hop
     try:
-        found = await getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
+        return await getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM, patience_s=patience_s)
     except (OSError, UnicodeError) as error:
         detail = f"cannot resolve {uri.host}: {_reason(error)}"
         raise peer.unreachable(FailureCause.NAME, detail) from error
-    return [(family, str(where[0])) for family, _, _, _, where in found]
 
 
 async def _connect_to_first(
@@ -127,7 +145,7 @@ async def _connect_to_first(
     pool: PoolCallbacks,
     addresses: list[Address],
     security: ssl.SSLContext | None,
-) -> ServiceConnection:
+) -> tuple[ServiceConnection, Address]:
     """Connect to the first address that accepts. Raises the error of the last one if none does.
     Each address gets a share of the time, because a network without IPv6 may not answer at all.
     """
@@ -137,7 +155,7 @@ async def _connect_to_first(
         try:
             async with asyncio.timeout(share_ms / 1000):
                 attempt = partial(_connect_to, peer, options, pool, address, security)
-                return await _retry_after_goaway(attempt)
+                return await _retry_after_goaway(attempt), address
         except ServiceUnreachable as error:
             failure = error
         except TimeoutError:
