@@ -51,6 +51,7 @@ class ClusterView:
     `targets` are the leaders appointed so far, if remembered. `expected_back` are nodes that are
     down, but keep their replicas; `in_grace` are those of them that died a moment ago (`absences`).
     `steady`: the same nodes have been alive for a while, so moves that spread the load will last.
+    `was_paused`: the controller has just returned from a pause, so a successor may still act.
     Nodes with `full` or `failing` disks keep their replicas, but others should lead.
     """
 
@@ -66,6 +67,7 @@ class ClusterView:
     expected_back: frozenset[PlainNodeId] = frozenset()
     full: frozenset[PlainNodeId] = frozenset()
     steady: bool = True
+    was_paused: bool = False
     failing: frozenset[PlainNodeId] = frozenset()
     in_grace: frozenset[PlainNodeId] = frozenset()
     unused_stores: frozenset[tuple[PlainNodeId, PartitionId]] = frozenset()

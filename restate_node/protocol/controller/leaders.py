@@ -9,6 +9,9 @@ overloads no other node. These moves happen only in a steady cluster: while node
 leaders would move back and forth. An ordered move counts as done; otherwise each poll until then
 would order more of them.
 
+A controller that has just returned from a pause moves no leader for an operator either. The other
+nodes have it on probation, and their controller would move each leader away from it again.
+
 A replica that can lead now is preferred to one that has to catch up first:
 
     score 3  has caught up, and is where the operator wants the leader
@@ -214,7 +217,7 @@ class _Election:
             if incumbent in self._view.failing:
                 return f"the disk of {plain_text(incumbent)} hangs or is slow"
             return f"{plain_text(incumbent)} takes no more partitions"
-        if self._is_preferred(epoch, incumbent):
+        if self._is_preferred(epoch, incumbent) or self._view.was_paused:
             return None
         if self._is_preferred(epoch, chosen):
             return f"the leader is wanted on {plain_text(chosen)}"

@@ -95,7 +95,7 @@ APPOINTMENT_GRACE_S: Final = 1.0
 TAKEOVER_GRACE_S: Final = 10.0
 """How long an appointed node may take while the former leader still works: a busy one is slow."""
 STEADY_AFTER_S: Final = 10.0
-"""How long the same nodes must have been alive before leaders move only to spread the load."""
+"""Leaders move for the load this long after a change of nodes, and for a pin after a pause."""
 OUTDATED_READ_S: Final = 0.5
 HEAR_ALL_S: Final = 3.0
 """How long a new controller waits for the first report of every living worker node."""
@@ -175,6 +175,7 @@ class Controller:
         self._reports: dict[GenerationalNodeId, _Report] = {}
         self._report_time = PauseAwareClock(POLL_S, clock.monotonic())
         """A controller that was paused must not blame the nodes for the age of their reports."""
+        self._paused_at = -inf
         self._read_outdated_at = 0.0
         self._hurry_until = 0.0
         self._hurried_at = 0.0
@@ -272,6 +273,7 @@ class Controller:
         self._hear_until = now + HEAR_ALL_S
         self._found_until = now + FOUND_WITHIN_S
         self._living_since = now
+        self._report_time.step(now)  # The time before its turn was no pause.
 
     def _is_my_turn(self) -> bool:
         alive, disks = self._liveness.alive.value, self._liveness.disks.value
@@ -393,6 +395,7 @@ class Controller:
             ),
             failing=self._liveness.disks.value.failing,
             steady=now - self._living_since >= STEADY_AFTER_S,
+            was_paused=now - self._paused_at < STEADY_AFTER_S,
         )
 
     def _statuses(self) -> Iterator[tuple[GenerationalNodeId, ProcessorStatus]]:
@@ -405,7 +408,8 @@ class Controller:
 
     def _hear_reports(self) -> None:
         if self._report_time.step(monotonic := self._clock.monotonic()):
-            self._living_since = monotonic  # During its pause, the others may have replaced it.
+            # During its pause, the others may have replaced it.
+            self._living_since = self._paused_at = monotonic
         now = self._report_time.at(monotonic)
         alive = self._liveness.alive.value
         for entry in self._collector.state.value.alive():

@@ -417,6 +417,35 @@ async def test_pinned_leader_moves_without_resync(loop: SimLoop) -> None:
     await until(lambda: cluster.leaders() == {0: [other]}, REREAD_S)
 
 
+@simulated(7)
+async def test_a_paused_controller_follows_a_pin_only_later(loop: SimLoop) -> None:
+    """Goal: it does not undo the moves of a successor during its probation. How: five seconds pass
+    between two steps, and then the leader is not on its pinned node.
+    """
+    cluster = started(loop, 2, 1, 2)
+    await until(lambda: cluster.is_led(1, {1, 2}) and loop.time() > 3, 4)
+    [leader] = cluster.leaders()[0]
+    with patched([replaced(SimClock, "monotonic", lambda _: loop.time() + 5)]):
+        cluster.pin(PartitionId(0), 3 - leader)
+        await cluster.controllers[1].resync([PartitionId(0)])
+        await asyncio.sleep(9)
+        assert cluster.leaders() == {0: [leader]}
+        await until(lambda: cluster.leaders() == {0: [3 - leader]}, 3)
+
+
+@simulated(7)
+async def test_a_new_controller_follows_a_pin_at_once(loop: SimLoop) -> None:
+    """Goal: the time before its turn is no pause. How: the first controller dies."""
+    cluster = started(loop, 3, 1, 3)
+    await until(lambda: cluster.is_led(1, {1, 2, 3}) and loop.time() > 20, 21)
+    await cluster.kill(1)
+    await until(lambda: cluster.is_led(1, {2, 3}) and cluster.controllers[2].is_controller, 3)
+    other = 5 - cluster.leaders()[0][0]
+    cluster.pin(PartitionId(0), other)
+    await cluster.controllers[2].resync([PartitionId(0)])
+    await until(lambda: cluster.leaders() == {0: [other]}, 3)
+
+
 @simulated(8)
 async def test_missed_poll_is_no_death(loop: SimLoop) -> None:
     """Goal: a living node that does not answer in time keeps its leaders. How: node 2 stops
