@@ -126,6 +126,12 @@ class ClusterFormation:
         """How many nodes are known to exist, including this one."""
         return 1 + len(self._known)
 
+    @property
+    def node_with_cluster(self) -> PeerInfo | None:
+        """Another node that had a cluster when it was last heard of. This node founds none then."""
+        others = (other.who for other in self._known.values())
+        return next((who for who in others if who.standing >= FormationState.FOUNDING), None)
+
     async def poll(self) -> JoinCluster | BootstrapCluster | Wait | WrongCluster:
         """Ask all addresses, and decide. After `BootstrapCluster` the node MUST found the
         cluster.

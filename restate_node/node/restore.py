@@ -65,7 +65,7 @@ HAS_CLUSTER: Final = (
 
 
 class AlreadyProvisioned(BackupError):
-    """The node has joined or founded a cluster meanwhile."""
+    """This node belongs to a cluster, or knows a node that does."""
 
 
 class PendingRestore(msgspec.Struct, frozen=True):
@@ -124,8 +124,8 @@ class Restorer:
         telling = node.tasks.spawn(TaskKind.BACKGROUND, "restore progress", _log(progress))
         try:
             await self.restore(RestoreSpec(url, to_ms), progress)
-        except AlreadyProvisioned:
-            pass
+        except AlreadyProvisioned as error:
+            node.forming.objection = str(error)  # It is logged if the node cannot join.
         except FAILURES as error:
             if not node.belongs_to_cluster():
                 raise BootError(f"the backup was not restored: {error}") from None
@@ -166,13 +166,29 @@ class Restorer:
         if has_peers and not node.options.worker.snapshots.from_peers:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
+    def _obstacle(self) -> str | None:
+        """Why a peer keeps this node from founding a cluster. New nodes tell each other of such a
+        peer, so one restart after another does not help.
+        """
+        node = self._node
+        if (peer := node.forming.node_with_cluster) is None or node.belongs_to_cluster():
+            return None
+        return (
+            f"node '{peer.name}' at {peer.address} belongs to a cluster: if that is the former "
+            "cluster, stop its nodes, and then restart the new nodes, all at the same time"
+        )
+
     async def _restore(self, order: RestoreSpec, workspace: Workspace) -> RestoreSummary:
         node, clock = self._node, self._node.ports.clock
         async with aclosing(self._archive(order.source)) as archive:
             catalog = await find_catalog(archive, history=order.history)
             copies = bases_for(catalog, order)[0].full.copies
             wanted = await self._wait_for_nodes(order, copies)
+            if (obstacle := self._obstacle()) and not order.is_dry_run:
+                raise AlreadyProvisioned(obstacle)  # Before the replay, which may take hours.
             restored = await restore(archive, catalog, order, workspace, clock.unix_ms())
+        if obstacle:
+            restored.warnings.append(obstacle)
         nodes = node.forming.nodes_known
         replication = wanted or replication_for(node.options.default_replication, copies, nodes)
         if replication.copies < copies:
@@ -235,9 +251,10 @@ class Restorer:
         origin = RestoreOrigin(fingerprint, restored.base.full.fingerprint, summary.held_since_ms)
         try:
             if not await node.forming.found(wanted, origin):
-                raise AlreadyProvisioned(HAS_CLUSTER)
+                raise AlreadyProvisioned(self._obstacle() or HAS_CLUSTER)
         except MetadataError as error:
-            raise BackupError(f"the restored cluster is not provisioned yet: {error}") from None
+            reason = f"the restored cluster is not provisioned yet: {error}"
+            raise BackupError(self._obstacle() or reason) from None
 
     def _objects(
         self, restored: RestoreResult, wanted: ClusterConfiguration, summary: RestoreSummary

@@ -11,6 +11,7 @@ from math import inf
 import pytest
 
 from restate_node.protocol.diagnosis.evaluation import judge
+from restate_node.protocol.formation import ABSENT_AFTER_S
 from restate_node.roles.worker.backup import record_files
 from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.backup.catalog import find_catalog
@@ -270,6 +271,40 @@ async def test_too_few_nodes_and_another_order(case: Case) -> None:
     assert case.has_logged("needs a copy of the store") and not case.has_logged("trim gap")
     with pytest.raises(BackupError, match=f"has restored {URL} as of {moment_text(at_ms)}"):
         await new.restore(RestoreSpec(URL, at_ms + 1))
+
+
+@pytest.mark.medium
+@simulated
+async def test_a_restore_beside_a_survivor(case: Case) -> None:
+    """Goal: the error comes before the replay, names the survivor, and its advice works. How: two
+    of three machines return with empty disks.
+    """
+    site = case.old = case.site(SiteOptions(("n1", "n2", "n3"), partitions=1, backup=RARELY))
+    world = site.world
+    await until(lambda: world.all_vote and site.has_replicas(2), "the start")
+    await until(lambda: site.agent.status.restorable_ms, "the first full backup")
+
+    def start_anew(*hosts: str) -> None:
+        for host in hosts:
+            world.crash(host, CrashKind.POWER_LOST)
+            world.volume(host).wipe()
+        for host in hosts:
+            world.start(host)
+
+    async def refused(progress: Progress) -> None:
+        await asyncio.sleep(3)
+        with pytest.raises(BackupError, match=r"'n3' at http://n3.* stop .* restart the new nodes"):
+            await site.ask("n1", lambda node: node.restorer.restore(NEWEST, progress))
+        assert progress.step == Progress().step, "nothing was replayed"
+
+    start_anew("n1", "n2")
+    await refused(Progress())
+    assert "'n3'" in (await site.restore(RestoreSpec(URL, is_dry_run=True))).warnings[0]
+    world.crash("n3", CrashKind.KILLED)
+    await refused(Progress())
+    start_anew("n1", "n2")
+    await asyncio.sleep(ABSENT_AFTER_S)
+    assert (await site.restore(NEWEST)).partitions == 1
 
 
 @simulated
