@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from codecs import BOM_UTF8
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -16,6 +15,8 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+
+from restate_node.types.texts.text_files import file_text, plain_pem
 
 logger = structlog.get_logger(__name__)
 
@@ -48,14 +49,14 @@ class TokenFile:
         return self._token
 
     def _read(self) -> str:
-        if token := checked_token(self._path.read_text(encoding="utf-8-sig")):
+        if token := checked_token(file_text(self._path.read_bytes())):
             return token
         raise ValueError(f"{self._path} is empty")
 
 
 def read_ca_bundle(path: str) -> bytes:
-    """Certificates for gRPC, which rejects byte-order marks. Raises ValueError and OSError."""
-    content = Path(path).read_bytes().replace(BOM_UTF8, b"")
+    """Certificates for gRPC. Raises ValueError and OSError."""
+    content = plain_pem(Path(path).read_bytes())
     if b"-----BEGIN" not in content:
         raise ValueError(f"{path} holds no certificates in PEM format")
     return content

@@ -8,10 +8,11 @@ could have written it: `C\:\\certs` and `C:\certs` name the same directory.
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final
+
+from restate_node.types.texts.text_files import UTF16_MARKS, NotText, file_text
 
 _ENTRY: Final = re.compile(r"([\w.-]+)(?:\s*[=:]\s*|\s+)(.*)", re.ASCII | re.DOTALL)
 _ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|[\\:=#! \"'])")
@@ -72,11 +73,11 @@ def for_librdkafka(entries: Iterable[tuple[str, str]]) -> dict[str, str]:
 
 
 def _decoded(content: bytes) -> str:
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return content.decode("utf-16")
     try:
-        return content.decode("utf-8-sig")
-    except UnicodeDecodeError:
+        return file_text(content)
+    except NotText:
+        if content.startswith(UTF16_MARKS):
+            raise
         return content.decode("latin-1")  # Java's encoding for such files
 
 

@@ -10,6 +10,13 @@ Applications import this module, so it MUST need only the standard library.
 from __future__ import annotations
 
 import ssl
+from codecs import BOM_UTF8
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+
+from restate_node.types.texts.text_files import plain_pem
 
 
 def with_usual_trust(context: ssl.SSLContext) -> ssl.SSLContext:
@@ -21,4 +28,32 @@ def with_usual_trust(context: ssl.SSLContext) -> ssl.SSLContext:
 
 def client_context(ca_file: str | None = None) -> ssl.SSLContext:
     """A context that trusts the file; without one, the system or `SSL_CERT_FILE`."""
-    return with_usual_trust(ssl.create_default_context(cafile=ca_file))
+    with _for_openssl(ca_file) as path:
+        return with_usual_trust(ssl.create_default_context(cafile=path))
+
+
+def load_authorities(context: ssl.SSLContext, ca_file: str) -> None:
+    """Trust the certificates of a PEM file. Raises OSError."""
+    with _for_openssl(ca_file) as path:
+        context.load_verify_locations(path)
+
+
+def load_identity(context: ssl.SSLContext, cert_file: str, key_file: str | None) -> None:
+    """Present this certificate. Raises OSError."""
+    with _for_openssl(cert_file) as certificate, _for_openssl(key_file) as key:
+        # Pass an empty password, or a protected key would prompt on the terminal.
+        context.load_cert_chain(certificate or cert_file, key, password="")
+
+
+@contextmanager
+def _for_openssl(name: str | None) -> Generator[str | None]:
+    """The path of a PEM file, or of a private copy if OpenSSL would misread its encoding."""
+    is_file = name is not None and Path(name).is_file()  # A pipe can be read only once.
+    content = Path(name or "").read_bytes() if is_file else b""
+    # OpenSSL skips a byte-order mark of UTF-8 only at the beginning.
+    if (plain := plain_pem(content)) == content.removeprefix(BOM_UTF8):
+        yield name
+        return
+    with NamedTemporaryFile(buffering=0) as copy:
+        copy.write(plain)
+        yield copy.name

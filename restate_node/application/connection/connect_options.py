@@ -12,6 +12,7 @@ from urllib.parse import quote, urlsplit
 
 from restate_node.application.errors import ConfigurationError
 from restate_node.runtime.trust_store import client_context
+from restate_node.types.texts.text_files import file_text
 
 PORTS: Final = {"http": 80, "https": 443}
 TOKEN_CHARACTERS_MAX: Final = 16 * 1024
@@ -79,7 +80,7 @@ class ConnectOptions:
         token = cast(object, self.token)
         if self.token_file is not None:
             try:
-                token = Path(self.token_file).read_text("utf-8-sig")
+                token = file_text(Path(self.token_file).read_bytes())
             except (OSError, UnicodeError) as error:
                 text = f"token_file={self.token_file!r} cannot be read ({error}): correct it"
                 raise ConfigurationError(text) from None

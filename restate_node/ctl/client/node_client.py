@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -34,6 +33,7 @@ from restate_node.types.messages.grpc_methods import (
     StreamMethod,
     UnaryMethod,
 )
+from restate_node.types.texts.text_files import plain_pem
 
 MESSAGE_BYTES_MAX = 96 * 1024 * 1024
 """A metadata object of the largest size and its envelope."""
@@ -247,9 +247,8 @@ def _channel(address: Address, tls: Credentials) -> Any:
 
 
 def _contents(path: str | None) -> bytes | None:
-    """A PEM file without byte-order marks, which gRPC rejects."""
     try:
-        return None if path is None else Path(path).read_bytes().replace(BOM_UTF8, b"")
+        return None if path is None else plain_pem(Path(path).read_bytes())
     except OSError as error:
         raise CtlError(f"cannot read {path}: {error.strerror}") from None
 

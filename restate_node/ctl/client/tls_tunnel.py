@@ -26,7 +26,7 @@ from restate_node.ctl.client.address import Address
 from restate_node.ctl.settings import Credentials
 from restate_node.runtime.real.resolver import open_connection
 from restate_node.runtime.tasks import task_group
-from restate_node.runtime.trust_store import with_usual_trust
+from restate_node.runtime.trust_store import load_authorities, load_identity, with_usual_trust
 
 PIECE_BYTES_MAX: Final = 256 * 1024
 
@@ -86,9 +86,9 @@ def client_context(tls: Credentials) -> ssl.SSLContext:
     elif tls.ca is None:
         context.load_default_certs()
     else:
-        context.load_verify_locations(tls.ca)
+        load_authorities(context, tls.ca)
     if tls.certificate is not None:
-        context.load_cert_chain(tls.certificate, tls.key, password="")
+        load_identity(context, tls.certificate, tls.key)
     return context
 
 

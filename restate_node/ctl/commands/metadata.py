@@ -19,6 +19,7 @@ from restate_node.ctl.edits.metadata_store import put_blob, read_blob
 from restate_node.ctl.errors import CtlError, parsing
 from restate_node.ctl.output.header_redaction import hides_headers, without_headers
 from restate_node.ctl.output.render import Json, Report, render_json
+from restate_node.types.texts.text_files import file_text
 from restate_node.wire.logs import decode_logs
 from restate_node.wire.metadata_keys import (
     LOGS_KEY,
@@ -224,7 +225,7 @@ def _plain(key: str, blob: bytes) -> dict[str, Any]:
 
 def _read_document(source: str) -> Any:
     try:
-        raw = sys.stdin.read() if source == "-" else Path(source).read_text(encoding="utf-8")
+        raw = file_text(sys.stdin.buffer.read() if source == "-" else Path(source).read_bytes())
     except (OSError, UnicodeDecodeError) as error:
         raise CtlError(f"cannot read {source}: {error}") from None
     if len(raw) > DOCUMENT_BYTES_MAX:

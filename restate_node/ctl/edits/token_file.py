@@ -14,21 +14,19 @@ import errno
 import fcntl
 import os
 import shutil
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from restate_node.ctl.errors import CtlError
 from restate_node.types.cluster.access import TOKENS_MAX, TokenEntry, parse_tokens, tokens_text
+from restate_node.types.texts.text_files import file_text
 
 
 def read_tokens(path: Path) -> list[TokenEntry]:
     """The entries of the file. Raises CtlError."""
     try:
-        data = path.read_bytes()
-        encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
-        return list(parse_tokens(data.decode(encoding)))
+        return list(parse_tokens(file_text(path.read_bytes())))
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise CtlError(f"{path} cannot be used: {reason}") from None

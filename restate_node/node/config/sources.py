@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import tomllib
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from io import BytesIO, TextIOWrapper
+from io import StringIO
 from pathlib import Path
 from typing import Any, cast
 
@@ -15,6 +14,7 @@ from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.flags import Flags
 from restate_node.node.config.keys import leaves
 from restate_node.node.config.restate_keys import precedence, renamed
+from restate_node.types.texts.text_files import file_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +57,8 @@ def read_sources(
 
 
 def read_text(path: str) -> str:
-    """Read UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it."""
-    data = Path(path).read_bytes()
-    encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
-    return TextIOWrapper(BytesIO(data), encoding).read()
+    """A user's file, with `\\n` at the end of each line. Raises OSError, NotText."""
+    return StringIO(file_text(Path(path).read_bytes()), newline=None).read()
 
 
 def _read_toml(path: str, read_file: Callable[[str], str]) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.render import Report
 from restate_node.runtime.request_identity import base58
+from restate_node.types.texts.text_files import NotText, file_text
 from restate_node.types.workers.tunnel import ENVIRONMENT_PREFIX, NO_SIGNING_KEY, why_no_application
 
 KEY_PREFIX: Final = "rstcloudv1_"
@@ -87,9 +88,11 @@ async def key(
 def _token_in(file: Path) -> str:
     try:
         with sys.stdin.buffer if file == Path("-") else file.open("rb") as source:
-            token = source.read(2 * TOKEN_BYTES_MAX).decode("utf-8-sig", "replace").strip()
+            token = file_text(source.read(4 * TOKEN_BYTES_MAX)).strip()
     except OSError as error:
         raise UsageError(f"--token-file: cannot read {file}: {error.strerror}") from None
+    except NotText as error:
+        raise UsageError(f"--token-file: cannot read {file}: {error}") from None
     if not _TOKEN_FORM.fullmatch(token):
         raise UsageError("--token-file: give only the line that `restatectl tokens create` prints")
     return token

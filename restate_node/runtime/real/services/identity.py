@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.request_identity import Claims, key_id, signed_headers, signed_token
 from restate_node.runtime.services import Headers
+from restate_node.types.texts.text_files import plain_pem
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -46,7 +47,7 @@ class Ed25519Signer:
 
         option = f"request-identity-private-key-pem-file = {path!r}"
         try:
-            key = load_pem_private_key(Path(path).read_bytes(), password=None)
+            key = load_pem_private_key(plain_pem(Path(path).read_bytes()), password=None)
         except OSError as error:
             raise IdentityKeyError(f"{option}: {error.strerror}; name a readable file") from error
         except (ValueError, TypeError) as error:

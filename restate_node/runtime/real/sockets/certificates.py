@@ -20,10 +20,11 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.runtime.trust_store import with_usual_trust
+from restate_node.runtime.trust_store import load_authorities, load_identity, with_usual_trust
 from restate_node.types.diagnosis.facts import CertificateFacts
 from restate_node.types.options.tls import TlsOptions
 from restate_node.types.texts.durations import duration_text
+from restate_node.types.texts.text_files import plain_pem
 
 if TYPE_CHECKING:
     from restate_node.runtime.real.sockets.certificate_expiry import ValidityPeriod
@@ -120,7 +121,7 @@ class CertificateStore:
         found: list[bytes] = []
         for name in (options.cert_file, options.key_file, *options.ca_files):
             try:
-                found.append(Path(name or "").read_bytes())
+                found.append(plain_pem(Path(name or "").read_bytes()))
             except OSError as error:
                 raise CertificateError(f"[tls]: cannot read {name}: {error.strerror}") from None
         return tuple(found)
@@ -158,7 +159,7 @@ class CertificateStore:
 
         name = self._options.cert_file
         with suppress(x509.ExtensionNotFound, ValueError, OSError):
-            own = x509.load_pem_x509_certificate(Path(name or "").read_bytes())
+            own = x509.load_pem_x509_certificate(plain_pem(Path(name or "").read_bytes()))
             usages = own.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
             if ExtendedKeyUsageOID.CLIENT_AUTH not in usages:
                 logger.warning(
@@ -169,7 +170,7 @@ class CertificateStore:
     def _trust(self, context: ssl.SSLContext) -> None:
         for name in self._options.ca_files:
             try:
-                context.load_verify_locations(name)
+                load_authorities(context, name)
             except OSError as error:
                 reason = f"{name} holds no certificates in PEM format ({_reason(error)})"
                 raise CertificateError(f"tls.ca-files: {reason}") from None
@@ -178,8 +179,7 @@ class CertificateStore:
         options = self._options
         assert options.cert_file is not None, "checked with the configuration"
         try:
-            # Pass an empty password, or a protected key would prompt on the terminal.
-            context.load_cert_chain(options.cert_file, options.key_file, password="")
+            load_identity(context, options.cert_file, options.key_file)
         except OSError as error:
             raise CertificateError(
                 f"[tls]: {options.cert_file} and {options.key_file} are not a certificate and its "
