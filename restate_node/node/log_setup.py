@@ -23,6 +23,7 @@ from restate_node.runtime.telemetry import (
     configure,
     log_queue,
     log_uncaught_exceptions,
+    name_node,
     report_drops,
 )
 from restate_node.runtime.terminal import visible
@@ -34,13 +35,14 @@ LAST_LINES_MAX: Final = 10
 STDERR_S_MAX: Final = 1.0
 
 
-def configure_log(options: NodeOptions) -> Sequence[str]:
+def configure_log(options: NodeOptions, member: int | None = None) -> Sequence[str]:
     """Set up the log of this process. Returns warnings about `log-filter`."""
     colours = sys.stdout.isatty() and not options.log_disable_ansi_codes
     log_filter, complaints = parse_log_filter(options.log_filter)
     share_heaps()  # The writer is the first thread.
     writer = LogWriter(sys.stdout, report_drops)
     configure(LineFormat(options.log_format.value), log_filter, colours=colours, output=writer)
+    name_node(lambda: str(options.node_name), member)
     log_uncaught_exceptions()
     unwritten = Path(options.base_dir, str(options.node_name), UNWRITTEN_FILE).absolute()
     _replay(writer, unwritten)

@@ -100,6 +100,7 @@ from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOption
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.request_identity import NullSigner
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
+from restate_node.runtime.telemetry import name_node
 from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
@@ -184,7 +185,7 @@ async def run_process(
     except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
     if further is not None:
-        structlog.contextvars.bind_contextvars(member=1)
+        name_node(partial(_name_in_log, node), member=1)
         node.members = supervise(node, further, members)
     if options.checks_tokens:
         node.live.apply(settings)
@@ -257,10 +258,16 @@ def build_node(
         loop_cpu_s=time.thread_time,
     )
     node = Node(options, ports, str(directory), inferred)
+    name_node(partial(_name_in_log, node))
     if services is not None:
         node.live.follow(services.follow)
         services.borrow_from(node.memory)
     return node
+
+
+def _name_in_log(node: Node) -> str:
+    """A node gets its id when it joins."""
+    return str(node.cache.me or node.options.node_name)
 
 
 def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
@@ -339,7 +346,6 @@ async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Ev
     Log that the node is ready when they listen.
     """
     await node.ready.until(bool)
-    structlog.contextvars.bind_contextvars(node=str(node.cache.me))
     if node.members is not None:
         await node.members.start(node.parts)
     await has_keys.wait()

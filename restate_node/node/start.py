@@ -14,8 +14,6 @@ from functools import partial
 from math import inf
 from typing import cast
 
-import structlog
-
 from restate_node.bifrost.auto_reconfiguration import AutoReconfigurer
 from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.failover import Failover, alive_in
@@ -116,7 +114,6 @@ async def _join(node: BaseNode, restorer: Restorer) -> JoinResult:
     if polling is not None:
         polling.cancel()
     node.fabric.greet_again()
-    structlog.contextvars.bind_contextvars(node=str(joined.me))
     name = str(options.node_name)
     marker = NodeMarker(ports.disk, options.cluster_name, name, node.cache.fingerprint)
     await marker.write(node.cluster_format())

@@ -15,8 +15,8 @@ LINES_MAX: Final = 500
 VALUE_CHARACTERS_MAX: Final = 500
 _NAMES: Final = frozenset((
     "before", "cluster", "code", "command", "decision", "deployment", "detour", "error_code",
-    "handler", "invocation", "leader", "library", "link", "loglet", "missing", "node", "roles",
-    "service", "severity", "snapshot", "state", "task", "then", "version",
+    "handler", "invocation", "leader", "library", "link", "logged_by", "loglet", "missing", "node",
+    "roles", "service", "severity", "snapshot", "state", "task", "then", "version",
 ))  # fmt: skip
 _WITH_REASONS: Final = tuple(
     f"restate_node.{package}"

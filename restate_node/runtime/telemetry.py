@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import sys
 import threading
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Callable, Mapping, MutableMapping
 from contextlib import suppress
 from enum import Enum
 from functools import partial
@@ -79,6 +79,7 @@ def configure(
         processors=[
             admission,
             structlog.contextvars.merge_contextvars,
+            _NodeProcessor(),
             _with_former_fields,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -106,6 +107,16 @@ def change_filter(admitted: LogFilter) -> None:
     admission.use(admitted)
     for name, level in admitted.levels.items():
         logging.getLogger(name).setLevel(level)
+
+
+def name_node(name: Callable[[], str], member: int | None = None) -> None:
+    """Name the node of this process in all further lines, whichever task or thread logs them.
+    Without `configure`, as where simulated nodes share a process, do nothing.
+    """
+    for processor in structlog.get_config()["processors"]:
+        if isinstance(processor, _NodeProcessor):
+            processor.name = name
+            processor.member = member or processor.member
 
 
 def log_queue() -> LogQueue | None:
@@ -177,6 +188,23 @@ class _FilterProcessor:
     def __call__(self, logger: Any, method: str, event: EventDict) -> EventDict:
         if not self.admitted.admits(logger.name, _LEVELS[method.upper()]):
             raise structlog.DropEvent
+        return event
+
+
+class _NodeProcessor:
+    """Adds the field `node`. A line about another node has that field already, and users' filters
+    may match it, so such a line gets `logged_by` instead.
+    """
+
+    def __init__(self) -> None:
+        self.name: Callable[[], str] | None = None
+        self.member: int | None = None
+
+    def __call__(self, _: object, __: str, event: EventDict) -> EventDict:
+        if self.member is not None:
+            event.setdefault("member", self.member)
+        if self.name is not None and event.setdefault("node", name := self.name()) != name:
+            event["logged_by"] = name
         return event
 
 

@@ -123,6 +123,16 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
     eventually(lambda: not list((node.data / "n1").glob("member-*")), 60, "it retires", [node])
     assert names(node) == ["n1"] and load.counted() == load.called
     assert " ERROR " not in node.log.read_text()
+    assert_lines_name_their_node(node)
+
+
+def assert_lines_name_their_node(node: NodeProcess) -> None:
+    lines = [line for line in whole_lines(node.log) if re.match(r"\S+Z (INFO|WARN)", line)]
+    assert lines and all(" node=" in line for line in lines)
+    for member, own in ((1, r"n1|N1(:\d+)?"), (2, r"n1/member-2|N2(:\d+)?")):
+        for line in (line for line in lines if f" member={member}" in line):
+            *_, name = re.findall(r" (?:node|logged_by)=(\S+)", line)
+            assert re.fullmatch(own, name), line
 
 
 def test_mistakes_stop_the_start(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import io
 import json
 import logging
 import socket
+import threading
 import warnings
 from collections.abc import Iterator
 
@@ -13,7 +14,7 @@ import pytest
 import structlog
 
 from restate_node.runtime.log_filter import parse_log_filter
-from restate_node.runtime.telemetry import LineFormat, change_filter, configure
+from restate_node.runtime.telemetry import LineFormat, change_filter, configure, name_node
 
 INFO, _ = parse_log_filter("info")
 
@@ -44,6 +45,24 @@ def test_compact_line_has_moment_level_message_and_facts() -> None:
     moment, rest = line.split(" ", 1)
     assert moment.endswith("Z")
     assert rest == 'WARN  log reconfigured log=0 reason="two words"\n'
+
+
+def test_each_line_names_its_node() -> None:
+    """Goal: from any thread, with the id once there is one, and beside another node's name."""
+    output, names = io.StringIO(), ["node-1"]
+    configure(LineFormat.COMPACT, INFO, colours=False, output=output)
+    name_node(lambda: names[-1])
+    logger = structlog.get_logger("test")
+    logger.info("starting")
+    names.append("N1:2")
+    (thread := threading.Thread(target=logger.info, args=["flushed"])).start()
+    thread.join()
+    logger.info("node changed state", node="N3")
+    assert [line.split(maxsplit=2)[2] for line in output.getvalue().splitlines()] == [
+        "starting node=node-1",
+        "flushed node=N1:2",
+        "node changed state node=N3 logged_by=N1:2",
+    ]
 
 
 def test_a_fact_of_several_lines_stays_on_one() -> None:

@@ -66,9 +66,8 @@ def main() -> int:
     inherited = InheritedState.receive()
     settings: MemberSettings = inherited.settings
     structlog.contextvars.clear_contextvars()
-    structlog.contextvars.bind_contextvars(member=inherited.number + 1)
     print_any_text()
-    configure_log(settings.options)
+    configure_log(settings.options, member=inherited.number + 1)
     if settings.release != __version__:
         logger.error("another release was installed: restart the node", installed=__version__)
         return EXIT_FAILED
@@ -126,7 +125,6 @@ class _ChildMember:
     async def serve_clients(self, inherited: InheritedState, security: PortSecurity) -> None:
         node = self._node
         await node.ready.until(bool)
-        structlog.contextvars.bind_contextvars(node=str(node.cache.me))
         if node.has_role(Role.HTTP_INGRESS):
             tls, sharing = security.clients_port("ingress"), PortSharing(inherited.requests)
             self._server = ingress_server(node, None, tls=tls, sharing=sharing)
