@@ -188,7 +188,8 @@ class MetadataSync:
         if (known := self._cache.generation_of(me.id)) > me.generation:
             raise NodeSupersededError(
                 f"another process runs as N{me.id} (generation {known}, this is {me.generation}); "
-                "give one of them another node-name and data directory"
+                "give one of them another node-name and data directory, and start the original "
+                "node again"
             )
 
     def _serve(self, peer: Peer, request: GetMetadata, reply: Reply) -> None:

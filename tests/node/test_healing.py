@@ -181,7 +181,9 @@ def test_without_peers_a_new_replica_is_parked_and_displaces_none() -> None:
         await start(world, 2, worker=replace(SOON, snapshots=SnapshotOptions(from_peers=False)))
         await configure(world, partitions=2, logs=1)
         await asyncio.sleep(10)
-        assert "no snapshot repository is configured" in status(world, "node-2").problem
+        problem = status(world, "node-2").problem
+        assert "no snapshot repository is configured" in problem
+        assert "worker.snapshots.from-peers" in problem and "start a node" not in problem
         assert has_all_keys(world, "node-1")
 
     run(scenario)

@@ -222,6 +222,7 @@ def test_lost_records_are_noticed_and_stop_the_node(lose: Callable[[SimVolume], 
             world.start("node-2", roles=(Role.LOG_SERVER,))
             await until(lambda: "node-2" in world.causes)
             assert line in world.causes["node-2"].reason
+            assert "--force`, and start the original node again" in world.causes["node-2"].reason
             await until(lambda: _state_of_two(world) is StorageState.DATA_LOSS)
             world.kill("node-2")
 

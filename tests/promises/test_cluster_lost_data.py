@@ -48,6 +48,7 @@ def test_a_node_id_that_was_used_again(trio: OperatedCluster) -> None:
         impostor.kill()
     assert victim.ended() == 1
     assert TAKEN.format(name) in victim.last_lines().splitlines()[-1]
+    assert "start the original node again" in victim.last_lines().splitlines()[-1]
     assert "Traceback" not in victim.log.read_text("utf-8")
     aborts(victim, name)
     rows = table(trio.shown("restatectl replicated-loglet servers"), SERVERS)

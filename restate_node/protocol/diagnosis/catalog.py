@@ -55,7 +55,8 @@ class FindingCode(Enum):
     LOG_DATA_LOST = (
         "A log server has lost its records, or has returned with an older copy of them.",
         "[Repair it](repair.md#a-log-server-that-lost-its-data) from the other log servers, or "
-        "[retire it](growing.md#replacing-a-node-that-is-gone).",
+        "[retire it](growing.md#replacing-a-node-that-is-gone). If only [a second node has used "
+        "its name](repair.md#two-nodes-with-one-name), it needs no repair.",
     )
     NODE_DOWN = (
         "No process listens at the address of a node.",

@@ -17,7 +17,7 @@ from restate_node.protocol.diagnosis.formatting import (
 )
 from restate_node.protocol.diagnosis.shared_options import shared_option
 from restate_node.types.data_format import release_of
-from restate_node.types.diagnosis.facts import CertificateFacts
+from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL, CertificateFacts
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
@@ -55,7 +55,10 @@ def untrimmed(cluster: ClusterAnalysis) -> Iterator[Finding]:
     reasons = {one.partition: one.untrimmed for _, one in cluster.all_replicas() if one.untrimmed}
     remedy = Remediation("Change that setting on all workers, restart them, and then run", WAIT)
     copies = ReplicationProperty.parse(cluster.layout.log_replication).copies
-    if cluster.layout.replicas < copies:
+    if NO_SNAPSHOT_INTERVAL in reasons.values():
+        action = 'Set worker.snapshots.snapshot-interval on all workers, such as "1h". Then run'
+        remedy = Remediation(action, WAIT)
+    elif cluster.layout.replicas < copies:
         command = f"restatectl config set --partition-replication {copies}"
         remedy = Remediation(
             "Configure snapshots and restart the nodes, or run",

@@ -53,7 +53,10 @@ def _logs_at_risk(cluster: ClusterAnalysis) -> set[int]:
 def _repair(cluster: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Remediation:
     action = "To copy its records from the other log servers, run"
     if node in cluster.silent:
-        action = f"Start N{node}. If it stops again, follow its last line. Then run"
+        action = (
+            f"Start N{node}. If it stops again, follow its last line. It needs no repair if a "
+            "second node has only used its name. Otherwise, run"
+        )
     command = f"restatectl replicated-loglet repair --node N{node}{flags}"
     return Remediation(action, command, "None: a repair overwrites no record.")
 

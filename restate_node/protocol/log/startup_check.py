@@ -105,5 +105,7 @@ def data_loss_text(me: PlainNodeId) -> str:
         "storage-state is `data-loss`. To copy the records from other log servers, start the "
         "node with log-server.repair-after-data-loss = true, and run `restatectl replicated-loglet "
         f"repair --node N{me}`, which also restores its metadata vote; without other log servers, "
-        f"{RESTORE_ADVICE}"
+        f"{RESTORE_ADVICE}. If the data is intact, and a second node has only used the same name "
+        "or id, stop that one for good, run `restatectl replicated-loglet set-storage-state "
+        f"--node N{me} --storage-state read-write --force`, and start the original node again"
     )

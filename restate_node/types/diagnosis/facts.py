@@ -20,6 +20,8 @@ from restate_node.types.messages.processors import StoreTransfer
 from restate_node.types.nodes import Node
 from restate_node.types.partitions import PARTITIONS_MAX
 
+NO_SNAPSHOT_INTERVAL: Final = "worker.snapshots has a destination, but no snapshot-interval"
+"""One reason why a log is never trimmed."""
 CERTIFICATE_NOTICE_MS: Final = 14 * 86_400_000
 RENEWED_NOTICE_PART: Final = 4
 """A certificate that a program renews is reported only in the last quarter of its lifetime. Such

@@ -207,7 +207,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     (
         [silent(3), N1_TAKES_OVER, member(3, **LOST)],
         "warning log-data-lost",
-        "Start N3. If it stops again",
+        "Start N3. If it stops again, follow its last line. It needs no repair if a second node",
     ),
     ([member(3, **LOST), node(3, vote=f.VoteFacts())], "warning log-data-lost", "repair --node N3"),
     (
@@ -432,6 +432,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([new_node(f.RestoreFacts("a backup", "s3://b"))], "error awaits-restore", "--from s3://b"),
     ([new_node(f.RestoreFacts("it runs", None, True))], "error awaits-restore", "n1 restores"),
     ([replica(1, 0, untrimmed="a setting")], "warning logs-not-trimmed", "a setting"),
+    ([replica(1, 0, untrimmed=f.NO_SNAPSHOT_INTERVAL)], "warning logs-not-trimmed", "such as"),
     ([certificate(3 * DAY_MS)], "warning certificate-expires", "expires in 3 days"),
     ([certificate(DAY_MS // 2, DAY_MS, is_renewed=True)], "", ""),
     ([certificate(-5000)], "error certificate-expired", "expired 5 s ago"),

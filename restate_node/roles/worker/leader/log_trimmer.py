@@ -43,6 +43,7 @@ from restate_node.protocol.log.durability import (
 )
 from restate_node.roles.worker.context import BackupGuard, PeerClient, WorkerContext
 from restate_node.types.data_format import Feature
+from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcFailure
@@ -128,7 +129,7 @@ class LogTrimmer:
             return reason if context.cluster_format.has(Feature.CHECKPOINTS) else None
         options = context.options.snapshots
         if options.snapshot_interval_ms is None and options.snapshot_interval_num_records is None:
-            return "worker.snapshots has a destination, but no snapshot-interval"
+            return NO_SNAPSHOT_INTERVAL
         return None
 
     # ------------------------------------------------------------ inside
@@ -171,7 +172,12 @@ class LogTrimmer:
         """Whether the log could be trimmed at all, once its replicas have flushed records."""
         mode = self._mode(epoch)
         if mode in NEEDS_ARCHIVE and self._context.snapshots is None and epoch.next is None:
-            self._warn(mode)
+            if self._is_news(reason := self._lack(mode)):
+                logger.warning(
+                    "logs are not trimmed: no snapshot repository is configured", reason=reason
+                )
+        elif self.why_never(epoch) == NO_SNAPSHOT_INTERVAL and self._is_news(NO_SNAPSHOT_INTERVAL):
+            logger.warning("logs are not trimmed", reason=NO_SNAPSHOT_INTERVAL)
         return self._limit(led, epoch, [Lsn(1)]) is not None
 
     def _lack(self, mode: DurabilityMode) -> str:
@@ -180,12 +186,11 @@ class LogTrimmer:
             return f"worker.durability-mode is {mode.value}"
         return self._why_not_from_peers() or FEWER_COPIES
 
-    def _warn(self, mode: DurabilityMode) -> None:
-        if (reason := self._lack(mode)) not in self._warned:
-            self._warned.add(reason)
-            logger.warning(
-                "logs are not trimmed: no snapshot repository is configured", reason=reason
-            )
+    def _is_news(self, reason: str) -> bool:
+        """True once for each reason."""
+        is_news = reason not in self._warned
+        self._warned.add(reason)
+        return is_news
 
     async def _propose(self) -> dict[PartitionId, _Bounds]:
         """Append new durable points, and return how far each log may be trimmed now."""

@@ -27,8 +27,9 @@ class UnrecoverableTrimGap(ProcessorBlocked):
     """No source has the trimmed records. The texts are those of Restate, and are logged as such."""
 
     advice = (
-        "start a node that has another replica of this partition, or create a snapshot there; "
-        f"without either, {RESTORE_ADVICE}"
+        "run `restatectl doctor`: this replica needs a snapshot, or with "
+        "worker.snapshots.from-peers the store of a running replica; if no node has that store, "
+        f"{RESTORE_ADVICE}"
     )
 
 

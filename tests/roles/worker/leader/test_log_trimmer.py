@@ -10,6 +10,7 @@ import structlog
 
 from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
 from restate_node.roles.worker.snapshots import snapshotter
+from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
@@ -247,3 +248,21 @@ def test_a_replica_that_is_down_keeps_the_log_where_all_count() -> None:
         assert two.hash() == one.hash()
 
     run(main, options=options(DurabilityMode.REPLICA_SET_ONLY))
+
+
+@pytest.mark.parametrize(("interval_ms", "warnings"), [(None, 1), (3_600_000, 0)])
+def test_a_destination_without_an_interval_is_logged(
+    interval_ms: int | None, warnings: int
+) -> None:
+    """Goal: once, because no trim will come. How: two replicas, a repository, several rounds."""
+
+    async def main(world: World) -> None:
+        world.add_bucket()
+        with structlog.testing.capture_logs() as lines:
+            one, _ = await world.add_workers(2)
+            await world.elect(one)
+            await asyncio.sleep(120)
+        assert [line.get("reason") for line in lines].count(NO_SNAPSHOT_INTERVAL) == warnings
+
+    snapshots = SnapshotOptions(snapshot_interval_ms=interval_ms)
+    run(main, options=replace(options(None), snapshots=snapshots))
