@@ -13,6 +13,7 @@ from restate_node.runtime.ports import Clock, Disk, ObjectStore, OpenObjects, Tr
 from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.request_identity import NullSigner, RequestSigner
 from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.shared_numbers import LocalNumbers, SharedNumbers
 from restate_node.runtime.tracing import Tracer
 
 
@@ -48,6 +49,8 @@ class Ports:
     """The CPU time of the event loop's thread. In a simulation, work takes none."""
     secret_bytes: Callable[[int], bytes] = os.urandom
     """Draws secrets. Those of `rng` could be predicted from the ids that it has made."""
+    numbers: SharedNumbers = field(default_factory=LocalNumbers)
+    """Shared with the other members of this host."""
 
     @property
     def replays_max(self) -> int:

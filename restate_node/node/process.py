@@ -93,12 +93,14 @@ from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.services.transport import open_services, request_signer
+from restate_node.runtime.real.shared_numbers import RealSharedNumbers
 from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
 from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOptions, PortMultiplexer
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.request_identity import NullSigner
+from restate_node.runtime.shared_numbers import LocalNumbers
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.telemetry import name_node
 from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
@@ -181,7 +183,8 @@ async def run_process(
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         further = member_processes(options, data_plane, members)
-        node = build_node(options, data_plane, members.first_bytes, inferred)
+        numbers_file = further and further.numbers_file
+        node = build_node(options, data_plane, members.first_bytes, inferred, numbers_file)
     except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
     if further is not None:
@@ -222,8 +225,9 @@ def build_node(
     data_plane: DataPlane,
     memory_bytes: int,
     inferred: InferredOptions = NOTHING_INFERRED,
+    numbers_file: int | None = None,
 ) -> Node:
-    """A node with real ports. Raises StartError, CANNOT_BUILD."""
+    """A node with real ports. Members share `numbers_file`. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
     shares = MemoryQuotas.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
     disk = RealDisk(
@@ -256,6 +260,7 @@ def build_node(
         open_backup=_backups(options, random.Random(rng.getrandbits(64))),
         cores=usable_cores(),
         loop_cpu_s=time.thread_time,
+        numbers=LocalNumbers() if numbers_file is None else RealSharedNumbers(numbers_file),
     )
     node = Node(options, ports, str(directory), inferred)
     name_node(partial(_name_in_log, node))

@@ -45,6 +45,7 @@ from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.slots import SlotPool
+from restate_node.roles.worker.invoker.throttles import Throttles
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
@@ -257,11 +258,13 @@ def services_of(node: BaseNode, calls: PartitionClient) -> InvokerServices:
     assert node.ports.services is not None, "a worker can call services"
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
+    throttles = Throttles.of(node.options.worker.invoker, node.ports.numbers, node.ports.clock)
     slots = SlotPool(
         _running_max(node.live.options),
         node.shares.queued_runs_max,
         node.cache.schema,
         node.cache.is_held,
+        throttles.starts,
     )
     node.live.follow(lambda options: slots.resize(_running_max(options)))
     return InvokerServices(
@@ -277,6 +280,7 @@ def services_of(node: BaseNode, calls: PartitionClient) -> InvokerServices:
         pool=node.workers,
         distance=calls.distance,
         slots=slots,
+        throttles=throttles,
         stream_addresses=lambda: node.address.ingress().rstrip("/") + ADDRESSES,
         secret_bytes=node.ports.secret_bytes,
         portions=BurstBudget(node.ports.loop_cpu_s),

@@ -291,8 +291,8 @@ class Terminate(StrictStruct, frozen=True, tag="terminate"):
 
 
 class EndCancelledJob(StrictStruct, frozen=True, tag="end-cancelled-job"):
-    """End a cancelled invocation that waits for a slot, unless it has got one since. It is a job,
-    which has nothing to undo. The leader has looked that up: replicas may have different schemas.
+    """End a cancelled invocation that waits for a slot, unless it has got one since. It has nothing
+    to undo: it is a job, or has never run. Only the leader can tell that.
     """
 
     since = Feature.CANCELLED_JOBS.since

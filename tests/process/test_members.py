@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
 import signal
 import socket
+import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
 import pytest
+import restate
 from prometheus_client.parser import text_string_to_metric_families
 
 from restate_node.node.members.setup import PORT_STEP
@@ -26,6 +29,7 @@ from tests.process.node_processes import (
     http,
     run,
 )
+from tests.process.sdk_services import serve_here
 from tests.runtime.authority import Authority
 from tests.waiting import whole_lines
 
@@ -297,3 +301,27 @@ def test_one_command_repairs_a_host_with_an_empty_disk(tmp_path: Path) -> None:
         be_healthy(first)
     finally:
         end(nodes)
+
+
+@pytest.mark.slow
+def test_members_share_the_rate_of_their_node(node: NodeProcess) -> None:
+    """Goal: two members do not double a throttle. How: calls on the partitions of both."""
+    began_s, counter = list[float](), restate.VirtualObject("Counter")
+
+    @counter.handler()
+    async def add(ctx: restate.ObjectContext, _: int) -> None:
+        began_s.append(time.monotonic())
+
+    def leaders() -> set[str]:
+        return set(samples(node, "restate_invoker_invocation_tasks_total", status="started"))
+
+    node.tables = ['worker.invoker.invocation-throttling = {rate = "5/s", capacity = 1}']
+    be_healthy(node.start().wait_ready())
+    body = json.dumps({"uri": serve_here(counter)}).encode()
+    assert http(f"{node.admin}/deployments", body)[0] == 201
+    sent_s = time.monotonic()
+    for key in range(30):
+        assert http(f"{node.ingress}/Counter/{key}/add/send", b"1")[0] == 202
+    eventually(lambda: len(began_s) == 30, 60, "all calls have begun", [node])
+    assert max(began_s) - sent_s > 29 / 5
+    assert leaders() == {"n1", "n1/member-2"}

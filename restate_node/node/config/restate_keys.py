@@ -60,11 +60,7 @@ FORMER_TABLES: Final = {"worker.invoker.retry-policy": "default-retry-policy"}
 because its values meant something else.
 """
 
-MISSED: Final = (
-    "ingress.kafka-clusters",
-    "worker.invoker.action-throttling.*",
-    "worker.invoker.invocation-throttling.*",
-)
+MISSED: Final = ("ingress.kafka-clusters",)
 
 
 @dataclass(frozen=True, slots=True)

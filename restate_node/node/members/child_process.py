@@ -83,9 +83,8 @@ async def _serve(inherited: InheritedState, settings: MemberSettings) -> int:
     prepare_process(memory_bytes)
     security = PortSecurity(options)
     data_plane = open_data_plane(options, security)
-    node = build_node(
-        options, data_plane, memory_bytes, InferredOptions(settings.automatic_addresses)
-    )
+    inferred = InferredOptions(settings.automatic_addresses)
+    node = build_node(options, data_plane, memory_bytes, inferred, settings.numbers_file)
     member, tasks, meters = _ChildMember(node), node.tasks, node.ports.meters
     watchdog = watch_process(tasks, meters, node.live, security, memory_bytes, member.serving)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.request_shutdown, "SIGTERM")

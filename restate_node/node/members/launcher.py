@@ -68,7 +68,10 @@ def supervise(first: BaseNode, processes: RealProcesses, plan: MemberPlan) -> Me
         port = free_port() if options.use_random_ports else port_of(options, number)
         own = on_port(as_member(options, number), port)
         processes.settings = MemberSettings(
-            own, plan.further_bytes, automatic_addresses=first.address.automatic
+            own,
+            plan.further_bytes,
+            automatic_addresses=first.address.automatic,
+            numbers_file=processes.numbers_file,
         )
         return processes.start(number - 1)
 

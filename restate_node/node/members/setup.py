@@ -32,6 +32,8 @@ class MemberSettings:
     memory_bytes: int
     release: str = __version__
     automatic_addresses: frozenset[str] = frozenset()
+    numbers_file: int | None = None
+    """The inherited descriptor of the host's shared numbers."""
 
 
 def as_member(first: NodeOptions, number: int) -> NodeOptions:

@@ -39,6 +39,17 @@ def resumed_line(name: HandlerName) -> HandlerName:
     return service, f"{handler}/resumed"
 
 
+def cancelled_line(name: HandlerName) -> HandlerName:
+    """The line for those runs of a handler that are cancelled. No throttle delays it."""
+    service, handler = name
+    return service, f"/{handler}"
+
+
+def is_cancelled_line(handler: str | None) -> bool:
+    """Whether this is the second part of a `cancelled_line`. No handler's name has a slash."""
+    return handler is not None and handler.startswith("/")
+
+
 def named_line(name: HandlerName, job_name: str) -> HandlerName:
     """The line for the jobs of one name, if their handler runs several functions, as a queue of
     Django does. Jobs that wait for other code keep their slots, and so fill only their own line.

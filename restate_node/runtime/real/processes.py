@@ -24,7 +24,7 @@ from structlog.contextvars import bind_contextvars, get_contextvars
 
 from restate_node.installation import why_outdated
 from restate_node.runtime.processes import ProcessEnded
-from restate_node.runtime.real.http.request_count import RequestCount, create_slots
+from restate_node.runtime.real.http.request_count import RequestCount, create_slots, unnamed_file
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.socket_channel import SocketChannel, TakeClient
 from restate_node.runtime.real.threads import finish_in_thread
@@ -54,6 +54,8 @@ class RealProcesses:
         self._data_plane = data_plane
         self._slots = create_slots(1 + count)
         self.requests = RequestCount(self._slots)
+        self.numbers_file = unnamed_file()
+        """The descriptor for `RealSharedNumbers`, the same in each child."""
         self.channels: dict[int, SocketChannel] = {}
         """The channel to the newest child with each number."""
 
@@ -65,7 +67,7 @@ class RealProcesses:
         near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with near, far:
             near.send(pickle.dumps((self.settings, number, self._slots, log_context)))
-            process = _interpreter(self._module, far, {}, [self._slots])
+            process = _interpreter(self._module, far, {}, [self._slots, self.numbers_file])
             channel = self.channels[number] = SocketChannel(socket.socket(fileno=near.detach()))
         child = _RealChild(
             number, process, channel, self._data_plane, self.requests, self._stop_timeout_s

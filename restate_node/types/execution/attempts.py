@@ -25,6 +25,9 @@ PROTOCOL_VERSION_MAX: Final = 7
 PYTHON_SDK: Final = "restate-sdk-python"
 """Begins the version that the SDK for Python reports."""
 
+THROTTLED: Final = "the throttle worker.invoker."
+"""Begins the column `waits_for` of an invocation that waits for a rate limit of its node."""
+
 JOURNAL_MISMATCH: Final = 570
 """The SDK found that the journal does not match its code."""
 PROTOCOL_VIOLATION: Final = 571

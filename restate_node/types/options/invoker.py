@@ -17,8 +17,10 @@ from restate_node.types.options.settings import (
     of_kind,
     reloaded,
     size,
+    table,
     text,
 )
+from restate_node.types.options.throttling import ThrottlingOptions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,3 +128,9 @@ class InvokerOptions:
             follows=MESSAGE_LIMIT_KEY,
         ),
     ] = 32 * MEBIBYTE
+    invocation_throttling: Annotated[
+        ThrottlingOptions, table("Invocations that start or resume on this node. Others wait.")
+    ] = field(default_factory=ThrottlingOptions)
+    action_throttling: Annotated[
+        ThrottlingOptions, table("Messages of handlers that this node acts on. Others wait.")
+    ] = field(default_factory=ThrottlingOptions)

@@ -23,6 +23,7 @@ from restate_node.types.execution.invocations import (
     id_text,
 )
 from restate_node.types.execution.journal import (
+    CANCEL_SIGNAL,
     CompletionId,
     Entry,
     NotificationId,
@@ -120,6 +121,11 @@ def read_notification(
     """The index of a notification; None when it has not come."""
     raw = tables.get(NOTIFICATION + invocation + _identity(identity))
     return None if raw is None else _INDEX.unpack(raw)[0]
+
+
+def has_cancel_signal(tables: TableReader, invocation: RawInvocationId) -> bool:
+    """Whether the journal has a cancellation."""
+    return read_notification(tables, invocation, SignalIndex(CANCEL_SIGNAL)) is not None
 
 
 def write_passed_event(invocation: RawInvocationId, event: Invocation) -> Mutation:

@@ -16,7 +16,9 @@ Drives `protocol.invocation.session`, `protocol.invocation.attempt_state` and
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from contextlib import suppress
+from math import inf
 from typing import Final, TypeAlias
 
 import msgspec
@@ -44,6 +46,7 @@ from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows.value_table import ValueDeleted
 from restate_node.protocol.sticky_keys import FanOutKeys
+from restate_node.roles.worker.invoker.action_gate import ActionGate
 from restate_node.roles.worker.invoker.commands import (
     WITH_TARGET,
     CommandRefused,
@@ -146,6 +149,7 @@ class Attempt:
     _preemption: Preemption | None = None
     _wakeups: WakeupSender | None = None
     _fan_out: FanOut | None = None
+    _gate: ActionGate | None = None
     _calls = 0
     _last_activity = 0.0
 
@@ -159,6 +163,8 @@ class Attempt:
         self._held: list[HeldEntry] = []
         self._deadlines = AttemptTimeouts(self, run.invocation, destination, context)
         self._pin = destination.pin
+        if (throttle := context.services.throttles.actions) is not None:
+            self._gate = ActionGate(throttle, run.invocation, context)
 
     @property
     def uri(self) -> str:
@@ -209,6 +215,7 @@ class Attempt:
                     may_finish=has_runner,
                     is_job=destination.handler.is_task,
                     may_have_woken=lambda: self.machine.may_have_woken,
+                    on_stop=self._gate and self._gate.lift,
                 )
             if self._memory.size_bytes:
                 await exchange.drained()
@@ -269,6 +276,8 @@ class Attempt:
         if self.machine.session is None or self._sender is None:
             return
         self._last_activity = self._loop.time()
+        if self._gate is not None and effect.notifications:
+            self._gate.lift_if_cancelled()
         if self._fan_out is not None and not self._run.reports.unstored:
             self._fan_out.all_stored()
         if data := self.machine.stored(effect):
@@ -358,7 +367,12 @@ class Attempt:
                 await asyncio.sleep(0)
         return None
 
-    async def _act(self, events: list[said.SessionEvent]) -> AttemptResult | None:
+    def _act(self, events: list[said.SessionEvent]) -> Awaitable[AttemptResult | None]:
+        if self._gate is None:
+            return self._act_now(events)
+        return self._gate.in_portions(events, self._act_now)
+
+    async def _act_now(self, events: list[said.SessionEvent]) -> AttemptResult | None:
         if not events:
             return None
         if self._memory.size_bytes:
@@ -486,7 +500,12 @@ class Attempt:
     @property
     def silent_s(self) -> float:
         assert self._sender is not None, "the attempt has begun"
-        return self._loop.time() - max(self._last_activity, self._sender.sent_at)
+        silent_s = self._loop.time() - max(self._last_activity, self._sender.sent_at)
+        return min(silent_s, self._unthrottled_s)
+
+    @property
+    def _unthrottled_s(self) -> float:
+        return inf if self._gate is None else self._gate.open_s
 
     @property
     def running_step(self) -> Step | None:
@@ -509,7 +528,7 @@ class Attempt:
 
     def _has_waited(self, seconds: float) -> bool:
         """Whether the handler has done nothing for so long, and runs no step."""
-        is_silent = self._loop.time() - self._last_activity >= seconds
+        is_silent = min(self._loop.time() - self._last_activity, self._unthrottled_s) >= seconds
         return is_silent and not self._run.reports.unstored and self.machine.only_waits
 
     def _why(self, error: ServiceError) -> AttemptResult:

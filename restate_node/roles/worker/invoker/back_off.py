@@ -42,7 +42,10 @@ class BackOff:
         self._is_over.set()
 
     async def spend(self, service: str) -> bool:
-        """Wait. Returns False if the run should free its slots for the rest of the time."""
+        """Wait. Returns False if the run should free its slots for the rest of the time.
+
+        The attempt after a long pause counts as a start for `invocation-throttling`.
+        """
         left_ms, leases = self.wait.delay_ms, self._context.leases
         while self.wait.frees_slots and left_ms > SLOT_KEPT_MS_MAX:
             await wait_at_most(SLOT_KEPT_MS_MAX / 1000, self._is_over.wait())
@@ -51,4 +54,7 @@ class BackOff:
             if left_ms > SLOT_KEPT_MS_MAX and not is_leased:
                 return False
         await wait_at_most(left_ms / 1000, self._is_over.wait())
+        throttle = self._context.services.throttles.retries
+        if throttle and isinstance(self.wait, Retry) and self.wait.delay_ms > SLOT_KEPT_MS_MAX:
+            await throttle.take(self._invocation, self._is_over)
         return True

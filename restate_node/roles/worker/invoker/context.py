@@ -25,6 +25,7 @@ from restate_node.roles.worker.invoker.job_pacer import JobPacer
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.slots import SlotPool
+from restate_node.roles.worker.invoker.throttles import Throttles
 from restate_node.roles.worker.loop_budget import LoopBudget, Result
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Reservation
@@ -74,6 +75,7 @@ class InvokerServices:
     frames: ServiceCodec
     memory: MemoryBudget
     slots: SlotPool = field(kw_only=True)
+    throttles: Throttles = field(default_factory=Throttles, kw_only=True)
     portions: BurstBudget = field(default_factory=BurstBudget, kw_only=True)
     reads: LoopBudget = field(default_factory=LoopBudget, kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)

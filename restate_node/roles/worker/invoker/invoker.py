@@ -24,6 +24,7 @@ from restate_node.protocol.invocation.run_queue import (
     HandlerName,
     QueuedRun,
     RunQueue,
+    cancelled_line,
     named_line,
     resumed_line,
 )
@@ -33,6 +34,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
     read_invocation,
     running,
 )
+from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
 from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
@@ -140,6 +142,10 @@ class Invoker:
             return InvocationRun(invocation, queued.number, self._context, self._observer)
         return self._runs.get(invocation)
 
+    def is_queued(self, invocation: RawInvocationId) -> bool:
+        """Whether the run of an invocation waits for its turn."""
+        return self._queue.find(invocation) is not None
+
     def has_proposed(self, invocation: RawInvocationId) -> bool:
         """Whether an attempt of the invocation runs, and has sent an entry."""
         run = self._runs.get(invocation)
@@ -207,7 +213,10 @@ class Invoker:
             elif run.next_retry_ms is not None and self._cancels(effect):
                 run.go_on()
         elif self._queue.size and self._cancels(effect) and self._queue.find(effect.invocation):
-            self._end_if_job(effect.invocation, Stage.INVOKED)
+            if self._slots.throttle is None:
+                self._end_if_job(effect.invocation, Stage.INVOKED)
+            else:
+                self._cancel_throttled(effect.invocation)
 
     def end_if_job(self, invocation: RawInvocationId) -> None:
         """End a cancelled job that waits for a slot of its scope."""
@@ -247,6 +256,25 @@ class Invoker:
             end = EndCancelledJob(invocation, record.run, record.random_seed)
             context.log.report(end, lambda: None)
 
+    def _cancel_throttled(self, invocation: RawInvocationId) -> None:
+        """End a cancelled run in the queue, if its invocation has nothing to undo. Otherwise let it
+        start without a token.
+        """
+        context, queued = self._context, self._queue.find(invocation)
+        record = read_invocation(context.store, invocation)
+        if record is None or queued is None or record.stage is not Stage.INVOKED:
+            return
+        self.stop(invocation)
+        has_never_run = record.run == 1 and record.commands == 1 and not queued.is_inherited
+        if context.services.cluster_format.has(Feature.CANCELLED_JOBS) and (
+            has_never_run or job_gate.is_job(invocation, record, context)
+        ):
+            end = EndCancelledJob(invocation, record.run, record.random_seed)
+            context.log.report(end, lambda: None)
+        else:
+            handler = record.target.service, record.target.handler
+            self._add(invocation, queued.number, handler, queued.is_inherited)
+
     def _line_of(self, handler: HandlerName, job_name: str | None) -> HandlerName:
         line = named_line(handler, job_name) if job_name else handler
         return line if self._queue.has_room_for(line) else handler
@@ -264,16 +292,18 @@ class Invoker:
         is_inherited: bool = False,
     ) -> None:
         holder = self._slots.holder(*handler)
-        if self._slots.is_free_for(holder):
+        if self._slots.admits(holder):
             self._start(invocation, number, holder, is_inherited)
             return
         if (record := read_invocation(self._context.store, invocation)) is None:
             return
-        if record.entries > 1:
+        if self._slots.throttle and has_cancel_signal(self._context.store, invocation):
+            handler = cancelled_line(handler)
+        elif record.entries > 1:
             handler = resumed_line(handler)
         else:
             handler = self._line_of(handler, job_gate.name_of(invocation, record, self._context))
-        if self._slots.is_free_for(holder := self._slots.holder(*handler)):
+        if self._slots.admits(holder := self._slots.holder(*handler)):
             self._start(invocation, number, holder, is_inherited)
         else:
             self._queue.add(

@@ -16,7 +16,7 @@ from typing import Final
 
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
-from restate_node.protocol.partition.rows.journal_table import read_notification
+from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.services import DispatchInfo
 from restate_node.runtime.waiters import wait_at_most
@@ -27,7 +27,6 @@ from restate_node.types.execution.invocations import (
     parse_id_text,
     partition_key_of_id,
 )
-from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import HolderState, LeaseHolder
@@ -103,7 +102,7 @@ class TermLeases:
         return self.table.value.has_crashed_holder(id_text(invocation), process)
 
     def is_cancelled(self, invocation: RawInvocationId) -> bool:
-        return read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None
+        return has_cancel_signal(self._store, invocation)
 
     def is_held(self, invocation: RawInvocationId, service: str) -> bool:
         """Whether a worker has reported a lease on the invocation."""

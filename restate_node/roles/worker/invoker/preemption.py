@@ -33,9 +33,11 @@ class Preemption:
         may_finish: bool,
         is_job: bool,
         may_have_woken: Callable[[], bool] = bool,
+        on_stop: Callable[[], None] | None = None,
     ) -> None:
         """`has_waited` says whether the handler has only waited for this many seconds. With
         `may_finish`, the step runner decides how far the handler gets on a worker that stops.
+        `on_stop` is called as soon as the worker stops, maybe repeatedly.
         """
         self._may_finish = may_finish
         self._may_finish_job = may_finish and is_job
@@ -44,6 +46,7 @@ class Preemption:
         self._has_waited = has_waited
         self._may_have_woken = may_have_woken
         self._suspend = suspend
+        self._on_stop = on_stop
         exchange.on_preemption = self._poll
         if exchange.preemption is not None:
             self._poll()
@@ -61,6 +64,8 @@ class Preemption:
 
     def _poll(self) -> None:
         self._timeouts.cancel(self._poll)
+        if self._on_stop and self._exchange.preemption is not PreemptionReason.IF_WAITING:
+            self._on_stop()
         is_exempt = (
             self._may_finish_job and self._exchange.preemption is PreemptionReason.UNLESS_JOB
         )

@@ -8,7 +8,10 @@ While the cluster is on hold, no run gets a slot. While many run, only a few mor
 of the loop. Runs that begin together also end together, so a backlog would move in waves that fill
 all slots, and each other call would wait for several of them.
 
-Invariant: no invoker waits for a handler that may take a slot.
+Under `invocation-throttling`, a run also needs a token. Until then it is queued, so its wait has no
+timeout and takes no further memory.
+
+Invariant: no invoker waits for a handler that may take a slot, unless the pool waits for a token.
 
 Drives `protocol.invocation.fair_share`.
 """
@@ -20,7 +23,8 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
-from restate_node.protocol.invocation.run_queue import HandlerName
+from restate_node.protocol.invocation.run_queue import HandlerName, is_cancelled_line
+from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
 
@@ -40,6 +44,7 @@ class SlotPool:
         queued_max: int,
         schema: Watch[Schema],
         is_held: Watch[bool] | None = None,
+        throttle: Throttle | None = None,
     ) -> None:
         """When a hold ends, the owner MUST call `release`."""
         self.is_held = is_held or Watch(False)
@@ -49,6 +54,14 @@ class SlotPool:
         self._schema = schema
         self._turns: dict[HandlerName, dict[OnFree, None]] = {}
         self._paced_starts = 0
+        self.throttle = throttle
+        self._has_token = False
+        """The pool has a token for the run that starts next, within this turn of the loop."""
+
+    @property
+    def waits_for_token(self) -> bool:
+        """Whether the throttle keeps a queued run from a free slot."""
+        return self.throttle is not None and self.throttle.has(self)
 
     @property
     def are_queues_full(self) -> bool:
@@ -68,8 +81,14 @@ class SlotPool:
         """Whether a new run may begin without overtaking others of its handler."""
         return (holder.service, holder.handler) not in self._turns and self._may_take(holder)
 
+    def admits(self, holder: SlotOwner) -> bool:
+        """As `is_free_for`, and within the throttle. The caller MUST then `take` the slot."""
+        return self.is_free_for(holder) and (self.throttle is None or self._gets_token(holder))
+
     def take(self, holder: SlotOwner) -> None:
         """Take a slot that is free for this holder."""
+        if self._has_token and not is_cancelled_line(holder.handler):
+            self._has_token = False
         self.shares.take(holder)
         if self.shares.taken > PACED_ABOVE_RUNS:
             self._paced_starts += 1
@@ -98,13 +117,30 @@ class SlotPool:
             if waiting:
                 self._turns[handler] = waiting
             on_free(handler)
+        self._has_token = False  # The runs for which it was meant have left.
+
+    def _gets_token(self, holder: SlotOwner) -> bool:
+        """Whether the holder's run has a token, or needs none. If not, wait for one."""
+        if self.throttle is None or self._has_token or is_cancelled_line(holder.handler):
+            return True
+        self._has_token = self.throttle.take_now()
+        if not self._has_token:
+            self.throttle.wait(self, self._use_token)
+        return self._has_token
+
+    def _use_token(self) -> None:
+        self._has_token = True
+        self.release(())
 
     def _resume_starts(self) -> None:
         self._paced_starts = 0
         self.release(())
 
     def _next_handler(self) -> HandlerName | None:
-        return next((name for name in self._turns if self._may_take(self.holder(*name))), None)
+        for name in self._turns:
+            if self._may_take(holder := self.holder(*name)) and self._gets_token(holder):
+                return name
+        return None
 
     def _may_take(self, holder: SlotOwner) -> bool:
         if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:

@@ -117,8 +117,15 @@ def _waits_for(
             return "`restatectl release`: the cluster is on hold"
         status = status_of_run(run)
         worker = _awaited_worker(view, record, run) if status == "ready" else None
-        return worker or _IN_THE_INVOKER.get(status)
+        return worker or _throttle(view, invocation) or _IN_THE_INVOKER.get(status)
     return waits_for(view.store, invocation, record)
+
+
+def _throttle(view: PartitionView, invocation: RawInvocationId) -> str | None:
+    slots = view.services.slots
+    if slots.throttle and slots.waits_for_token and view.invoker.is_queued(invocation):
+        return slots.throttle.cause
+    return view.services.throttles.cause_of_wait(invocation)
 
 
 def _awaited_worker(

@@ -17,17 +17,17 @@ _SLOT_BYTES: Final = 8
 
 def create_slots(count: int) -> int:
     """Create the memory for this many processes, and return its file descriptor. Linux only."""
-    descriptor = _unnamed_file()
+    descriptor = unnamed_file()
     os.write(descriptor, bytes(count * _SLOT_BYTES))
     return descriptor
 
 
-def _unnamed_file() -> int:
-    """In memory, which needs no writable directory. Builds of Python for an old C library, such as
-    those of conda-forge, lack that call.
+def unnamed_file() -> int:
+    """Create an empty file in memory, which needs no writable directory. Builds of Python for an
+    old C library, such as those of conda-forge, lack that call.
     """
     if sys.platform != "darwin" and hasattr(os, "memfd_create"):
-        return os.memfd_create("request counts")
+        return os.memfd_create("shared by members")
     with TemporaryFile() as file:
         return os.dup(file.fileno())
 

@@ -1,0 +1,137 @@
+"""The rate limits `invocation-throttling` and `action-throttling` of a node.
+
+    invocations ─┬ starts    `slots`: a run waits in its queue
+                 └ retries   `back_off`: after a long pause, it waits before its attempt
+    actions ────── actions   `action_gate`: an attempt waits before it acts on a message
+
+Each of the three is a line of waiters. Lines that share a bucket take turns, and so do the members
+of a host, because each line reserves only the token for its first waiter. So waiters that leave
+waste at most one token.
+
+Drives `protocol.partition.flow.token_bucket`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Final
+
+from restate_node.protocol.partition.flow.token_bucket import TokenBucket
+from restate_node.runtime.ports import Clock
+from restate_node.runtime.shared_numbers import SharedNumbers
+from restate_node.types.execution.attempts import THROTTLED
+from restate_node.types.execution.rules import Rate
+from restate_node.types.options.invoker import InvokerOptions
+
+LOCKED_PAUSE_MS: Final = 1
+"""The pause after another member has held the bucket's lock."""
+_BUCKETS: Final = ("invocation-throttling", "action-throttling")
+"""By their index in the shared numbers."""
+
+
+class Throttle:
+    """A line of waiters for the tokens of one bucket."""
+
+    def __init__(self, bucket: int, rate: Rate, numbers: SharedNumbers, clock: Clock) -> None:
+        self.cause = f"{THROTTLED}{_BUCKETS[bucket]}: {rate.count} per {rate.per}"
+        """What its waiters wait for, in the words of `restatectl why`."""
+        self._bucket = bucket
+        self._rate = rate
+        self._numbers = numbers
+        self._clock = clock
+        self._waiters = OrderedDict[Hashable, Callable[[], None]]()
+        self._is_serving = False
+
+    def take_now(self) -> bool:
+        """Take a token, if there is one and nobody waits for it."""
+        if self._is_serving:
+            return False
+        now_ms = self._now_ms()
+
+        def taken(full_at_ns: int) -> int:
+            bucket = TokenBucket(self._rate, full_at_ns)
+            return full_at_ns if bucket.token_at_ms > now_ms else bucket.take(now_ms).full_at_ns
+
+        before = self._numbers.change(self._bucket, taken)
+        return before is not None and TokenBucket(self._rate, before).token_at_ms <= now_ms
+
+    def wait(self, waiter: Hashable, on_token: Callable[[], None]) -> None:
+        """Call `on_token` once, later. A waiter that is in the line keeps its place."""
+        self._waiters[waiter] = on_token
+        if not self._is_serving:
+            self._is_serving = True
+            asyncio.get_running_loop().call_soon(self._serve)
+
+    def has(self, waiter: Hashable) -> bool:
+        """Whether it waits."""
+        return waiter in self._waiters
+
+    async def take(self, waiter: Hashable, is_over: asyncio.Event) -> None:
+        """Wait for a token, which sets `is_over`. Whoever else sets it ends the wait without a
+        token. Cancellation-safe.
+        """
+        if is_over.is_set() or self.take_now():
+            return
+        self.wait(waiter, on_token := is_over.set)
+        try:
+            await is_over.wait()
+        finally:
+            if self._waiters.get(waiter) is on_token:  # Its next run may wait already.
+                del self._waiters[waiter]
+
+    def _serve(self) -> None:
+        """Give out the tokens that are there, and set a timer for the next one."""
+        call_later = asyncio.get_running_loop().call_later
+        while self._waiters:
+            if (wait_ms := self._reserve()) is None:
+                call_later(LOCKED_PAUSE_MS / 1000, self._serve)
+                return
+            if wait_ms > 0:
+                call_later(wait_ms / 1000, self._serve_reserved)
+                return
+            self._waiters.popitem(last=False)[1]()
+        self._is_serving = False
+
+    def _serve_reserved(self) -> None:
+        if self._waiters:
+            self._waiters.popitem(last=False)[1]()
+        self._serve()
+
+    def _reserve(self) -> int | None:
+        """Take the next token, and return the time until it is due. None: try again."""
+        rate, now_ms = self._rate, self._now_ms()
+        before = self._numbers.change(
+            self._bucket, lambda full_at_ns: TokenBucket(rate, full_at_ns).take(now_ms).full_at_ns
+        )
+        return None if before is None else TokenBucket(rate, before).token_at_ms - now_ms
+
+    def _now_ms(self) -> int:
+        """All processes of a host have the same monotonic clock."""
+        return int(self._clock.monotonic() * 1000)
+
+
+@dataclass(frozen=True, slots=True)
+class Throttles:
+    """Those of one process. None where no rate is set."""
+
+    starts: Throttle | None = None
+    retries: Throttle | None = None
+    actions: Throttle | None = None
+
+    @staticmethod
+    def of(options: InvokerOptions, numbers: SharedNumbers, clock: Clock) -> Throttles:
+        """The throttles that the options ask for."""
+        runs, actions = options.invocation_throttling.limit, options.action_throttling.limit
+        return Throttles(
+            starts=runs and Throttle(0, runs, numbers, clock),
+            retries=runs and Throttle(0, runs, numbers, clock),
+            actions=actions and Throttle(1, actions, numbers, clock),
+        )
+
+    def cause_of_wait(self, waiter: Hashable) -> str | None:
+        """The throttle for which a run or its attempt waits, if there is one."""
+        lines = (self.retries, self.actions)
+        return next((line.cause for line in lines if line and line.has(waiter)), None)
