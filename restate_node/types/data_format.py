@@ -111,6 +111,10 @@ class Feature(Enum):
     DEMOTIONS = Format.NINTH, "nodes with broken links give up their work (`gossip.demotion`)"
     RETRY_TIMES = Format.TENTH, "the due time of a long retry (`progress.RETRY_AT`)"
     CANCELLED_JOBS = Format.TENTH, "a cancelled job ends without a slot (`wal.EndCancelledJob`)"
+    CONDITIONAL_UPDATES = (
+        Format.ELEVENTH,
+        "a schedule changes only if it is still as read (`schedules.ConditionalUpdate`)",
+    )
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

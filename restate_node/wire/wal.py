@@ -22,7 +22,7 @@ from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.progress import COUNTS, RETRY_AT, BackingOff
-from restate_node.types.execution.schedules import Detach, Update
+from restate_node.types.execution.schedules import ConditionalUpdate, Detach, Update
 from restate_node.types.execution.workflow_transfer import KeptText
 from restate_node.types.log.records import RecordBatch, pack_parts
 from restate_node.types.messages.invocations import ControlAction
@@ -141,6 +141,8 @@ def _lowest_format(command: Command) -> Format:
         return Feature.SCHEDULE_UPDATES.since
     elif type(command) is ChangeSchedule and type(command.change) is Detach:
         return Feature.DETACHED_RUNS.since
+    elif type(command) is ChangeSchedule and type(command.change) is ConditionalUpdate:
+        return Feature.CONDITIONAL_UPDATES.since
     elif type(command) is TransferWorkflowPart and type(command.part) is KeptText:
         return Feature.STREAMS.since
     elif type(command) is ChangeRules:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Annotated, Any, TypeVar
 
@@ -11,7 +12,8 @@ import typer
 
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.edits.metadata_store import EDIT_ATTEMPTS_MAX
+from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Report
 from restate_node.types.execution.schedule_models import (
@@ -31,6 +33,15 @@ Answer = TypeVar("Answer")
 Name = Annotated[str, typer.Argument(metavar="NAME")]
 
 _REFUSALS = ("INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION")
+
+
+class ScheduleRefused(CtlError):
+    """An admin node has refused the request."""
+
+    def __init__(self, failed: CallsFailed, refusal: CallFailed) -> None:
+        super().__init__(refusal.reason)
+        is_repeated = any(one.unreachable and not one.refused for one in failed.failures)
+        self.is_gone_after_lost_answer = is_repeated and refusal.status == "NOT_FOUND"
 
 
 def _when(view: ScheduleView) -> str:
@@ -165,11 +176,7 @@ async def update(
     given = (call | timing | policies).items()
     changes = {field: value or msgspec.UNSET for field, value in given if value is not None}
     changes |= {"body": msgspec.UNSET} if body == "" else _body(body)
-    page = await _ask(session, SchedulesSvc.List, Named(name=name), SchedulePage)
-    if not page.schedules or page.schedules[0].name != name:
-        raise CtlError(f"there is no schedule {name!r}")
-    request = Document(json=msgspec.json.encode(revised(page.schedules[0], changes)))
-    return _report(session, await _ask(session, SchedulesSvc.Update, request, ScheduleView))
+    return _report(session, await _updated(session, name, changes))
 
 
 @command(app, "pause")
@@ -210,7 +217,11 @@ async def delete(session: Session, name: Name) -> Report:
       {"deleted"}
     """
     session.require(f"Delete schedule {name}?")
-    await _ask(session, SchedulesSvc.Delete, Named(name=name), type(None))
+    try:
+        await _ask(session, SchedulesSvc.Delete, Named(name=name), type(None))
+    except ScheduleRefused as refused:
+        if not refused.is_gone_after_lost_answer:
+            raise
     return Report({"deleted": name}, (f"Deleted schedule {name}",))
 
 
@@ -227,6 +238,27 @@ async def run_now(session: Session, name: Name) -> Report:
     request = Named(name=name, ticket=secrets.randbits(TICKET_BITS))
     run = await _ask(session, SchedulesSvc.RunNow, request, ScheduleRun)
     return Report(msgspec.to_builtins(run), (f"Added run {run.invocation_id}",))
+
+
+async def _updated(session: Session, name: str, changes: Mapping[str, object]) -> ScheduleView:
+    """Read, change, compare and swap. After another update, the changes apply to its result."""
+    view, tries_left = await _read(session, name), EDIT_ATTEMPTS_MAX
+    while True:
+        expected = msgspec.json.encode(revised(view, {}))
+        request = Document(json=msgspec.json.encode(revised(view, changes)), expected=expected)
+        try:
+            return await _ask(session, SchedulesSvc.Update, request, ScheduleView)
+        except ScheduleRefused:
+            view, tries_left = await _read(session, name), tries_left - 1
+            if msgspec.json.encode(revised(view, {})) == expected or not tries_left:
+                raise
+
+
+async def _read(session: Session, name: str) -> ScheduleView:
+    page = await _ask(session, SchedulesSvc.List, Named(name=name), SchedulePage)
+    if not page.schedules or page.schedules[0].name != name:
+        raise CtlError(f"there is no schedule {name!r}")
+    return page.schedules[0]
 
 
 def _body(text: str | None) -> dict[str, Any]:
@@ -248,7 +280,7 @@ async def _ask(
     except CallsFailed as failed:
         for failure in failed.failures:
             if failure.status in _REFUSALS:
-                raise CtlError(failure.reason) from None
+                raise ScheduleRefused(failed, failure) from None
         if failed.last_is("UNIMPLEMENTED"):
             raise CtlError("the nodes of this cluster lack this command: upgrade them") from None
         raise

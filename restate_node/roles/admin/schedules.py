@@ -39,12 +39,14 @@ from restate_node.types.execution.schedule_models import (
     SchedulePage,
     ScheduleRun,
     ScheduleView,
+    has_definition,
 )
 from restate_node.types.execution.schedules import (
     SCHEDULES_KEY,
     TICKET_BITS,
     Change,
     ChangeStatus,
+    ConditionalUpdate,
     Delete,
     Detach,
     Pause,
@@ -115,11 +117,13 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         changed = await self._change(new.name, creation)
         return view_of(_record_of(changed)), changed.status is ChangeStatus.DONE
 
-    async def update(self, new: NewSchedule) -> ScheduleView:
-        """Replace the definition of a schedule. No run is lost or repeated."""
+    async def update(self, new: NewSchedule, expected: NewSchedule | None = None) -> ScheduleView:
+        """Replace the definition of a schedule, if it is the expected one. No run is lost or
+        repeated.
+        """
         tries_left = UPDATE_TRIES_MAX
         while True:
-            changed = await self._submit(new.name, await self._update_of(new))
+            changed = await self._submit(new.name, await self._update_of(new, expected))
             tries_left -= 1
             if changed.status is not ChangeStatus.OVERTAKEN or not tries_left:
                 return view_of(_record_of(_accepted(changed, new.name)))
@@ -149,12 +153,16 @@ class ScheduleControl(msgspec.Struct, frozen=True):
 
     async def resume(self, name: str) -> ScheduleView:
         """Continue with the next moment from now."""
-        timing = (await self._find(name)).schedule.timing
-        try:
-            following = Recurrence(name, timing, ZoneInfo).after(self.clock.unix_ms())
-        except InvalidSchedule as error:
-            raise ScheduleError(HTTPStatus.CONFLICT, str(error)) from None
-        return view_of(_record_of(await self._change(name, Resume(timing, following))))
+        for _ in range(UPDATE_TRIES_MAX):
+            timing = (await self._find(name)).schedule.timing
+            try:
+                following = Recurrence(name, timing, ZoneInfo).after(self.clock.unix_ms())
+            except InvalidSchedule as error:
+                raise ScheduleError(HTTPStatus.CONFLICT, str(error)) from None
+            changed = await self._submit(name, Resume(timing, following))
+            if changed.status is not ChangeStatus.DIFFERS:  # Otherwise an update came between.
+                return view_of(_record_of(_accepted(changed, name)))
+        raise _refusal(ChangeStatus.OVERTAKEN, name)
 
     async def delete(self, name: str) -> None:
         """Remove the schedule. Runs that have started continue."""
@@ -194,7 +202,9 @@ class ScheduleControl(msgspec.Struct, frozen=True):
                         return
                     await asyncio.sleep(ARRIVAL_BACKOFF.exact_pause_s(tries))
 
-    async def _update_of(self, new: NewSchedule) -> Update:
+    async def _update_of(
+        self, new: NewSchedule, expected: NewSchedule | None
+    ) -> Update | ConditionalUpdate:
         stored = await self._find(new.name)
         try:
             update = update_of(stored, new, self.handlers, ZoneInfo, self.clock.unix_ms())
@@ -206,7 +216,13 @@ class ScheduleControl(msgspec.Struct, frozen=True):
             text = "a schedule can be updated when all nodes of the cluster are upgraded"
             raise ScheduleError(HTTPStatus.SERVICE_UNAVAILABLE, text)
         await self._check_steps(update.schedule)
-        return update
+        if expected is None:
+            return update
+        if update.schedule != stored.schedule and not has_definition(view_of(stored), expected):
+            text = f"schedule {new.name!r} changed meanwhile: nothing was changed, try again"
+            raise ScheduleError(HTTPStatus.CONFLICT, text)
+        is_upgraded = self.cluster_format.has(Feature.CONDITIONAL_UPDATES)
+        return ConditionalUpdate(stored.schedule, update) if is_upgraded else update
 
     async def _check_steps(self, schedule: Schedule) -> None:
         """Earlier releases took any step. A schedule that has such an expression may keep it."""

@@ -73,6 +73,12 @@ def definition_in(document: Mapping[str, object]) -> dict[str, object]:
     return {field: value for field, value in document.items() if field not in progress}
 
 
+def has_definition(view: ScheduleView, definition: NewSchedule) -> bool:
+    """Whether a schedule still has the definition that an earlier view of it had."""
+    fields = NewSchedule.__struct_fields__
+    return all(getattr(view, field) == getattr(definition, field) for field in fields)
+
+
 def revised(view: ScheduleView, changes: Mapping[str, object]) -> dict[str, object]:
     """The definition of a schedule as JSON, with some fields changed. UNSET removes a field.
 

@@ -178,7 +178,14 @@ class Detach(_StrictStruct, frozen=True, tag=6):
     run: RawInvocationId
 
 
-Change: TypeAlias = Create | Pause | Resume | Delete | RunNow | Update | Detach
+class ConditionalUpdate(_StrictStruct, frozen=True, tag=7):
+    """Apply the update only if the definition is still the one that the caller has read."""
+
+    expected: Schedule
+    update: Update
+
+
+Change: TypeAlias = Create | Pause | Resume | Delete | RunNow | Update | Detach | ConditionalUpdate
 
 
 class ChangeStatus(IntEnum):

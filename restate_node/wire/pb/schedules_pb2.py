@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17restate/schedules.proto\x12\x16restate_node.schedules\"\x18\n\x08\x44ocument\x12\x0c\n\x04json\x18\x01 \x01(\x0c\"%\n\x05Named\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06ticket\x18\x02 \x01(\x06\x32\x9e\x04\n\x0cSchedulesSvc\x12L\n\x06\x43reate\x12 .restate_node.schedules.Document\x1a .restate_node.schedules.Document\x12L\n\x06Update\x12 .restate_node.schedules.Document\x1a .restate_node.schedules.Document\x12G\n\x04List\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12H\n\x05Pause\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12I\n\x06Resume\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12I\n\x06\x44\x65lete\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12I\n\x06RunNow\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Documentb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17restate/schedules.proto\x12\x16restate_node.schedules\"*\n\x08\x44ocument\x12\x0c\n\x04json\x18\x01 \x01(\x0c\x12\x10\n\x08\x65xpected\x18\x02 \x01(\x0c\"%\n\x05Named\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06ticket\x18\x02 \x01(\x06\x32\x9e\x04\n\x0cSchedulesSvc\x12L\n\x06\x43reate\x12 .restate_node.schedules.Document\x1a .restate_node.schedules.Document\x12L\n\x06Update\x12 .restate_node.schedules.Document\x1a .restate_node.schedules.Document\x12G\n\x04List\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12H\n\x05Pause\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12I\n\x06Resume\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12I\n\x06\x44\x65lete\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Document\x12I\n\x06RunNow\x12\x1d.restate_node.schedules.Named\x1a .restate_node.schedules.Documentb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,9 +22,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'restate.schedules_pb2', _gl
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_DOCUMENT']._serialized_start=51
-  _globals['_DOCUMENT']._serialized_end=75
-  _globals['_NAMED']._serialized_start=77
-  _globals['_NAMED']._serialized_end=114
-  _globals['_SCHEDULESSVC']._serialized_start=117
-  _globals['_SCHEDULESSVC']._serialized_end=659
+  _globals['_DOCUMENT']._serialized_end=93
+  _globals['_NAMED']._serialized_start=95
+  _globals['_NAMED']._serialized_end=132
+  _globals['_SCHEDULESSVC']._serialized_start=135
+  _globals['_SCHEDULESSVC']._serialized_end=677
 # @@protoc_insertion_point(module_scope)

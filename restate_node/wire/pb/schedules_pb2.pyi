@@ -5,10 +5,12 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Document(_message.Message):
-    __slots__ = ("json",)
+    __slots__ = ("json", "expected")
     JSON_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
     json: bytes
-    def __init__(self, json: _Optional[bytes] = ...) -> None: ...
+    expected: bytes
+    def __init__(self, json: _Optional[bytes] = ..., expected: _Optional[bytes] = ...) -> None: ...
 
 class Named(_message.Message):
     __slots__ = ("name", "ticket")

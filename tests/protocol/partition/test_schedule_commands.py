@@ -15,6 +15,7 @@ from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Retention
 from restate_node.types.execution.schedules import (
     Change,
+    ConditionalUpdate,
     Create,
     Delete,
     FireTime,
@@ -205,3 +206,15 @@ def test_records_have_format_2() -> None:
     for envelope in replica.log:
         record = encode_record(envelope, Format.SECOND)
         assert (record[0], decode_record(record)) == (Format.SECOND, envelope)
+
+
+def test_a_conditional_update_replaces_only_the_definition_that_was_read() -> None:
+    """Goal: of two updates from one read, the second is dropped. How: a record of format 11."""
+    first, second = (update(one, 0, 1000) for one in (OTHER_BODY, OTHER_TIMES))
+    replica = Replica().change(
+        CREATE, *(ConditionalUpdate(SCHEDULE, one) for one in (first, second))
+    )
+    assert replica.schedule.schedule == OTHER_BODY
+    assert replica.change(ConditionalUpdate(OTHER_BODY, second)).schedule.schedule == OTHER_TIMES
+    record = encode_record(replica.log[-1])
+    assert (record[0], decode_record(record)) == (11, replica.log[-1])

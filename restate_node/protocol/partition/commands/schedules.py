@@ -31,6 +31,7 @@ from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
 from restate_node.types.execution.schedules import (
     ChangeStatus,
+    ConditionalUpdate,
     Create,
     Delete,
     Detach,
@@ -117,10 +118,14 @@ def _change(
             return ChangeStatus.DONE, None
         case RunNow():
             return _run_now(context, record, Run(context.now_ms, command.ticket))
-        case Update() if change.schedule == record.schedule:
+        case (Update() as update) | ConditionalUpdate(update=update) if (
+            update.schedule == record.schedule
+        ):
             return ChangeStatus.ALREADY, record
-        case Update():
-            return _update(context, record, change)
+        case ConditionalUpdate() if change.expected != record.schedule:
+            return ChangeStatus.OVERTAKEN, record
+        case (Update() as update) | ConditionalUpdate(update=update):
+            return _update(context, record, update)
         case Detach() if change.run != record.running:
             return ChangeStatus.ALREADY, record
         case Detach():

@@ -32,10 +32,11 @@ class ScheduleService:
         self._control = control
 
     async def create(self, request: Document) -> Document:
-        return await _document(self._create(_definition(request)))
+        return await _document(self._create(_definition(request.json)))
 
     async def update(self, request: Document) -> Document:
-        return await _document(self._control.update(_definition(request)))
+        expected = _definition(request.expected) if request.expected else None
+        return await _document(self._control.update(_definition(request.json), expected))
 
     async def list(self, request: Named) -> Document:
         return await _document(self._control.page(request.name))
@@ -57,9 +58,9 @@ class ScheduleService:
         return view
 
 
-def _definition(request: Document) -> NewSchedule:
+def _definition(json: bytes) -> NewSchedule:
     try:
-        return msgspec.json.decode(request.json, type=NewSchedule)
+        return msgspec.json.decode(json, type=NewSchedule)
     except UNDECODABLE as error:
         text = f"invalid schedule: {with_choices(error, NewSchedule)}"
         raise GrpcError(StatusCode.INVALID_ARGUMENT, text) from None

@@ -169,7 +169,7 @@ def _pages(sources: AdminContext) -> list[AdminRoute]:
         *(paths_of(InvocationListRoute(sources.listed)) if sources.listed else ()),
         *invocations.paths(),
         *(sources.batches.paths() if sources.batches else ()),
-        *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
+        *(ScheduleRoutes(sources.schedules).paths() if sources.schedules else ()),
         *(paths_of(sources.workers) if sources.workers else ()),
         *paths_of(LimitHandlers(sources.flow)),
         *PreviewRoutes(sources.registry.watch, sources.services).paths(),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
+import msgspec
 import xxhash
 from starlette.requests import Request
 from starlette.responses import Response
@@ -12,7 +13,7 @@ from starlette.responses import Response
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.rest.authorization import audit
 from restate_node.roles.admin.rest.json_bodies import ApiError, converted, json_response, read
-from restate_node.roles.admin.rest.routes import Parameter, serves
+from restate_node.roles.admin.rest.routes import AdminRoute, Parameter, paths_of, serves
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.schedule_models import (
@@ -28,11 +29,26 @@ _ONCE = Parameter("idempotency-key", str, "A repeated request adds no run", "hea
 Answer = TypeVar("Answer")
 
 
+class _Revision(msgspec.Struct):
+    """A schedule as the sender has read it, and its new definition."""
+
+    expected: dict[str, Any]
+    wanted: dict[str, Any]
+
+
 class ScheduleRoutes:
     """The handlers, one method each."""
 
     def __init__(self, control: ScheduleControl) -> None:
         self._control = control
+
+    def paths(self) -> list[AdminRoute]:
+        """The public routes, and the one with which the web UI saves its form."""
+        path, summary = "/internal/schedules/{schedule}", "Replace a definition if it is unchanged"
+        update = AdminRoute(
+            "PUT", path, self._update_if_unchanged, summary, role=AccessRole.OPERATE
+        )
+        return [*paths_of(self), update]
 
     @serves(
         "POST /schedules",
@@ -63,12 +79,13 @@ class ScheduleRoutes:
     )
     async def update_schedule(self, request: Request) -> Response:
         """Replace the definition of a schedule."""
-        fields = definition_in(await read(request, dict[str, Any]))
-        if fields.setdefault("name", _name(request)) != _name(request):
-            raise ApiError(400, "a schedule cannot be renamed: create another one")
-        return json_response(
-            200, await _answer(self._control.update(converted(fields, NewSchedule)))
-        )
+        wanted = _definition(request, await read(request, dict[str, Any]))
+        return json_response(200, await _answer(self._control.update(wanted)))
+
+    async def _update_if_unchanged(self, request: Request) -> Response:
+        change = await read(request, _Revision)
+        wanted, expected = (_definition(request, one) for one in (change.wanted, change.expected))
+        return json_response(200, await _answer(self._control.update(wanted, expected)))
 
     @serves("DELETE /schedules/{schedule}", {204: None}, role=AccessRole.OPERATE)
     async def delete_schedule(self, request: Request) -> Response:
@@ -98,6 +115,13 @@ class ScheduleRoutes:
 
 def _name(request: Request) -> str:
     return request.path_params["schedule"]
+
+
+def _definition(request: Request, document: dict[str, Any]) -> NewSchedule:
+    fields = definition_in(document)
+    if fields.setdefault("name", _name(request)) != _name(request):
+        raise ApiError(400, "a schedule cannot be renamed: create another one")
+    return converted(fields, NewSchedule)
 
 
 async def _answer(asked: Awaitable[Answer]) -> Answer:

@@ -44,11 +44,14 @@ export function scheduleForm({ name }) {
   const saving = task(async () => {
     const mistake = form.body.trim() && jsonError(form.body);
     if (mistake) throw new Error(`Input: ${mistake}`);
-    if (name && JSON.stringify(formOf(await readSchedule(name))) !== before)
+    const expected = name && (await readSchedule(name));
+    if (name && JSON.stringify(formOf(expected)) !== before)
       throw new Error("Nothing was saved: the schedule has changed since you began. Reload.");
     const body = form.body.trim() ? JSON.parse(form.body, exactly) : undefined;
-    const [method, path] = name ? ["PUT", pathOf(name)] : ["POST", "schedules"];
-    const saved = await request(method, path, { ...definitionOf(form), body });
+    const wanted = { ...definitionOf(form), body };
+    const saved = name
+      ? await request("PUT", `internal/${pathOf(name)}`, { expected, wanted })
+      : await request("POST", "schedules", wanted);
     toast("Saved.");
     go(toSchedule(saved.name));
   });
