@@ -5,7 +5,8 @@ written with compare-and-swap.
 
 Each decision is based on the stored registry, not on this node's cache. If another node writes in
 between, this node reads and decides again. It discovers the deployment only once, before all that,
-because discovery calls code of the user.
+because discovery calls code of the user. Only an update discovers again, if another request has
+changed the address or the headers meanwhile.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ logger = structlog.get_logger(__name__)
 
 COMPARISON_S_MAX: Final = 3.0
 """The answer for a known address does not depend on its service, so it waits only briefly."""
+UPDATE_TRIES_MAX: Final = 3
 _ULID_RANDOM_BITS: Final = 80
 
 Decide = Callable[[Schema], Decision]
@@ -67,6 +69,14 @@ class RegistryError(Exception):
     def __init__(self, refusal: RegistrationRejection) -> None:
         super().__init__(refusal.message)
         self.refusal = refusal
+
+
+class _AddressChanged(Exception):
+    """An update must discover its deployment again, with these connection settings."""
+
+    def __init__(self, address: DeploymentAddress) -> None:
+        super().__init__()
+        self.address = address
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -199,9 +209,24 @@ class SchemaRegistry:
             text = f"The requested deployment '{deployment}' does not exist"
             raise RegistryError(RegistrationRejection(registration.RejectionKind.NOT_FOUND, text))
         address = _address_after(known, change)
+        for _ in range(UPDATE_TRIES_MAX):
+            try:
+                return await self._update_at(deployment, address, change)
+            except _AddressChanged as changed:
+                address = changed.address
+        text = f"the deployment '{deployment}' keeps changing: nothing was changed, try again"
+        raise RegistryError(RegistrationRejection(registration.RejectionKind.CONFLICT, text))
+
+    async def _update_at(
+        self, deployment: str, address: DeploymentAddress, change: DeploymentChange
+    ) -> RegistrationResult:
+        """Raises _AddressChanged if a setting that the change keeps was changed meanwhile."""
         found = await discover(self._transport, address)
 
         def decide(schema: Schema) -> Decision:
+            stored = schema.deployments.get(deployment)
+            if stored is not None and (now := _address_after(stored, change)) != address:
+                raise _AddressChanged(now)
             return registration.update(schema, deployment, found, overwrite=change.overwrite)
 
         return await self.change(decide, dry_run=change.dry_run)

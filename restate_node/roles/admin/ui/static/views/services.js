@@ -6,7 +6,7 @@ import { query, request, sql } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { count, number } from "../format.js";
-import { may, session } from "../session.js";
+import { loadSession, may, session } from "../session.js";
 import {
   badge,
   button,
@@ -168,21 +168,26 @@ const DEPLOYMENT_COLUMNS = [
 ];
 
 function confirmRemoval(deployment) {
-  const names = servedBy(deployment).map(({ name }) => name);
+  const namesServed = () => servedBy(deployment).map(({ name }) => name);
+  const names = namesServed();
+  const countPinned = () =>
+    query(sql`select count(*) as pinned from sys_invocation
+      where pinned_deployment_id = ${deployment.id} and status in ${UNFINISHED}`);
   openDialog({
     title: `Remove ${addressOf(deployment)}`,
     verb: "Remove",
     isDangerous: true,
-    preview: () =>
-      query(sql`select count(*) as pinned from sys_invocation
-      where pinned_deployment_id = ${deployment.id} and status in ${UNFINISHED}`),
+    preview: countPinned,
     render: ([{ pinned }]) => [
       pinned
         ? notice("bad", `${count(pinned, "unfinished invocation")} cannot continue without it.`)
         : h("p", "No unfinished invocation uses it."),
       names.length > 0 && notice("warn", `It takes the new calls of ${names.join(", ")}.`),
     ],
-    async act() {
+    async act([shown]) {
+      const [[now]] = await Promise.all([countPinned(), loadSession()]);
+      if ((now.pinned && !shown.pinned) || namesServed().some((name) => !names.includes(name)))
+        throw new Error("Nothing was removed: the deployment has come into use meanwhile.");
       await request("DELETE", `deployments/${deployment.id}?force=true`);
       toast("Removed.");
     },
