@@ -52,6 +52,12 @@ class FindingCode(Enum):
         "[lower the replication](reliability.md#changing-the-replication)."
         " When you raise it again, old records get their copies.",
     )
+    TOO_FEW_WRITABLE = (
+        "Fewer log servers are `read-write` than the log replication needs. Open segments may "
+        "still take records, but no log can get a new segment after a restart or a failover.",
+        "Set a drained log server to `read-write` again, add one, or "
+        "[lower the replication](reliability.md#changing-the-replication).",
+    )
     LOG_DATA_LOST = (
         "A log server has lost its records, or has returned with an older copy of them.",
         "[Repair it](repair.md#a-log-server-that-lost-its-data) from the other log servers, or "

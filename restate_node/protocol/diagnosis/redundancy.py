@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
@@ -19,6 +19,7 @@ from restate_node.types.diagnosis.facts import ReplicationGroup
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.log.storage_rules import shortage
 from restate_node.types.nodes import MetadataServerState, Node, Role, StorageState
 from restate_node.types.texts.plurals import counted
 
@@ -89,7 +90,7 @@ def _restore_vote(node: Node) -> Remediation:
 
 
 def replication_too_high(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    if not _lowering_helps(cluster):
+    if not _lowering_helps(cluster) or _lacks_writable_servers(cluster):
         return
     servers, wanted = _log_servers(cluster), cluster.layout.log_replication
     missing, hosts = cluster.nodes.keys() - cluster.storing, cluster.host_count(servers)
@@ -116,7 +117,72 @@ def _lowering_helps(cluster: ClusterAnalysis) -> bool:
     return bool(outage.logs and servers) and not outage.metadata and not is_enough
 
 
+def too_few_writable(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    """Report that no log can get a new segment, although open segments may still take records."""
+    if not _lacks_writable_servers(cluster):
+        return
+    wanted, writable = cluster.layout.log_replication, _in_state(cluster, StorageState.READ_WRITE)
+    drained, hosts = _in_state(cluster, StorageState.READ_ONLY), cluster.host_count(writable)
+    remedy = Remediation(
+        "Add a log server, or lower the replication with",
+        f"restatectl config set --log-replication {max(1, min(hosts, _copies(wanted)))}",
+        "New records get fewer copies, until you raise the replication again.",
+    )
+    if needed := _needed_again(cluster):
+        remedy = Remediation(
+            "Add a log server, or make a drained one writable again with",
+            f"restatectl nodes set-storage-state --node {','.join(node_ids(needed))} "
+            "--storage-state read-write",
+        )
+    servers = _in_state(cluster, *StorageState)
+    states = (f"N{node} is {cluster.nodes[node].storage_state.value}" for node in servers)
+    stopped = cluster.outage.logs | cluster.unwritten
+    effect = cluster.effect_of(stopped) if stopped else "logs stop at the next restart or failover"
+    yield FindingCode.TOO_FEW_WRITABLE.finding(
+        Severity.ERROR if stopped else Severity.WARNING,
+        node_ids(drained or servers),
+        f"The log replication is {wanted}, but only {counted(len(writable), 'log server')} "
+        f"{by_number(writable, 'is', 'are')} writable: {effect}.",
+        (*states, *cluster.symptoms()),
+        remedy,
+    )
+
+
+def _lacks_writable_servers(cluster: ClusterAnalysis) -> bool:
+    """By the stored states alone. Other findings cover log servers that are down or have lost their
+    data, and stopped logs for which no drained log server can be taken back.
+    """
+    will_return = _in_state(cluster, StorageState.DATA_LOSS, StorageState.PROVISIONING)
+    if _is_enough(cluster, (*_in_state(cluster, StorageState.READ_WRITE), *will_return)):
+        return False
+    is_covered = _lowering_helps(cluster) and not _needed_again(cluster)
+    return bool(cluster.layout.open_segments) and not is_covered
+
+
+def _needed_again(cluster: ClusterAnalysis) -> list[PlainNodeId]:
+    """The first running read-only log servers with which there are enough. Empty if none do."""
+    writable = _in_state(cluster, StorageState.READ_WRITE)
+    drained = [n for n in _in_state(cluster, StorageState.READ_ONLY) if n in cluster.storing]
+    for count in range(1, len(drained) + 1):
+        if _is_enough(cluster, (*writable, *drained[:count])):
+            return drained[:count]
+    return []
+
+
+def _in_state(cluster: ClusterAnalysis, *states: StorageState) -> list[PlainNodeId]:
+    servers = (node for node in cluster.nodes.values() if node.has_role(Role.LOG_SERVER))
+    return sorted(node.id for node in servers if node.storage_state in states)
+
+
+def _is_enough(cluster: ClusterAnalysis, servers: Iterable[PlainNodeId]) -> bool:
+    """Whether these log servers can store all copies of a record."""
+    replication = ReplicationProperty.parse(cluster.layout.log_replication)
+    return shortage(replication, (cluster.nodes[node] for node in servers)) is None
+
+
 def log_stopped(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if _lacks_writable_servers(cluster):
+        return
     waiting = cluster.unwritten
     logs = waiting - cluster.outage.logs
     if not cluster.has_impaired_nodes and not _lowering_helps(cluster):
@@ -213,6 +279,7 @@ RULES: Final = (
     metadata_stopped,
     voters_without_vote,
     replication_too_high,
+    too_few_writable,
     log_stopped,
     too_few_copies,
     one_more_failure,

@@ -172,6 +172,7 @@ def new_node(restore: f.RestoreFacts) -> Change:
 
 N1_TAKES_OVER = replica(1, 2, is_leader=True)
 LOST = {"storage_state": StorageState.DATA_LOSS}
+DRAINED = {"storage_state": StorageState.READ_ONLY}
 BEHIND, WAITING = ReplicaPosition(5, 5), ReplicaPosition(9, 9, is_writing=True)
 STALLED_LEADER = replica(1, 0, progress=ReplicaPosition(5, 9), earlier=ReplicaPosition(5, 9))
 HANGS = f.LogStoreFacts(syncing_ms=9000)
@@ -246,6 +247,25 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([node(3, log_store=f.LogStoreFacts(is_paused=True))], "warning log-store-failed", "space"),
     ([node(3, log_store=f.LogStoreFacts(damage="2 rows"))], "warning log-store-damaged", "2 rows"),
     ([replica(1, 0, progress=WAITING, earlier=WAITING)], "error log-stopped", "Log 0 takes no"),
+    (
+        [member(2, **DRAINED), member(3, **DRAINED)],
+        "warning too-few-writable",
+        "set-storage-state --node N2 --storage-state read-write",
+    ),
+    (
+        [
+            member(2, **DRAINED),
+            member(3, **DRAINED),
+            replica(1, 0, progress=WAITING, earlier=WAITING),
+        ],
+        "error too-few-writable",
+        "only 1 log server is writable",
+    ),
+    (
+        [layout(log_replication="{node: 4}")],
+        "warning too-few-writable, warning too-few-copies",
+        "--log-replication 3",
+    ),
     ([node(3, disk=f.DiskFacts(delay_ms=900, is_failing=True))], "warning disk-slow", "0.9 s"),
     ([node(3, disk=f.DiskFacts(is_failing=True))], "warning disk-slow", "fast again"),
     ([node(3, disk=f.DiskFacts(delay_ms=900))], "", ""),
