@@ -82,6 +82,9 @@ class MemoryStore:
         self.reads += 1
         return self.values.get(key)
 
+    async def get_version(self, key: str) -> int | None:
+        return None if (found := await self.get(key)) is None else found.version
+
     async def put(
         self,
         key: str,

@@ -311,20 +311,27 @@ class Bifrost:
         """End the log with a marker, and return its final LSN. Raises UnknownLog, LogUnavailable,
         ReconfigurationError.
         """
-        tail = self._chain(log).tail
-        if expected is not None and tail.index != expected:
-            raise ReconfigurationError(
-                f"segment {expected} is not the last segment of log {log}: that is {tail.index}"
-            )
+        tail = self._last_segment(log, expected)
         return await self._add_marker(log, tail.index, await self._sealed_tail(tail), context)
 
-    async def force_seal(self, log: LogId, tail: Lsn, context: Mapping[str, str]) -> Lsn:
+    async def force_seal(
+        self,
+        log: LogId,
+        tail: Lsn,
+        context: Mapping[str, str],
+        expected: SegmentIndex | None = None,
+    ) -> Lsn:
         """End the log at an LSN that no quorum has confirmed. All records at and above it are lost.
 
         If the log servers still answer, they seal the loglet, so that its writers notice the end.
-        Raises UnknownLog, ReconfigurationError, LogUnavailable.
+        With `expected`, it seals no other segment, and is safe to repeat. Raises UnknownLog,
+        ReconfigurationError, LogUnavailable.
         """
-        segment = self._chain(log).tail
+        if expected is not None:
+            await self._chain_writer.refresh()
+            if self._chain(log).has_ended_at(expected, tail):
+                return tail
+        segment = self._last_segment(log, expected)
         if isinstance(segment, SealMarker):
             raise ReconfigurationError(f"log {log} is already sealed at LSN {segment.base_lsn}")
         if tail < segment.base_lsn:
@@ -336,7 +343,9 @@ class Bifrost:
                 await self.loglet_of(segment).seal()
         except (LogletUnavailable, TimeoutError) as error:
             logger.warning("forced seal without log servers", log=log, reason=str(error))
-        return await self._add_marker(log, segment.index, tail, context)
+        if (end := await self._add_marker(log, segment.index, tail, context)) != tail:
+            raise ReconfigurationError(f"log {log} is already sealed at LSN {end}")
+        return tail
 
     def loglet_of(self, segment: ReplicatedSegment | InMemorySegment) -> Loglet:
         """The loglet that stores a segment."""
@@ -352,6 +361,14 @@ class Bifrost:
         return self._clock.unix_ms()
 
     # ------------------------------------------------------------ inside
+
+    def _last_segment(self, log: LogId, expected: SegmentIndex | None) -> Segment:
+        tail = self._chain(log).tail
+        if expected is not None and tail.index != expected:
+            raise ReconfigurationError(
+                f"segment {expected} is not the last segment of log {log}: that is {tail.index}"
+            )
+        return tail
 
     def _is_sequenced_elsewhere(self, tail: Segment) -> bool:
         return isinstance(tail, ReplicatedSegment) and tail.params.sequencer != self._metadata.me

@@ -55,7 +55,8 @@ def test_config_set_shows_asks_and_sets(
     assert said in ended.stdout + ended.stderr
     assert (ended.code, len(fake.asked)) == (code, written)
     if written:
-        wanted = fake.asked[0].cluster_configuration
+        wanted = fake.asked[0].configuration
+        assert fake.asked[0].expected == fake.configuration
         assert wanted.bifrost_provider.replication_property.replication_property == "{node: 2}"
         assert wanted.num_partitions == 4
 
@@ -214,7 +215,7 @@ def test_wrong_nodes_and_states(arguments: tuple[str, ...], code: int, said: str
 
 
 def test_worker_state(ctl: Ctl) -> None:
-    """Goal: a worker drains; all at once cannot."""
+    """Goal: a worker drains; all cannot. The check counts the stored states, not the cached."""
     arguments = ("nodes", "set-worker-state", "--worker-state", "draining", "--node")
     with Operable() as fake:
         done = ctl("-s", fake.address, *arguments, "N3")
@@ -222,7 +223,7 @@ def test_worker_state(ctl: Ctl) -> None:
         node = fake.nodes.node(PlainNodeId(3))
         assert node is not None and node.worker_state is WorkerState.DRAINING
     assert "N3 worker-state has been updated from active to draining" in done.stdout
-    assert refused.code == 1 and "available=1 nodes but replication=2" in refused.stderr
+    assert refused.code == 1 and "available=0 nodes but replication=2" in refused.stderr
 
 
 def test_nodes_are_removed_when_nothing_needs_them(ctl: Ctl) -> None:

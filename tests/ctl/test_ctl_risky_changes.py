@@ -109,7 +109,9 @@ def test_trim_asks_before_it_deletes_what_is_not_safe(
     ctl: Ctl,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: only a terminal is asked. How: a log of LSN 3 to 19, with replicas on N1 and N2."""
+    """Goal: only a terminal is asked, and later records stay. How: a log of LSN 3 to 19, with
+    replicas on N1 and N2.
+    """
     terminal = type("Input", (io.StringIO,), {"isatty": lambda _: typed is not None})
     monkeypatch.setattr(io, "StringIO", terminal)
     fake, state = Operable(), ClusterStateResponse()
@@ -124,6 +126,7 @@ def test_trim_asks_before_it_deletes_what_is_not_safe(
     with fake:
         ended = ctl("-s", fake.address, "logs", "trim", "0", "-t", str(point), stdin=typed or "")
     assert (ended.code, len(chains.asked)) == ((0, 1) if trims else (1, 0))
+    assert all(request.trim_point == min(point, 19) for request in chains.asked)
     assert f"Warning: {warning} of log 0" in ended.stderr if warning else not ended.stderr
 
 

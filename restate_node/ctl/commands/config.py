@@ -4,6 +4,7 @@
 
 The plan comes from the cluster: where each log and partition will be, or why that is impossible. A
 cluster of Restate's own servers has no plans; the command then shows only the difference.
+`edits.configuration_write` makes sure that the write overwrites only values that were shown.
 """
 
 from __future__ import annotations
@@ -21,7 +22,6 @@ from restate_node.ctl.arguments import (
     PartitionReplication,
     Replication,
 )
-from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.configuration import (
     PROVIDERS,
@@ -30,19 +30,17 @@ from restate_node.ctl.edits.configuration import (
     edited,
     parse_replication,
 )
-from restate_node.ctl.edits.metadata_store import MAYBE_WRITTEN
+from restate_node.ctl.edits.configuration_write import write_configuration
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.configuration_rows import configuration_document, configuration_lines
 from restate_node.ctl.output.plan_rows import LOG_PLANS, PARTITION_PLANS, plan_blocks
 from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.types.nodes import Role
-from restate_node.wire.pb.cluster_ctrl_pb2 import SetClusterConfigurationRequest
 from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration
-from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
+from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import (
     PlanConfigurationRequest,
     PlanConfigurationResponse,
-    SetConfigurationRequest,
 )
 
 app = noun("The configuration of the cluster: partitions, replication, log provider.")
@@ -109,18 +107,14 @@ async def set_configuration(
     )
     if wanted.is_nothing:
         raise UsageError("say what to change: see `restatectl config set --help`")
-    before = await session.cluster.configuration()
-    return await _change(session, before, edited(before, wanted), dry_run=dry_run, force=force)
+    return await _change(session, wanted, dry_run=dry_run, force=force)
 
 
 async def _change(
-    session: Session,
-    before: ClusterConfiguration,
-    after: ClusterConfiguration,
-    *,
-    dry_run: bool,
-    force: bool,
+    session: Session, wanted: ConfigurationPatch, *, dry_run: bool, force: bool
 ) -> Report:
+    before = await session.cluster.configuration()
+    after = edited(before, wanted)
     lines = difference(before, after)
     if not lines:
         text = "Nothing to change: the configuration is so already."
@@ -137,7 +131,9 @@ async def _change(
     session.show(*lines, "", "")
     refuse(plan, force=force)
     session.require("Apply changes?")
-    await _set(session, after, force=force)
+    after = await write_configuration(
+        session.cluster, before, wanted, force=force, has_plans=plan is not None
+    )
     return outcome_report("changed", after, plan, ("✅ Configuration updated successfully",))
 
 
@@ -189,18 +185,3 @@ def _plan_blocks(plan: PlanConfigurationResponse | None) -> tuple[Block, ...]:
         return ("", "The nodes of this cluster make no plans.")
     logs = plan_blocks("log", LOG_PLANS, plan.logs)
     return (*logs, *plan_blocks("partition", PARTITION_PLANS, plan.partitions))
-
-
-async def _set(session: Session, configuration: ClusterConfiguration, *, force: bool) -> None:
-    cluster = session.cluster
-    try:
-        if force:
-            request = SetConfigurationRequest(configuration=configuration, force=True)
-            await cluster.ask_admin(OperatorSvc.SetConfiguration, request)
-        else:
-            standard = SetClusterConfigurationRequest(cluster_configuration=configuration)
-            await cluster.ask_admin(ClusterCtrlSvc.SetClusterConfiguration, standard)
-    except CallsFailed as error:
-        if error.may_have_acted:
-            raise CtlError(f"{error}; {MAYBE_WRITTEN} (`restatectl config get`)") from None
-        raise

@@ -11,6 +11,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import dataclass
 
 from restate_node.ctl.errors import CtlError, parsing
@@ -74,6 +75,29 @@ def difference(before: ClusterConfiguration, after: ClusterConfiguration) -> tup
         sides = {"-": old, "+": new}
         lines += [f"{sign}{branch}{side[name]}" for sign, side in sides.items() if name in side]
     return tuple(lines)
+
+
+def unseen_changes(
+    shown: ClusterConfiguration, now: ClusterConfiguration, wanted: ClusterConfiguration
+) -> list[str]:
+    """The lines of `now` that `wanted` would overwrite, although they differ from those shown."""
+    seen, new = _lines_by_name(shown), _lines_by_name(wanted)
+    lines = _lines_by_name(now).items()
+    return [line.strip() for name, line in lines if line not in (seen.get(name), new.get(name))]
+
+
+def undo_command(before: ClusterConfiguration, after: ClusterConfiguration) -> str:
+    """The `config set` that restores the former replications and nodeset size. Where there was no
+    replication, such as with the provider local, it sets 1.
+    """
+    old, new, words = before.bifrost_provider, after.bifrost_provider, ["config", "set"]
+    if before.partition_replication != after.partition_replication:
+        words += "--partition-replication", before.partition_replication.replication_property or "1"
+    if old.replication_property != new.replication_property:
+        words += "--log-replication", old.replication_property.replication_property or "1"
+    if old.target_nodeset_size != new.target_nodeset_size:
+        words += "--log-default-nodeset-size", str(old.target_nodeset_size)
+    return shlex.join(words)
 
 
 def _lines_by_name(configuration: ClusterConfiguration) -> dict[str, str]:

@@ -11,18 +11,30 @@ it may have written the value, and the next node then gets the same request.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from restate_node.ctl.client.connection import CallsFailed, ClusterClient
 from restate_node.ctl.errors import CtlError
 from restate_node.types.ids import PartitionId
+from restate_node.types.log.chains import Logs
 from restate_node.types.nodes import NodesConfiguration
-from restate_node.types.partitions import EpochMetadata
-from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metadata_key
+from restate_node.types.partitions import EpochMetadata, PartitionTable
+from restate_node.wire.logs import decode_logs, encode_logs
+from restate_node.wire.metadata_keys import (
+    LOGS_KEY,
+    NODES_CONFIGURATION_KEY,
+    PARTITION_TABLE_KEY,
+    epoch_metadata_key,
+)
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
-from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
+from restate_node.wire.partitions import (
+    decode_epoch_metadata,
+    decode_partition_table,
+    encode_epoch_metadata,
+    encode_partition_table,
+)
 from restate_node.wire.pb import metadata_pb2
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, PutRequest
 from restate_node.wire.pb.methods import MetadataProxySvc
@@ -48,6 +60,10 @@ class StoredObject(Generic[Value]):
 
 NODES: StoredObject[NodesConfiguration] = StoredObject(
     NODES_CONFIGURATION_KEY, decode_nodes_configuration, encode_nodes_configuration
+)
+LOGS: StoredObject[Logs] = StoredObject(LOGS_KEY, decode_logs, encode_logs)
+PARTITION_TABLE: StoredObject[PartitionTable] = StoredObject(
+    PARTITION_TABLE_KEY, decode_partition_table, encode_partition_table
 )
 
 
@@ -81,10 +97,25 @@ async def edit(
 
     Safe to repeat. Raises CtlError, which says whether the write may have happened.
     """
+
+    async def at_once(present: Value | None) -> Value | None:
+        return change(present)
+
+    return await edit_async(cluster, stored, at_once)
+
+
+async def edit_async(
+    cluster: ClusterClient,
+    stored: StoredObject[Value],
+    change: Callable[[Value | None], Awaitable[Value | None]],
+) -> bool:
+    """Like `edit`, for a change that asks the cluster. A safety check inside of `change` holds for
+    the very version that the write replaces.
+    """
     pause_ms: float = PAUSE_MS
     for _ in range(EDIT_ATTEMPTS_MAX):
         found = await read_blob(cluster, stored.key)
-        changed = change(None if found is None else _decoded(stored, found))
+        changed = await change(None if found is None else _decoded(stored, found))
         if changed is None:
             return False
         if await put_blob(cluster, stored.key, found, stored.encode(changed)):
@@ -108,11 +139,19 @@ async def put_blob(cluster: ClusterClient, key: str, before: bytes | None, after
         await cluster.try_each(MetadataProxySvc.Put, request)
     except CallsFailed as error:
         if error.last_is("FAILED_PRECONDITION"):
-            return False
+            # The version may differ because a node that did not answer has made this very write.
+            return error.may_have_acted and await read_blob(cluster, key) == after
         if error.may_have_acted:
             raise CtlError(f"{error}; {MAYBE_WRITTEN}") from None
         raise
     return True
+
+
+def provisioned(nodes: NodesConfiguration | None) -> NodesConfiguration:
+    """The stored nodes configuration. Raises CtlError if there is none."""
+    if nodes is None:
+        raise CtlError("the cluster has no nodes configuration: provision it first")
+    return nodes
 
 
 def _decoded(stored: StoredObject[Value], blob: bytes) -> Value:

@@ -2,6 +2,9 @@
 
 A record is safe in a snapshot, or on the disks of all replicas. A replica that has only applied it
 reads it again after a crash. What the nodes cannot tell counts as not safe.
+
+A trim point beyond the tail is lowered to the tail that was checked. Otherwise the trim would also
+delete the records that are appended while the operator reads the warning.
 """
 
 from __future__ import annotations
@@ -20,8 +23,12 @@ from restate_node.wire.pb.cluster_pb2 import ClusterState
 from restate_node.wire.pb.methods import ClusterCtrlSvc
 
 
-async def confirm_trim(session: Session, logs: Sequence[LogId], trim_point: int) -> None:
-    """Warn of records that are not safe, and ask on a terminal. Raises CtlError after a no."""
+async def confirm_trim(
+    session: Session, logs: Sequence[LogId], trim_point: int
+) -> dict[LogId, int]:
+    """Warn of records that are not safe, and ask on a terminal. Returns the checked trim point of
+    each log. Raises CtlError after a no.
+    """
     cluster, state = session.cluster, ClusterState()
     with suppress(CtlError):
         state = await cluster.state()
@@ -36,6 +43,10 @@ async def confirm_trim(session: Session, logs: Sequence[LogId], trim_point: int)
         )
     if at_risk and sys.stdin is not None and sys.stdin.isatty():
         session.require("Delete these records permanently?")
+    return {
+        log: lsns.stop - 1 if isinstance(lsns, range) else trim_point
+        for log, lsns in zip(logs, found, strict=True)
+    }
 
 
 def safe_lsn(state: ClusterState, partition: PartitionId, epoch: EpochMetadata | None) -> int:
@@ -52,10 +63,12 @@ def safe_lsn(state: ClusterState, partition: PartitionId, epoch: EpochMetadata |
 
 
 async def _unsafe_lsns(session: Session, state: ClusterState, log: LogId, trim_point: int) -> range:
-    """The records that the trim would delete, and that are not safe. Raises CtlError."""
+    """The records that the trim would delete, and that are not safe. Also if the range is empty,
+    it ends after the last record that was checked. Raises CtlError.
+    """
     cluster, partition = session.cluster, PartitionId(log)
     safe = safe_lsn(state, partition, await read(cluster, epoch_metadata(partition)))
     if trim_point <= safe:
-        return range(0)
+        return range(trim_point + 1, trim_point + 1)
     now = await cluster.ask_admin(ClusterCtrlSvc.DescribeLog, DescribeLogRequest(log_id=log))
     return range(max(safe, now.trim_point) + 1, min(trim_point + 1, now.tail_offset))

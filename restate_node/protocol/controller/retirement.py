@@ -135,6 +135,10 @@ class Retirement:
                 found.append(log)
         return found
 
+    def voters(self) -> tuple[PlainNodeId, ...]:
+        """The voters on which `refusal` counts."""
+        return tuple(node.id for node in self.nodes.all_nodes() if _votes(node))
+
     def refusal(self) -> str | None:
         """Why the node cannot retire now, and what to do about it. None if it can."""
         reasons = (*self._shortages(), *self._frozen(), *self._records_at_risk())

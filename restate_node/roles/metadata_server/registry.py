@@ -13,6 +13,7 @@ module only decides; `reconciler` and `service` drive it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from restate_node.types.cluster.metadata_kv import ClusterIdentity
@@ -115,13 +116,19 @@ def _objection_to_state(node: Node, automatic: bool) -> ChangeReply | None:
 
 
 def objection_to_removal(
-    node: PlainNodeId, created_at_millis: int | None, voters: Voters
+    node: PlainNodeId,
+    created_at_millis: int | None,
+    voters: Voters,
+    expected: Iterable[PlainNodeId] = (),
 ) -> ChangeReply | None:
-    """Why that node cannot be removed; None if it can."""
+    """Why that node cannot be removed; None if it can. `expected` must still be voters."""
     known = voters.created_at_millis.get(node)
     if known is None or created_at_millis not in (None, known):
         text = f"node '{plain_text(node)}' is not a member"
         return ChangeReply(VoterChangeStatus.NOT_A_VOTER, text)
     if len(voters) == 1:
         return ChangeReply(VoterChangeStatus.REFUSED, "cannot remove the only member")
+    if left := [one for one in expected if one not in voters]:
+        text = f"{plain_text(left[0])} has left the metadata cluster meanwhile"
+        return ChangeReply(VoterChangeStatus.TRY_LATER, text)
     return None

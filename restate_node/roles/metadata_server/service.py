@@ -175,7 +175,9 @@ class MetadataServer(Participant):
         """Remove that voter, if this is the leader."""
 
         async def change(replica: Replica) -> ChangeReply | None:
-            objection = objection_to_removal(order.node, order.created_at_millis, replica.voters)
+            objection = objection_to_removal(
+                order.node, order.created_at_millis, replica.voters, order.voters
+            )
             if objection is None:
                 await replica.change_voters(RemoveVoter(order.node, order.created_at_millis))
             return objection

@@ -8,10 +8,17 @@ the logs have the provider of new segments.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TypeVar
 
 from restate_node.types.log.chains import Logs, ProviderConfiguration, ProviderKind
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.partitions import PartitionTable
+
+_Part = TypeVar("_Part")
+
+
+class ConfigurationChanged(Exception):
+    """A part that a request would overwrite is no longer what its sender has seen."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,3 +50,33 @@ def refused_change(current: ClusterConfiguration, wanted: ClusterConfiguration) 
             "Choose 'replicated' instead"
         )
     return None
+
+
+def rebased(
+    expected: ClusterConfiguration, wanted: ClusterConfiguration, stored: ClusterConfiguration
+) -> ClusterConfiguration:
+    """`stored`, with the parts in which `wanted` differs from `expected`. Raises
+    ConfigurationChanged if `stored` has a third value in such a part.
+    """
+    provider = stored.provider
+    if provider.kind is not ProviderKind.REPLICATED:  # Operators see only the kind of the others.
+        provider = ProviderConfiguration(provider.kind)
+    return ClusterConfiguration(
+        _part(expected.partition_count, wanted.partition_count, stored.partition_count),
+        _part(
+            expected.partition_replication,
+            wanted.partition_replication,
+            stored.partition_replication,
+        ),
+        stored.provider
+        if wanted.provider == expected.provider
+        else _part(expected.provider, wanted.provider, provider),
+    )
+
+
+def _part(expected: _Part, wanted: _Part, stored: _Part) -> _Part:
+    if wanted == expected:
+        return stored
+    if stored not in (expected, wanted):
+        raise ConfigurationChanged
+    return wanted

@@ -149,6 +149,14 @@ class Chain:
         position = bisect_right(self.segments, lsn, key=lambda segment: segment.base_lsn)
         return self.segments[position - 1] if position else None
 
+    def has_ended_at(self, index: SegmentIndex, lsn: Lsn) -> bool:
+        """Whether a seal marker or a later segment follows the segment `index` at this LSN."""
+        following = self.segment_for(lsn)
+        if following is None or following.base_lsn != lsn:
+            return False
+        is_marker = isinstance(following, SealMarker)
+        return following.index == (index if is_marker else index + 1)
+
     def end_of(self, segment: Segment) -> Lsn | None:
         """The base LSN of the next segment. None if this is the last one."""
         position = bisect_right(self.segments, segment.base_lsn, key=lambda s: s.base_lsn)

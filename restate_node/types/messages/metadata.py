@@ -185,6 +185,8 @@ class RemoveFromMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
 
     node: PlainNodeId
     created_at_millis: int | None = None
+    voters: tuple[PlainNodeId, ...] = ()
+    """Only if all these nodes are still voters. Releases up to 0.10.0 ignore it."""
 
 
 class VoterChangeStatus(Enum):

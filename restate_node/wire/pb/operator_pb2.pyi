@@ -50,12 +50,14 @@ class PlanConfigurationResponse(_message.Message):
     def __init__(self, refusal: _Optional[str] = ..., forcible: _Optional[bool] = ..., logs: _Optional[_Iterable[_Union[LogPlan, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[PartitionPlan, _Mapping]]] = ...) -> None: ...
 
 class SetConfigurationRequest(_message.Message):
-    __slots__ = ("configuration", "force")
+    __slots__ = ("configuration", "force", "expected")
     CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
     configuration: _cluster_pb2.ClusterConfiguration
     force: bool
-    def __init__(self, configuration: _Optional[_Union[_cluster_pb2.ClusterConfiguration, _Mapping]] = ..., force: _Optional[bool] = ...) -> None: ...
+    expected: _cluster_pb2.ClusterConfiguration
+    def __init__(self, configuration: _Optional[_Union[_cluster_pb2.ClusterConfiguration, _Mapping]] = ..., force: _Optional[bool] = ..., expected: _Optional[_Union[_cluster_pb2.ClusterConfiguration, _Mapping]] = ...) -> None: ...
 
 class SetConfigurationResponse(_message.Message):
     __slots__ = ()

@@ -1,8 +1,8 @@
 """`restatectl logs`, the commands that change chains: reconfigure, seal, trim, forced-seal.
 
 There is one request for each log. If one fails, the report lists the problem, and the others go on.
-A request that a node may have executed is repeated on a second node only if that is harmless: this
-is true for trims and seals, and for an extension, because it names the segment that it closes.
+A request that a node may have executed is repeated on a second node, which is harmless. A trim and
+a forced seal delete records, so they act only on the LSNs and the segment that they have shown.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ import typer
 
 from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
 from restate_node.ctl.bounds import bounds
+from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.configuration import parse_replication
+from restate_node.ctl.edits.metadata_store import EDIT_ATTEMPTS_MAX, LOGS, read
 from restate_node.ctl.edits.trim_safety import confirm_trim
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.id_ranges import checked_ids, known_ids
@@ -113,8 +115,7 @@ async def reconfigure(
     configuration = await session.cluster.nodes_configuration()
     known_nodes([*nodes, *([] if writer is None else [writer])], configuration)
 
-    async def one(log: LogId) -> Outcome:
-        chain = logs.chains[log]
+    async def extend(log: LogId, chain: Chain) -> Outcome:
         extension = ChainExtension(
             segment_index=chain.tail.index if segment_index is None else segment_index,
             provider=ProviderKind.REPLICATED.value,
@@ -126,6 +127,11 @@ async def reconfigure(
         request.min_version.value = min_version
         response = await session.cluster.ask_admin(ClusterCtrlSvc.SealAndExtendChain, request)
         return _reconfigured(log, chain, response)
+
+    async def one(log: LogId) -> Outcome:
+        if segment_index is not None:
+            return await extend(log, logs.chains[log])
+        return await _at_last_segment(session, log, logs.chains[log], extend)
 
     return await _each(session, ids, "reconfigure", one)
 
@@ -168,11 +174,21 @@ async def forced_seal(
     JSON:
       {"logs": [{"id", "tail_lsn", "error"}]}
     """
-    ids = known_ids("log", [log_id], (await session.cluster.logs()).chains)
+    chains = (await session.cluster.logs()).chains
+    [log] = known_ids("log", [log_id], chains)
+    shown = chains[log]
     session.show(f"Log {log_id} will end at LSN {tail_lsn}, whatever its log servers hold.")
     session.require("Seal it there?")
     session.require(f"Records of log {log_id} at LSN {tail_lsn} and above will be LOST. Go on?")
-    return await _seal(session, ids, reason, tail_lsn=tail_lsn)
+    # Nodes of 0.10.0 or older would seal a new segment, too.
+    now, index = await _stored_chain(session, log) or shown, shown.tail.index
+    if now.tail.index != index:
+        raise CtlError(
+            f"log {log} has continued in segment {now.tail.index} meanwhile, from LSN "
+            f"{now.tail.base_lsn}: see `restatectl logs describe {log}`. Nothing was changed"
+        )
+    expected = None if shown.is_sealed else index  # A second run says that it is sealed already.
+    return await _seal(session, [log], reason, segment_index=expected, tail_lsn=tail_lsn)
 
 
 @command(app, "trim")
@@ -202,10 +218,10 @@ async def trim(
       {"logs": [{"id", "trim_point", "error"}]}
     """
     ids = known_ids("log", checked_ids(ranges), (await session.cluster.logs()).chains)
-    await confirm_trim(session, ids, trim_point)
+    points = await confirm_trim(session, ids, trim_point)
 
     async def one(log: LogId) -> Outcome:
-        request = TrimLogRequest(log_id=log, trim_point=trim_point)
+        request = TrimLogRequest(log_id=log, trim_point=points[log])
         await session.cluster.ask_admin(ClusterCtrlSvc.TrimLog, request)
         return (f"Submitted for log {log}",), {"id": log, "trim_point": trim_point, "error": None}
 
@@ -264,6 +280,27 @@ async def _each(
             lines.extend(answer[0])
             documents.append(answer[1])
     return Report({"logs": documents}, tuple(lines), tuple(problems))
+
+
+async def _at_last_segment(
+    session: Session, log: LogId, chain: Chain, act: Callable[[LogId, Chain], Awaitable[Outcome]]
+) -> Outcome:
+    """Call `act`, and again if it was refused because the log has got a new segment."""
+    for _ in range(EDIT_ATTEMPTS_MAX - 1):
+        try:
+            return await act(log, chain)
+        except CallsFailed as error:
+            former = chain.tail.index
+            if error.last_is("FAILED_PRECONDITION"):
+                chain = await _stored_chain(session, log) or chain
+            if chain.tail.index == former:
+                raise
+    return await act(log, chain)
+
+
+async def _stored_chain(session: Session, log: LogId) -> Chain | None:
+    logs = await read(session.cluster, LOGS)
+    return None if logs is None else logs.chain(log)
 
 
 async def _seal(

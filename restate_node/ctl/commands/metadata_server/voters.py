@@ -12,12 +12,14 @@ from restate_node.ctl.arguments import Nodes
 from restate_node.ctl.client.connection import ClusterClient, failures_text
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.nodes.configuration import status_text
+from restate_node.ctl.edits.node_removal import removed_among
+from restate_node.ctl.edits.replication_check import conflict_after_write
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, ResultRow, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style, size_text
 from restate_node.types.backoff import Backoff
-from restate_node.types.ids import PlainNodeId, plain_text
+from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus
 from restate_node.wire.pb.metadata_server_svc_pb2 import (
@@ -118,18 +120,21 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
     cluster = session.cluster
     voters = known_nodes(parse_nodes(nodes), await cluster.nodes_configuration())
     check_role(voters, Role.METADATA_SERVER)
-    outcomes: list[tuple[Node, str]] = []
+    outcomes: list[tuple[PlainNodeId, str]] = []
     for node in voters:
         try:
             node_client = cluster.client_for(node)
             await _with_retries(
                 cluster, partial(cluster.call, node_client, MetadataServerSvc.AddNode, Empty())
             )
-            outcomes.append((node, "added"))
+            outcomes.append((node.id, "added"))
         except CallFailed as failure:
             if failure.status != "ALREADY_EXISTS":
                 raise CtlError(f"cannot add {plain_text(node.id)}: {failure}") from None
-            outcomes.append((node, "already-member"))
+            outcomes.append((node.id, "already-member"))
+    if gone := await removed_among(cluster, [node.id for node in voters]):
+        undo = (f"metadata-server remove-node {plain_text(node)}" for node in gone)
+        raise conflict_after_write(f"another command has removed {nodes_text(gone)}", undo)
     return voters_report(outcomes)
 
 
@@ -145,26 +150,35 @@ async def remove_node(session: Session, nodes: Nodes) -> Report:
     """
     cluster = session.cluster
     configuration = await cluster.nodes_configuration()
-    leaving = known_nodes(parse_nodes(nodes), configuration)
-    check_role(leaving, Role.METADATA_SERVER)
+    leaving = parse_nodes(nodes)
+    # A node that was removed from the cluster while it became a voter can still lose its vote.
+    known = [node for node in leaving if not configuration.is_tombstone(node)]
+    check_role(known_nodes(known, configuration), Role.METADATA_SERVER)
     for node in leaving:
-        await _with_retries(cluster, partial(_remove, session, configuration, node))
+        await _with_retries(cluster, partial(_remove, session, configuration, node, []))
     return voters_report([(node, "removed") for node in leaving])
 
 
-def voters_report(outcomes: Sequence[tuple[Node, str]]) -> Report:
+def voters_report(outcomes: Sequence[tuple[PlainNodeId, str]]) -> Report:
     """One line per node."""
-    lines = tuple(_OUTCOME_TEXT[outcome].format(plain_text(n.id)) for n, outcome in outcomes)
+    lines = tuple(_OUTCOME_TEXT[outcome].format(plain_text(node)) for node, outcome in outcomes)
     documents: list[Json] = [
-        {"node": plain_text(node.id), "outcome": outcome} for node, outcome in outcomes
+        {"node": plain_text(node), "outcome": outcome} for node, outcome in outcomes
     ]
     return Report({"nodes": documents}, lines)
 
 
-async def _remove(session: Session, configuration: NodesConfiguration, node: Node) -> None:
-    """Remove a voter. Only the leader can, and no node knows it for certain: so ask all voters."""
-    cluster, name = session.cluster, plain_text(node.id)
-    request = RemoveNodeRequest(plain_node_id=node.id)
+async def _remove(
+    session: Session, configuration: NodesConfiguration, node: PlainNodeId, lost: list[CallFailed]
+) -> None:
+    """Remove a voter. Only the leader can, and no node knows it for certain: so ask all voters.
+
+    `lost` collects the requests of all rounds that may have been executed without an answer.
+    """
+    cluster, name = session.cluster, plain_text(node)
+    request = RemoveNodeRequest(plain_node_id=node)
+    entry = configuration.node(node)
+    was_voter = entry is not None and entry.metadata_server_state is MetadataServerState.MEMBER
     failures: list[CallFailed] = []
     for voter in configuration.with_role(Role.METADATA_SERVER):
         if voter.metadata_server_state is not MetadataServerState.MEMBER:
@@ -173,7 +187,11 @@ async def _remove(session: Session, configuration: NodesConfiguration, node: Nod
             await cluster.call(cluster.client_for(voter), MetadataServerSvc.RemoveNode, request)
             return
         except CallFailed as failure:
+            if failure.unreachable and not failure.refused:
+                lost.append(failure)
             if failure.status == "INVALID_ARGUMENT":
+                if lost and was_voter:
+                    return
                 raise CtlError(f"{name} is not a member of the metadata cluster") from None
             failures.append(failure)
             if failure.final:

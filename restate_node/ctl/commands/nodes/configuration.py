@@ -12,8 +12,8 @@ from google.protobuf.empty_pb2 import Empty
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
 from restate_node.ctl.client.connection import IdentifiedNode
 from restate_node.ctl.command import Session, command, part
+from restate_node.ctl.edits.node_removal import remove_nodes
 from restate_node.ctl.edits.node_states import (
-    remove_nodes,
     set_storage_states,
     set_worker_states,
     storage_cell,

@@ -3,13 +3,15 @@
     RetireNode as a dry run ─▶ question ─▶ RetireNode again and again ─▶ no step is left
 
 An admin node takes the steps (`protocol.controller.retirement`); this command calls it and shows
-the progress.
+the progress. The node repeats all checks in each call, so it also notices a change that another
+command has made beside the previous step. The error then names the commands that keep the node.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated, Final
 
 import typer
@@ -17,12 +19,16 @@ import typer
 from restate_node.ctl.arguments import DryRun
 from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
+from restate_node.ctl.edits.metadata_store import NODES, provisioned, read
+from restate_node.ctl.edits.node_removal import check_unused
+from restate_node.ctl.edits.node_states import undo_commands
+from restate_node.ctl.edits.replication_check import commands_text
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes, resolve_nodes
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
-from restate_node.types.nodes import Role
+from restate_node.types.nodes import Node, Role
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import RetirementStep, RetireNodeRequest, RetireNodeResponse
 
@@ -31,6 +37,7 @@ app = part()
 POLL_AGAIN_S: Final = 0.3
 TROUBLE_S_MAX: Final = 30.0
 """How long calls may fail or be refused after the start, for example during an election."""
+CONTINUE: Final = "Repeat the command to continue the retirement"
 STEPS: Final = {
     "drain": "Give it no new partitions and records",
     "leaders": "Move its leaders ({})",
@@ -41,6 +48,10 @@ STEPS: Final = {
     "vote": "Remove it from the metadata cluster",
     "removal": "Remove it from the cluster",
 }
+
+
+class RetirementRefused(CtlError):
+    """The admin nodes refuse the next step of a retirement."""
 
 
 @command(app, "retire")
@@ -80,7 +91,8 @@ async def retire(
         raise CtlError(f"{plan.refusal}. Nothing was changed")
     if not plan.steps:
         return _report(name, "already-removed", plan, f"{name} {has} been removed already")
-    further = [one.id for node in found for one in configuration.further_members(node)]
+    members = [one for node in found for one in configuration.further_members(node)]
+    further = [one.id for one in members]
     its = "its" if len(numbers) == 1 else "their"
     also = f", with {its} further members {nodes_text(further)}," if further else ""
     lines = (
@@ -96,8 +108,11 @@ async def retire(
     try:
         for first in range(len(numbers)):  # An admin node of release 0.3.0 retires only the first.
             await _to_its_end(session, numbers[first:], deadline, bar)
+    except RetirementRefused as refused:
+        raise CtlError(f"{refused}. {await _next_steps(session, [*found, *members])}") from None
     finally:
         bar.clear()
+    await check_unused(session, [*found, *members])
     return _report(name, "retired", plan, f"✅ {name} {has} been retired")
 
 
@@ -127,13 +142,23 @@ async def _ask_with_retries(session: Session, nodes: Sequence[PlainNodeId]) -> R
             answer = await _ask(session, nodes, dry_run=False)
             if not answer.HasField("refusal"):
                 return answer
-            trouble = answer.refusal
+            trouble: CtlError = RetirementRefused(answer.refusal)
         except CtlError as error:
-            trouble = str(error)
+            trouble = CtlError(f"{error}. {CONTINUE}")
         if _now() > deadline:
-            raise CtlError(f"{trouble}. Repeat the command to continue the retirement")
+            raise trouble
         session.cluster.forgive()
         await asyncio.sleep(POLL_AGAIN_S)
+
+
+async def _next_steps(session: Session, former: Sequence[Node]) -> str:
+    """What the operator can do after a refusal. `former` are the nodes before this command."""
+    with suppress(CtlError):
+        stored = provisioned(await read(session.cluster, NODES))
+        pairs = ((was, stored.node(was.id)) for was in former)
+        if undo := [line for was, node in pairs if node for line in undo_commands(was, node)]:
+            return f"{CONTINUE}. To undo it instead, run {commands_text(undo)}"
+    return CONTINUE
 
 
 async def _ask(

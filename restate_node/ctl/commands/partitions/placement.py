@@ -20,6 +20,8 @@ from restate_node.ctl.edits.epochs import (
     tell_controller,
 )
 from restate_node.ctl.edits.metadata_store import edit, epoch_metadata
+from restate_node.ctl.edits.node_removal import placement_command, removed_among
+from restate_node.ctl.edits.replication_check import conflict_after_write
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, bracketed, via
@@ -96,8 +98,10 @@ async def set_replicas(
         session.require(f"Run partition {number} nowhere until the controller places it again?")
     table = await session.cluster.partition_table()
     replication = table.replication or ReplicationProperty.of_nodes(max(1, len(wanted)))
+    before = EpochMetadata(Version(0))
 
     def change(present: EpochMetadata | None) -> EpochMetadata | None:
+        nonlocal before
         after = before = present or EpochMetadata(Version(0))
         latest = before.next or before.current
         if latest is None:
@@ -109,6 +113,11 @@ async def set_replicas(
         return next_version(before, after)
 
     changed = await edit(session.cluster, epoch_metadata(number), change)
+    if gone := await removed_among(session.cluster, wanted):
+        undo = [placement_command(number, before, without=gone)]
+        if freeze is not None and not before.placement_policy.is_frozen:
+            undo.append(f"partitions placement unfreeze {number}")
+        raise conflict_after_write(f"another command has removed {nodes_text(gone)}", undo)
     notes = await tell_controller(session, [number])
     text = f"Set placement for partition {number}." if changed else "It was so already."
     document: Json = {

@@ -10,11 +10,14 @@ nodes.
 
 The two objects are written one after the other. If the second write fails, the first has taken
 effect; the same request again completes it.
+
+A request may name the configuration that its sender has seen. It then changes only the parts that
+differ from that one, and never a part that another request has changed since.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeAlias
@@ -23,14 +26,24 @@ import msgspec
 
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataRejected, MetadataUnavailable
+from restate_node.cluster.metadata_errors import (
+    MetadataError,
+    MetadataRejected,
+    MetadataUnavailable,
+)
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.placement import unplaceable
 from restate_node.protocol.log.nodesets import PlacementFailure, select_nodeset
 from restate_node.roles.admin.controller.liveness import dead_in
+from restate_node.roles.admin.controller.stored_metadata import refresh_cache
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.cluster.cluster_configuration import ClusterConfiguration, refused_change
+from restate_node.types.cluster.cluster_configuration import (
+    ClusterConfiguration,
+    ConfigurationChanged,
+    rebased,
+    refused_change,
+)
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId, PlainNodeId, Version, nodes_text
 from restate_node.types.log.chains import ProviderKind
@@ -47,6 +60,8 @@ RETURN_WAIT_S: Final = 2.0
 """How long a refusal waits for the failure detector, which may not know yet that a node is back."""
 
 NodeStates: TypeAlias = Watch[Mapping[PlainNodeId, NodeLiveness]]
+_Target: TypeAlias = Callable[[ClusterConfiguration], ClusterConfiguration]
+"""The configuration to write, given the stored one. Raises ConfigurationChanged."""
 
 
 class ChangeRejection(msgspec.Struct, frozen=True):
@@ -60,7 +75,7 @@ async def refusal_of(
     metadata: MetadataCache, wanted: ClusterConfiguration, states: NodeStates | None = None
 ) -> ChangeRejection | None:
     """Why the change is refused, or None. Without `states`, all nodes count as living."""
-    current = ClusterConfiguration.of(metadata.logs.value, metadata.partition_table.value)
+    current = _cached(metadata)
     never = refused_change(current, wanted)
     if never is not None:
         return ChangeRejection(never, forcible=False)
@@ -80,18 +95,29 @@ async def change_configuration(
     *,
     force: bool = False,
     states: NodeStates | None = None,
+    expected: ClusterConfiguration | None = None,
 ) -> None:
     """Write the changes; with `force` even infeasible ones. Raises GrpcError; safe to repeat.
 
     Cancellation-safe in each object: it has the old value or the new one.
     """
-    _check(await refusal_of(metadata, wanted, None if force else states), force)
+
+    def target(stored: ClusterConfiguration) -> ClusterConfiguration:
+        return wanted if expected is None else rebased(expected, wanted, stored)
+
+    await read_for_check(metadata, store)
     try:
+        refusal = await refusal_of(metadata, target(_cached(metadata)), None if force else states)
+        _check(refusal, force)
         edits = {MetadataKind.PARTITION_TABLE: _edit_table, MetadataKind.LOGS: _edit_logs}
         for kind, edit in edits.items():
-            blob = await store.update(KEY_OF[kind], partial(edit, wanted=wanted))
+            blob = await store.update(KEY_OF[kind], partial(edit, _cached(metadata), target))
             if blob is not None:
                 metadata.install_blob(kind, blob)
+    except ConfigurationChanged:
+        await read_for_check(metadata, store)  # The sender's next read finds the change.
+        text = "the configuration changed meanwhile: see `restatectl config get`"
+        raise GrpcError(StatusCode.FAILED_PRECONDITION, text) from None
     except MetadataUnavailable as error:
         raise GrpcError(
             StatusCode.UNAVAILABLE,
@@ -101,6 +127,17 @@ async def change_configuration(
         raise GrpcError(
             StatusCode.INTERNAL, f"the configuration was not changed: {error}"
         ) from None
+
+
+async def read_for_check(metadata: MetadataCache, store: MetadataClient) -> None:
+    """Bring the cache up to date with the store. Raises GrpcError."""
+    what = "the metadata cannot be read"
+    with as_status(StatusCode.UNAVAILABLE, MetadataError, CodecError, what=what):
+        await refresh_cache(metadata, store)
+
+
+def _cached(metadata: MetadataCache) -> ClusterConfiguration:
+    return ClusterConfiguration.of(metadata.logs.value, metadata.partition_table.value)
 
 
 def _too_few_living(
@@ -166,8 +203,9 @@ def _check(refusal: ChangeRejection | None, force: bool) -> None:
     raise GrpcError(StatusCode.INTERNAL, text)
 
 
-def _edit_table(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | None:
+def _edit_table(cached: ClusterConfiguration, target: _Target, blob: bytes | None) -> bytes | None:
     table = decode_partition_table(_provisioned(blob))
+    wanted = target(ClusterConfiguration(len(table.partitions), table.replication, cached.provider))
     if not table.partitions and wanted.partition_count:
         return encode_partition_table(_first_partitions(table, wanted))
     if len(table.partitions) != wanted.partition_count:
@@ -188,8 +226,9 @@ def _first_partitions(table: PartitionTable, wanted: ClusterConfiguration) -> Pa
         return replace(first, origin=table.origin)
 
 
-def _edit_logs(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | None:
+def _edit_logs(cached: ClusterConfiguration, target: _Target, blob: bytes | None) -> bytes | None:
     logs = decode_logs(_provisioned(blob))
+    wanted = target(replace(cached, provider=logs.configuration))
     if logs.configuration == wanted.provider:
         return None
     changed = replace(logs, version=Version(logs.version + 1), configuration=wanted.provider)

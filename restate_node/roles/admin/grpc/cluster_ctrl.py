@@ -198,7 +198,8 @@ class ClusterCtrl:
         )
         with _log_errors(GrpcError(StatusCode.INTERNAL, "Unknown log id")):
             if request.HasField("tail_lsn"):
-                tail = await self._bifrost.force_seal(log, _given_tail(request.tail_lsn), context)
+                given = _given_tail(request.tail_lsn)
+                tail = await self._bifrost.force_seal(log, given, context, expected)
             else:
                 tail = await self._bifrost.seal(log, expected, context)
         return messages.SealChainResponse(tail_offset=tail)

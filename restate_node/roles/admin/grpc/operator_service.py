@@ -1,8 +1,7 @@
 """Requests of our own `restatectl` beyond Restate's interface: `restate_node.operator.OperatorSvc`.
 
-Every node serves it. Plans need the metadata that every node has and, for partitions, their epoch
-metadata; events are this node's own. Only SetConfiguration writes: it exists because Restate's
-interface has no `--force`.
+Every node serves it. Plans read the metadata from the store; events are this node's own. Only
+SetConfiguration writes: it exists because Restate's interface has no `--force` and no precondition.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.controller.configuration_change import (
     NodeStates,
     change_configuration,
+    read_for_check,
     refusal_of,
 )
 from restate_node.roles.admin.controller.decision_log import event_message
@@ -62,6 +62,7 @@ class OperatorHandlers:
         self, request: messages.PlanConfigurationRequest
     ) -> messages.PlanConfigurationResponse:
         wanted = _configuration(request)
+        await read_for_check(self._metadata, self._store)
         refusal = await refusal_of(self._metadata, wanted, self._sources.states())
         logs = replace(self._metadata.logs.value, configuration=wanted.provider)
         table = replace(
@@ -84,7 +85,10 @@ class OperatorHandlers:
     ) -> messages.SetConfigurationResponse:
         wanted = _configuration(request)
         force, states = request.force, self._sources.states()
-        await change_configuration(self._metadata, self._store, wanted, force=force, states=states)
+        expected = read_configuration(request.expected) if request.HasField("expected") else None
+        await change_configuration(
+            self._metadata, self._store, wanted, force=force, states=states, expected=expected
+        )
         return messages.SetConfigurationResponse()
 
     # ------------------------------------------------------------ states
@@ -93,6 +97,7 @@ class OperatorHandlers:
         self, request: messages.PlanStorageStatesRequest
     ) -> messages.PlanStorageStatesResponse:
         state = read_choice(StorageState, "state", request.storage_state)
+        await read_for_check(self._metadata, self._store)
         nodes, logs = self._metadata.nodes.value, self._metadata.logs.value
         states = self._sources.states()
         dead = () if states is None else dead_in(states.value)
@@ -105,6 +110,7 @@ class OperatorHandlers:
         self, request: messages.PlanWorkerStatesRequest
     ) -> messages.PlanWorkerStatesResponse:
         state = read_choice(WorkerState, "state", request.worker_state)
+        await read_for_check(self._metadata, self._store)
         plan = plan_worker_states(
             self._metadata.nodes.value,
             self._metadata.partition_table.value,

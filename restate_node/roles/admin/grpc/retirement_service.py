@@ -3,6 +3,8 @@
 Each call reads the metadata from its store, takes the first remaining step, and returns. For the
 steps that the controller and the writers of the logs carry out, it only reports what is left. So
 the service keeps no state, and the caller may repeat its call at any admin node.
+
+A step is written only if the nodes and voters are still those that its checks have counted on.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.controller.retirement import Retirement, RetirementStep, joint_steps
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness, dead_in
+from restate_node.roles.admin.controller.stored_metadata import refresh_cache
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.grpc_status import (
@@ -88,8 +91,7 @@ class RetirementService:
 
     async def _read(self, numbers: Sequence[PlainNodeId]) -> Retirement | None:
         """None if all these nodes have been removed."""
-        if (stored := await self._store.get(KEY_OF[_NODES])) is not None:
-            self._metadata.install_blob(_NODES, stored.data)
+        await refresh_cache(self._metadata, self._store)
         nodes, table = self._metadata.nodes.value, self._metadata.partition_table.value
         known = {node.id: node for node in nodes.all_nodes()}
         left = [number for number in numbers if not nodes.is_tombstone(number)]
@@ -98,7 +100,7 @@ class RetirementService:
         if unknown := [number for number in left if number not in known]:
             raise invalid_argument(f"N{unknown[0]} is not in the cluster")
         epochs = await read_epochs(self._store, table.partitions)
-        logs = await self._bifrost.chains()
+        logs = self._metadata.logs.value
         dead = dead_in(self._liveness.states.value)
         return Retirement(known[left[0]], nodes, logs, table, epochs, dead, frozenset(left[1:]))
 
@@ -115,7 +117,7 @@ class RetirementService:
             case RetirementStep.VOTE:
                 await self._remove_vote(retirement)
             case RetirementStep.REMOVAL:
-                await self._edit([node], lambda nodes: nodes.removed(node.id, nodes.modified_at))
+                await self._edit(retirement, lambda now: now.removed(node.id, now.modified_at))
             case RetirementStep.LEADERS | RetirementStep.REPLICAS | RetirementStep.OLD_SEGMENTS:
                 return
             case _:
@@ -133,7 +135,7 @@ class RetirementService:
 
     async def _remove_vote(self, retirement: Retirement) -> None:
         """Only the leader can remove a voter. It then writes that to the nodes configuration."""
-        order = RemoveFromMetadataCluster(retirement.node.id)
+        order = RemoveFromMetadataCluster(retirement.node.id, voters=retirement.voters())
         servers = [node.id for node in retirement.nodes.with_role(Role.METADATA_SERVER)]
         reason = "no metadata server leads"
         async for _, reply in ask_each(
@@ -152,17 +154,19 @@ class RetirementService:
             edited = nodes.edited(changed, lambda node: changed[node.id])
             return edited.updated(changed[retirement.node.id], nodes.modified_at)
 
-        await self._edit([one for one in retirement.nodes.all_nodes() if one.id in changed], change)
+        await self._edit(retirement, change)
 
     async def _edit(
-        self, judged: Sequence[Node], change: Callable[[NodesConfiguration], NodesConfiguration]
+        self, retirement: Retirement, change: Callable[[NodesConfiguration], NodesConfiguration]
     ) -> None:
-        """If a node has changed since the decision, do nothing: the next call decides again."""
+        """If any node has changed since the decision, do nothing: the next call decides again. The
+        checks have counted on the nodes that stay, too.
+        """
 
         def edit(blob: bytes | None) -> bytes | None:
             assert blob is not None, "a node that has joined has the nodes configuration"
             nodes = decode_nodes_configuration(blob)
-            is_same = all(nodes.node(node.id) == node for node in judged)
+            is_same = nodes.nodes == retirement.nodes.nodes
             return encode_nodes_configuration(change(nodes)) if is_same else None
 
         if (blob := await self._store.update(KEY_OF[_NODES], edit)) is not None:

@@ -311,12 +311,21 @@ def test_configuration_must_be_given() -> None:
 
 
 def test_change_without_metadata_majority_is_refused_honestly() -> None:
-    """Goal: UNAVAILABLE, and a word that it may have happened."""
+    """Goal: UNAVAILABLE, and a word that it may have happened. How: the store fails at the write,
+    and then stays away.
+    """
 
     async def scenario(bench: Bench) -> None:
-        bench.store.available = False
-        code, message = await refusal(set_configuration(bench, partition="1"))
-        assert code is StatusCode.UNAVAILABLE and "may have been applied" in message
+        put = bench.store.put
+
+        async def failing_put(*arguments) -> None:
+            bench.store.available = False
+            await put(*arguments)
+
+        bench.store.put = failing_put
+        for said in ("may have been applied", "cannot be read"):
+            code, message = await refusal(set_configuration(bench, partition="1"))
+            assert code is StatusCode.UNAVAILABLE and said in message
 
     bench(scenario, REPLICATED)
 

@@ -1,0 +1,102 @@
+"""Checks, after a write, that enough nodes are left for the replication.
+
+The replication and the states of nodes are in different objects of the metadata store, so no
+compare-and-swap covers both. Instead, each command that changes one of them reads both from the
+store after its write. Of two such commands at the same time, at least one sees both changes.
+
+    config set          check ─▶ write the replication ─▶ read both, check again
+    set-…-state         check ─▶ write the states ──────▶ read both, check again
+
+A command whose second check fails keeps its change, and names the command that undoes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from restate_node.ctl.client.connection import ClusterClient
+from restate_node.ctl.command import emit
+from restate_node.ctl.edits.metadata_store import LOGS, NODES, PARTITION_TABLE, read
+from restate_node.ctl.errors import CtlError, one_line
+from restate_node.types.log.chains import ProviderKind
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.log.storage_rules import (
+    new_nodeset_candidates,
+    new_replica_candidates,
+    shortage,
+)
+from restate_node.types.nodes import Node, NodesConfiguration
+
+LIVENESS_TIMEOUT_MS: Final = 1_000
+_ANY_WORKER: Final = ReplicationProperty.of_nodes(1)
+
+
+async def log_shortage(
+    cluster: ClusterClient, checked: NodesConfiguration, replication: ReplicationProperty | None
+) -> str | None:
+    """Why the stored log replication cannot be met. None if it can, or if the first check still
+    holds: it has accepted `replication` for the nodes of `checked`.
+    """
+    with unless_unreadable():
+        nodes, logs = await read(cluster, NODES), await read(cluster, LOGS)
+        if nodes is None or logs is None or logs.configuration.kind is not ProviderKind.REPLICATED:
+            return None
+        stored, servers = logs.configuration.replication, new_nodeset_candidates(nodes.all_nodes())
+        if stored == replication and _has_all(servers, new_nodeset_candidates(checked.all_nodes())):
+            return None
+        if lacking := shortage(stored, await _living(cluster, servers)):
+            return f"too few living log servers are writable for the log replication ({lacking})"
+    return None
+
+
+async def partition_shortage(
+    cluster: ClusterClient, checked: NodesConfiguration, replication: ReplicationProperty | None
+) -> str | None:
+    """Like `log_shortage`, for the partition replication. Workers that are down count."""
+    with unless_unreadable():
+        nodes, table = await read(cluster, NODES), await read(cluster, PARTITION_TABLE)
+        if nodes is None or table is None:
+            return None
+        stored, workers = table.replication, new_replica_candidates(nodes.all_nodes())
+        if stored == replication and _has_all(workers, new_replica_candidates(checked.all_nodes())):
+            return None
+        if lacking := shortage(stored or _ANY_WORKER, workers):
+            return f"too few workers are active for the partition replication ({lacking})"
+    return None
+
+
+def conflict_after_write(problem: str, undo: Iterable[str]) -> CtlError:
+    """The error of a command whose second check has failed."""
+    return CtlError(
+        f"the change is written, but the cluster changed at the same time: {problem}. "
+        f"To undo the change, run {commands_text(undo)}"
+    )
+
+
+def commands_text(commands: Iterable[str]) -> str:
+    """Commands of `restatectl` in a sentence."""
+    return " and ".join(f"`restatectl {command}`" for command in commands)
+
+
+@contextmanager
+def unless_unreadable() -> Generator[None]:
+    """For the reads of a second check. The write has succeeded, so their failure only warns."""
+    try:
+        yield
+    except CtlError as error:
+        text = f"the change is written, but was not checked again: {one_line(str(error))}"
+        emit(f"Warning: {text}; run `restatectl doctor`\n", to_stderr=True)
+
+
+def _has_all(nodes: Sequence[Node], wanted: Sequence[Node]) -> bool:
+    return {node.id for node in nodes} >= {node.id for node in wanted}
+
+
+async def _living(cluster: ClusterClient, nodes: Sequence[Node]) -> Sequence[Node]:
+    """The nodes that no admin node reports as dead."""
+    with suppress(CtlError):
+        states = (await cluster.state(LIVENESS_TIMEOUT_MS)).nodes
+        return [n for n in nodes if n.id not in states or not states[n.id].HasField("dead")]
+    return nodes
