@@ -106,6 +106,7 @@ def test_a_failed_second_check_only_warns(ctl):
 
 
 def test_a_restart_of_another_node_fails_no_drain(ctl):
+    """Goal: the write compares only what the check needs. How: N3 restarts before the write."""
     with Operable() as fake:
         restarted = GenerationalNodeId(PlainNodeId(3), 9)
         fake.rivals = [lambda: store_node(fake, 3, current_generation=restarted)]
@@ -126,6 +127,8 @@ def test_a_forced_seal_spares_a_segment_that_it_has_not_shown(ctl, monkeypatch):
 
 @pytest.mark.parametrize(("flags", "code"), [((), 0), (("--segment-index", "0"), 1)])
 def test_a_new_segment_fails_only_a_reconfiguration_that_names_one(flags, code, ctl):
+    """Goal: the command follows the log. How: the node accepts only the second segment."""
+
     class Extended(Chains):
         def _extend(self, request):
             if request.extension.segment_index != 1:

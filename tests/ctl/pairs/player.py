@@ -7,6 +7,7 @@ forks for each script.
 from __future__ import annotations
 
 import asyncio
+import gc
 import multiprocessing
 import os
 import re
@@ -93,6 +94,7 @@ def _serve(kind, pipe):
     async def main():
         async with running(kind) as scene:
             await scene.state()  # This loads modules and the SQL engine once for all copies.
+            gc.freeze()  # A collection in a copy would write to all pages.
             while (script := pipe.recv()) is not None:
                 if (copy := await _fork()) == 0:
                     await _play_and_exit(script, scene, pipe)

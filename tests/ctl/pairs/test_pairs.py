@@ -124,6 +124,8 @@ def test_each_command_has_a_row():
 
 @pytest.mark.medium
 def test_each_writing_route_has_a_row():
+    """Goal: a new route that writes joins the pairs. How: compare with the routes of a node."""
+
     async def routes():
         async with running(Services) as scene:
             return admin_api(scene.node).paths
@@ -141,6 +143,7 @@ def test_each_writing_route_has_a_row():
 
 
 def test_each_file_of_the_web_ui_that_writes_has_a_row():
+    """Goal: a new action names its protection. How: search the scripts for writing requests."""
     static = Path(restate_node.__file__).parent / "roles/admin/ui/static"
     reading = r'["`]ui/api/(?!send)|"query"'
     writes = re.compile(rf'request\(\s*"(PUT|PATCH|DELETE|POST)",\s*(?!\s|{reading})')

@@ -21,9 +21,9 @@ from tests.protocol.diagnosis.test_evaluation import (
     node,
     replica,
     stuck,
-    with_member,
     work,
 )
+from tests.protocol.diagnosis.test_failure_domains import with_member
 from tests.protocol.diagnosis.test_recovery_findings import filled
 
 UNREACHED = [node(n, work=f.WorkFacts(failing(f.FailureSource.DEPLOYMENT, 9000))) for n in ALL]
