@@ -3,7 +3,8 @@
     check ─▶ question ─▶ check the stored objects ─▶ write ─▶ check replicas and voters again
 
 Replica sets and voters are stored apart from the nodes configuration. So the commands that add a
-node to them check after their write, too (`replication_check` explains why that is enough).
+node to them check after their write, too (`replication_check` explains why that is enough). A
+removal has no undo, so these commands also make a removal that is under way check again.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from google.protobuf.empty_pb2 import Empty
 from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.command import Session
 from restate_node.ctl.edits.epochs import read_epochs
-from restate_node.ctl.edits.metadata_store import LOGS, NODES, edit_async, provisioned, read
+from restate_node.ctl.edits.metadata_store import LOGS, NODES, edit, edit_async, provisioned, read
 from restate_node.ctl.edits.replication_check import (
     LIVENESS_TIMEOUT_MS,
     commands_text,
@@ -27,7 +28,13 @@ from restate_node.ctl.node_lists import known_nodes
 from restate_node.types.ids import PartitionId, PlainNodeId, Version, nodes_text, plain_text
 from restate_node.types.log.chains import Logs
 from restate_node.types.log.storage_rules import unsafe_removal
-from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
+from restate_node.types.nodes import (
+    MetadataServerState,
+    Node,
+    NodesConfiguration,
+    Role,
+    StorageState,
+)
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.pb.methods import MetadataServerSvc
 
@@ -76,11 +83,24 @@ async def check_unused(session: Session, removed: Sequence[Node]) -> None:
 
 
 async def removed_among(cluster: ClusterClient, nodes: Sequence[PlainNodeId]) -> list[PlainNodeId]:
-    """After a write that takes these nodes into use: those that the store has as removed."""
+    """After a write that takes these nodes into use: those that have been removed.
+
+    If a removal of one may have passed its check, this increases the version of the nodes
+    configuration. That removal's compare-and-swap then fails, and its next check sees the write.
+    """
+    removed: list[PlainNodeId] = []
+
+    def next_version(stored: NodesConfiguration | None) -> NodesConfiguration | None:
+        if stored is None:
+            return None
+        removed[:] = (node for node in nodes if stored.is_tombstone(node))
+        if not any(_is_idle(node) for node in stored.all_nodes() if node.id in nodes):
+            return None
+        return replace(stored, version=Version(stored.version + 1))
+
     with unless_unreadable():
-        if nodes and (stored := await read(cluster, NODES)) is not None:
-            return [node for node in nodes if stored.is_tombstone(node)]
-    return []
+        await edit(cluster, NODES, next_version)
+    return removed
 
 
 def placement_command(
@@ -90,6 +110,12 @@ def placement_command(
     current = epoch.current.replica_set if epoch and epoch.current else ()
     replicas = ",".join(plain_text(node) for node in current if node not in without)
     return f"partitions placement set {partition}" + (f" --replicas {replicas}" if replicas else "")
+
+
+def _is_idle(node: Node) -> bool:
+    """Whether the node's entry alone does not prevent its removal."""
+    stores = node.has_role(Role.LOG_SERVER) and node.storage_state is StorageState.READ_WRITE
+    return not stores and node.metadata_server_state is not MetadataServerState.MEMBER
 
 
 def _not_restarted(shown: Sequence[Node], stored: NodesConfiguration) -> Sequence[Node]:

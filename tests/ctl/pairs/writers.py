@@ -82,7 +82,8 @@ COMMANDS = (
             "\"value\": \"eu\"}]'"),
     Writer("metadata put", "one compare-and-swap of the version; --version names the one read",
            tested_in="tests/ctl/test_ctl_operations.py"),
-    command("partitions placement set", f"{SWAP}; it reads the nodes after its write", "epoch",
+    command("partitions placement set", f"{SWAP}; after its write it reads the nodes, and makes "
+            "a removal check again", "epoch",
             "0 --replicas <N1>,<N4> --freeze test"),
     command("partitions placement freeze", SWAP, "epoch", "0 --reason test"),
     command("partitions placement unfreeze", SWAP, "epoch", "0"),

@@ -159,14 +159,14 @@ class RetirementService:
     async def _edit(
         self, retirement: Retirement, change: Callable[[NodesConfiguration], NodesConfiguration]
     ) -> None:
-        """If any node has changed since the decision, do nothing: the next call decides again. The
-        checks have counted on the nodes that stay, too.
+        """If the nodes configuration has changed since the decision, do nothing: the next call
+        decides again. The checks have counted on the nodes that stay, too.
         """
 
         def edit(blob: bytes | None) -> bytes | None:
             assert blob is not None, "a node that has joined has the nodes configuration"
             nodes = decode_nodes_configuration(blob)
-            is_same = nodes.nodes == retirement.nodes.nodes
+            is_same = nodes.version == retirement.nodes.version
             return encode_nodes_configuration(change(nodes)) if is_same else None
 
         if (blob := await self._store.update(KEY_OF[_NODES], edit)) is not None:
