@@ -22,7 +22,7 @@ from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.cluster.peer_discovery import PeerDiscovery
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
-from restate_node.protocol.addresses import is_loopback_address
+from restate_node.protocol.addresses import is_provisional
 from restate_node.protocol.formation import (
     ABSENT_AFTER_S,
     BootstrapCluster,
@@ -216,12 +216,12 @@ class ClusterFormation:
         return "this node restores a backup" if self.is_restoring else self.objection
 
     def _note_addresses(self, me: PeerInfo) -> None:
-        """Voters that start at new addresses must reach each other before they can register them.
-        Loopback does not count: that node may not have chosen its address yet.
-        """
+        """Voters at new addresses must reach each other before they can register them."""
         met = {name: other.who for name, other in self._known.items() if other.in_person}
         for who in {**met, me.name: me}.values():
-            if who.standing is FormationState.JOINED and not is_loopback_address(who.address):
+            entry = self._cache.nodes.value.by_name(who.name)
+            is_final = not is_provisional(who.address, entry and entry.address)
+            if who.standing is FormationState.JOINED and is_final:
                 self._cache.note_address(who.name, who.address)
 
     def _goal(self) -> FormationState:

@@ -19,6 +19,7 @@ from restate_node.node.config.environment import PREFIX
 from restate_node.node.config.loading import ConfigError, LoadedConfig, load_config
 from restate_node.node.config.sources import read_text
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
+from restate_node.types.options.choices import ListenMode
 
 DEFAULTS: Final = {
     "default-num-partitions": "4",
@@ -53,6 +54,8 @@ def node_setup(directory: LockedDirectory, config: str | None, loopback: str) ->
         *(("--config", config) if config else ()),
     ]
     asked = _load(flags, {})
+    if ListenMode.UNIX in asked.options.listen_modes.values():
+        raise DevError('dev needs TCP ports: remove listen-mode = "unix" from the configuration')
     defaults = DEFAULTS | {"bind-ip": loopback} | dict(_ports(asked, loopback))
     variables = {_variable(key): value for key, value in defaults.items() if key not in asked.given}
     if asked.options.worker.invoker.http_proxy:

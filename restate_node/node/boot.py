@@ -193,6 +193,7 @@ async def _find_and_join(context: BootContext) -> JoinResult:
     forming, logged, silent_until_s = context.forming, "", 0.0
     now_s = asyncio.get_running_loop().time
     while True:
+        await _check_sockets(context, context.cache.nodes.value)
         await context.reachability.choose_address(context.cache.nodes.value)
         match await forming.poll():
             case BootstrapCluster():
@@ -262,6 +263,7 @@ async def _join_once(context: BootContext) -> JoinResult:
         obstacle = None
         if joined is None:  # After a concurrent write, the first check still holds.
             await _check_roles(context, configuration)
+            await _check_sockets(context, configuration)
             obstacle = await context.reachability.obstacle(configuration)
         decision = join(configuration, _candidate(context), hlc(context.clock.unix_ms()))
         if isinstance(decision, JoinRefused):
@@ -277,6 +279,11 @@ async def _join_once(context: BootContext) -> JoinResult:
     context.cache.joined_as(joined.me)
     context.cache.install_blob(MetadataKind.NODES_CONFIGURATION, blob)
     return joined
+
+
+async def _check_sockets(context: BootContext, nodes: NodesConfiguration) -> None:
+    if conflict := await context.reachability.socket_conflict(nodes):
+        raise BootError(conflict)
 
 
 async def _check_roles(context: BootContext, nodes: NodesConfiguration) -> None:

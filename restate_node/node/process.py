@@ -63,6 +63,7 @@ from restate_node.node.serving.control_endpoints import (
     pages,
 )
 from restate_node.node.serving.http_ports import ADMIN_MODULE, admin_server, main_ingress_server
+from restate_node.node.serving.listeners import tcp_addresses, why_no_socket
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
@@ -159,6 +160,8 @@ class ProcessHooks:
     further: RealProcesses | None = None
     on_signal: Callable[[str], None] | None = None
     """What SIGTERM and SIGINT do, if they do not stop the node at once."""
+    is_embedded: bool = False
+    """Its terminal belongs to its application, and its socket is only for `restatectl`."""
     listening: asyncio.Event = field(default_factory=asyncio.Event)
     serving: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -174,9 +177,12 @@ async def run_process(
     members = plan_host(options)
     options = replace(options, members=members.wanted)
     prepare_process(members.first_bytes)
-    addresses = _addresses(options)
+    addresses = tcp_addresses(options)
     for name, address in addresses.items():
         _check_free(name, address)
+    for name, mode in options.listen_modes.items():
+        if mode is ListenMode.UNIX and (obstacle := why_no_socket(options, name)):
+            raise StartError(obstacle)
     if obstacle := why_not_started(options, members):
         raise StartError(obstacle)
     try:
@@ -323,10 +329,12 @@ async def serve_fabric_port(
     plain = pages(node, handlers, watchdog)
     node.metrics_page = plain["/metrics"]
     node.doctor.own.details = partial(read_details, node.live, plain["/metrics"])
+    # Without a TCP port, other nodes use the socket, too.
+    path, is_for_nodes = sockets.get("fabric"), node.options.listen_mode is ListenMode.UNIX
     control_plane = ControlPlane(
         methods(node, handlers, audit),
         plain,
-        sockets.get("fabric"),
+        None if is_for_nodes else path,
         limits,
         is_admitted=admission,
     )
@@ -335,6 +343,7 @@ async def serve_fabric_port(
         data_plane.accept_connection,
         control_plane.accept,
         MultiplexerOptions(unidentified_max=min(MultiplexerOptions().unidentified_max, slots_max)),
+        socket_path=path if is_for_nodes else None,
         tls=security.nodes_port(),
     )
     tasks = [
@@ -361,8 +370,9 @@ async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Ev
         "ingress": partial(main_ingress_server, further=hosting.further),
     }
     for name, build in builders.items():
-        if name in addresses:
-            server = build(node, addresses[name], sockets.get(name), security.clients_port(name))
+        if name in addresses or name in sockets:
+            tls = security.clients_port(name)
+            server = build(node, addresses.get(name), sockets.get(name), tls)
             node.tasks.spawn(TaskKind.INGRESS, f"{name} port", server.run())
             servers.append(server)
     for server in servers:
@@ -373,12 +383,13 @@ async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Ev
         await serve_workers(node, addresses["workers"], security.clients_port("workers"))
     hosting.listening.set()
     node.tasks.spawn(TaskKind.BOOT, "readiness", ReadinessMonitor(node, node.host_not_ready).run())
-    await _announce(node, addresses, security.open_ports(addresses, node.live.options))
-    if "fabric" in addresses:  # The terminal of an embedded node belongs to its application.
+    served = {**addresses} if hosting.is_embedded else {**sockets, **addresses}
+    await _announce(node, served, security.open_ports(addresses, node.live.options))
+    if not hosting.is_embedded:
         options = node.address.applied_to(node.options)
         print_on_terminal(start_summary(options), options.log_format)
     hosting.serving.set()
-    await import_late_parts(node, has_ports=bool(addresses))
+    await import_late_parts(node, has_ports=bool(served))
 
 
 async def import_late_parts(node: Node, *, has_ports: bool = True) -> None:
@@ -409,7 +420,6 @@ def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> 
     return bound + [
         NamedAddress(names[name], f"unix:{path}", AddressKind.UNIX)
         for name, path in sockets.items()
-        if name in addresses
     ]
 
 
@@ -463,7 +473,7 @@ def _keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: boo
 
 
 async def _announce(
-    node: Node, addresses: dict[str, ListenAddress], open_ports: Sequence[str]
+    node: Node, addresses: Mapping[str, ListenAddress | Path], open_ports: Sequence[str]
 ) -> None:
     if "admin" in addresses and not Extra.SQL.is_installed:
         logger.info(HOW_TO_INSTALL_SQL)
@@ -518,19 +528,6 @@ def exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
     return EXIT_FAILED
 
 
-def _addresses(options: NodeOptions) -> dict[str, ListenAddress]:
-    addresses = {"fabric": ListenAddress(options.bind_ip, options.bind_port)}
-    if Role.ADMIN in options.roles:
-        admin = options.admin
-        addresses["admin"] = ListenAddress(admin.bind_ip or options.bind_ip, admin.bind_port)
-    if Role.HTTP_INGRESS in options.roles:
-        ingress = options.ingress
-        addresses["ingress"] = ListenAddress(ingress.bind_ip or options.bind_ip, ingress.bind_port)
-        if (workers := options.workers).bind_port is not None:
-            addresses["workers"] = ListenAddress(str(workers.bind_ip), workers.bind_port)
-    return addresses
-
-
 def _check_free(name: str, address: ListenAddress) -> None:
     """Raise StartError if a port is in use, before the node writes to the data directory."""
     key = "bind-port" if name == "fabric" else f"{name}.bind-port"
@@ -541,11 +538,12 @@ def _check_free(name: str, address: ListenAddress) -> None:
 
 
 def unix_sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
-    """The unix socket of each port. Empty if the node listens on TCP only. Raises StartError."""
-    if options.listen_mode is ListenMode.TCP:
-        return {}
-    directory = socket_directory(Path(options.base_dir) / str(options.node_name), resources)
-    return {name: directory / f"{name}.sock" for name in ("fabric", "admin", "ingress")}
+    """The unix socket of each port that has one. Raises StartError."""
+    modes = {name: one for name, one in options.listen_modes.items() if one is not ListenMode.TCP}
+    directory = (Path(options.base_dir) / str(options.node_name)).absolute()
+    if modes and ListenMode.UNIX not in modes.values():  # Else clients rely on the path.
+        directory = socket_directory(directory, resources)
+    return {name: directory / f"{name}.sock" for name in modes}
 
 
 def socket_directory(data_directory: Path, resources: ExitStack) -> Path:

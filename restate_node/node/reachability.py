@@ -31,7 +31,9 @@ from restate_node.protocol.addresses import (
     AddressCheck,
     address_check,
     is_loopback_address,
+    of_other_hosts,
     on_loopback,
+    only_on_sockets,
     route_targets,
 )
 from restate_node.runtime.ports import Route, Unreachable
@@ -40,6 +42,7 @@ from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.formation import AddressChecked, CheckAddress
 from restate_node.types.nodes import NodesConfiguration
+from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
@@ -69,6 +72,7 @@ class ReachabilityChecker:
     ) -> None:
         self.own = own
         self._name = options.node_name
+        self._is_socket_only = options.listen_mode is ListenMode.UNIX
         self._seeds = options.metadata_client.addresses
         self._fabric = fabric
         self._cache = cache
@@ -101,11 +105,26 @@ class ReachabilityChecker:
         contact = self._forming.contact
         return contact if contact and await self.remote_routes([contact]) else None
 
+    async def socket_conflict(self, configuration: NodesConfiguration) -> str | None:
+        """Why this node must not start with only a unix socket."""
+        for other in of_other_hosts(configuration, self._name) if self._is_socket_only else ():
+            if await self.remote_routes([other.pinned_address]):
+                return (
+                    f"'{other.name}' at {other.address} is on another machine, and cannot reach a "
+                    'unix socket: set listen-mode = "all"'
+                )
+        return None
+
     async def obstacle(self, configuration: NodesConfiguration) -> str | None:
         """Why this node must not join yet."""
         await self.choose_address(configuration)
         is_new_host = configuration.by_name(host_of(self._name)) is None
-        hidden = on_loopback(configuration)
+        hidden, on_sockets = on_loopback(configuration), only_on_sockets(configuration)
+        if is_new_host and on_sockets and await self._remote_contact():
+            return (
+                f"'{on_sockets[0].name}' listens only on a unix socket of another machine: start "
+                'it with listen-mode = "all"'
+            )
         if is_new_host and hidden and (contact := await self._remote_contact()):
             return await self._ask(AddressCheck((contact,))) or (
                 f"'{hidden[0].name}' advertises {hidden[0].address}, which this machine cannot "

@@ -56,7 +56,7 @@ from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.archives.snapshots import BucketDestination, parse_destination
-from restate_node.types.execution.streams import ADDRESSES
+from restate_node.types.execution.streams import stream_addresses
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processors import GetNodeState, NodeState
@@ -281,7 +281,7 @@ def services_of(node: BaseNode, calls: PartitionClient) -> InvokerServices:
         distance=calls.distance,
         slots=slots,
         throttles=throttles,
-        stream_addresses=lambda: node.address.ingress().rstrip("/") + ADDRESSES,
+        stream_addresses=lambda: stream_addresses(node.address.ingress()),
         secret_bytes=node.ports.secret_bytes,
         portions=BurstBudget(node.ports.loop_cpu_s),
         meters=node.ports.meters,

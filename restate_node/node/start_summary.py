@@ -10,13 +10,16 @@ import sys
 from restate_node.runtime.terminal import visible
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.ports import SOCKET_SCHEME
 
 
 def start_summary(options: NodeOptions) -> str:
     """The text for a node with these resolved options. It names only the ports of its roles."""
     admin, directory = options.admin, os.path.join(options.base_dir, options.node_name)
     rows: dict[str, str] = {}
-    if Role.ADMIN in options.roles and not admin.disable_web_ui:
+    if Role.ADMIN in options.roles and str(admin.advertised_address).startswith(SOCKET_SCHEME):
+        rows["admin"] = str(admin.advertised_address)  # No browser opens a socket.
+    elif Role.ADMIN in options.roles and not admin.disable_web_ui:
         rows["web UI"] = f"{str(admin.advertised_address).rstrip('/')}/ui/"
     if Role.HTTP_INGRESS in options.roles:
         rows["ingress"] = str(options.ingress.advertised_address)

@@ -19,6 +19,7 @@ import msgspec
 from restate_node.types.cluster.hosts import host_of
 from restate_node.types.data_format import Feature, format_of
 from restate_node.types.nodes import Node, NodesConfiguration
+from restate_node.types.options.ports import SOCKET_SCHEME
 from restate_node.types.options.validation import is_loopback
 
 
@@ -36,9 +37,21 @@ def is_loopback_address(address: str) -> bool:
     return not url.fragment and is_loopback(url.hostname or "")
 
 
+def is_provisional(address: str, registered: str | None) -> bool:
+    """Whether a starting node may not have chosen its address yet. If it has registered a unix
+    socket, all nodes are on its machine, and loopback is final.
+    """
+    return is_loopback_address(address) and not (registered or "").startswith(SOCKET_SCHEME)
+
+
 def on_loopback(configuration: NodesConfiguration) -> list[Node]:
     """The nodes that no other machine can reach."""
     return [node for node in configuration.all_nodes() if is_loopback_address(node.address)]
+
+
+def only_on_sockets(configuration: NodesConfiguration) -> list[Node]:
+    """The nodes that advertise a unix socket."""
+    return [node for node in configuration.all_nodes() if node.address.startswith(SOCKET_SCHEME)]
 
 
 def of_other_hosts(configuration: NodesConfiguration, name: str) -> list[Node]:

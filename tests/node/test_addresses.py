@@ -13,6 +13,7 @@ from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import InferredOptions
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.nodes import MetadataServerState, Role
+from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
@@ -227,5 +228,24 @@ def test_an_address_changes_during_a_metadata_request() -> None:
                 await node.client.get("key", timeout_s=1)
 
         await world.run("node-2", read())
+
+    run(scenario)
+
+
+def test_a_node_with_a_peer_on_another_machine_needs_a_port() -> None:
+    """Goal: it does not start, and registers no socket. How: one of three changes its mode."""
+
+    async def scenario(world: NodeWorld) -> None:
+        for name in ("node-1", "node-2", "node-3"):
+            world.start(name)
+            await world.ready(name)
+        await until(lambda: len(_voters(world)) == 3)
+        world.kill("node-3")
+        world.start("node-3", listen_mode=ListenMode.UNIX, advertised_address=None)
+        await until(lambda: "node-3" in world.causes)
+        assert "'node-1' at http://node-1:5122/ is on another machine" in str(
+            world.causes["node-3"].error
+        )
+        assert "http://node-3:5122/" in _voters(world)
 
     run(scenario)

@@ -248,7 +248,7 @@ def test_foreign_variables_are_left_alone() -> None:
         ("default-num-partitions = 65536", ["default-num-partitions", "at most 65535"]),
         ('gossip-tick-interval = "0s"', ["gossip-tick-interval", 'at least "1ms"']),
         ('members = "all"', ["members", 'whole number, or "auto"']),
-        ('listen-mode = "UNIX"', ["listen-mode", "write all"]),
+        ('listen-mode = "pipe"', ["listen-mode", "all, tcp, unix"]),
         ('worker.snapshots.destination = "ftp://x"', ["snapshots.destination", "s3://bucket"]),
         ('default-on-failure = "Alerts"', ["default-on-failure", "write Service/handler"]),
         ('bind-ip = "http://a/"', ["bind-ip", "without scheme or port"]),

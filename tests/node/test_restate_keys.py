@@ -134,8 +134,6 @@ def test_names_of_former_releases_are_read() -> None:
         ('metadata-client = {type = "object-store", path = "s3://a/b"}', ["object-store"]),
         ('metadata-client = {type = "etcd", addresses = ["a:1"]}', ["metadata-server"]),
         ('[metadata-client]\ntype = "magic"', ["metadata-client.type", "replicated"]),
-        ('listen-mode = "unix"', ["listen-mode", "TCP"]),
-        ('[admin]\nlisten-mode = "unix"', ["admin.listen-mode"]),
         ("[log-server]\nread-only = true", ["log-server.read-only"]),
         ('[log-server]\nrocksdb-wal-dir = "/fast"', ["log-server.rocksdb-wal-dir", "base-dir"]),
     ],

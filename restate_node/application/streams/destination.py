@@ -21,7 +21,7 @@ class StreamDestination:
 
     def __init__(self, address: str) -> None:
         self.path = address[address.rfind(ADDRESSES) :]
-        self.host = urlsplit(address).netloc
+        self.host = urlsplit(address).netloc or address.removesuffix(self.path)
         self._invocation, _, secret = self.path.removeprefix(ADDRESSES).partition("/")
         self.takes_message = secret.startswith(SECRET_PREFIX)
         """Whether the leader understands `INCOMPLETE_MESSAGE`."""

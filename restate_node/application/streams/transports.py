@@ -7,11 +7,12 @@ import re
 from collections.abc import Coroutine
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from restate_node.application.errors import StreamError
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.real.resolver import open_connection
+from restate_node.types.execution.streams import ADDRESSES
 
 DONE: Final = 204
 CANCELLED: Final = 200
@@ -57,6 +58,11 @@ class HttpStreamTransport:
 
     def __init__(self, address: str, loop: asyncio.AbstractEventLoop | None) -> None:
         self._url = urlsplit(address)
+        self._socket_path: str | None = None
+        if self._url.scheme == "unix":  # See `stream_addresses`.
+            start = self._url.path.rfind(ADDRESSES)
+            self._socket_path = unquote(self._url.path[:start])
+            self._url = self._url._replace(netloc="localhost", path=self._url.path[start:])
         self._loop = loop
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
@@ -101,4 +107,6 @@ class HttpStreamTransport:
         is_tls = self._url.scheme == "https"
         port = self._url.port or (443 if is_tls else 80)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            if self._socket_path is not None:
+                return await asyncio.open_unix_connection(self._socket_path)
             return await open_connection(self._url.hostname or "", port, is_tls)

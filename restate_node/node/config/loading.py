@@ -89,7 +89,8 @@ def load_config(
     if problems := validate(options):
         raise ConfigError(*(f"invalid configuration: {line}" for line in problems))
     hostname = platform.node() if hostname is None else hostname
-    complete = resolve(choose_ports(options, given, free_port), hostname, loopback)
+    with_ports = choose_ports(options, given, free_port)
+    complete = resolve(with_ports, hostname, loopback)
     warnings = (*_unknown(sources), *_missed(sources), *_lowered(asked, options, given))
     warnings += (*empty_variables.warnings(sources), *_without_ipv6(complete))
     try:
@@ -104,7 +105,7 @@ def load_config(
             f"this host is named '{complete.node_name}', and base-dir has the data of node "
             f"'{stored}': using that node-name",
         )
-        complete = replace(complete, node_name=stored)
+        complete = resolve(replace(with_ports, node_name=stored), hostname, loopback)
     if WITHOUT_EFFECT in given:
         warnings += ("processes has no effect: remove it, and set members to use further cores",)
     shown = complete if flags.shows_secrets else without_secrets(complete)

@@ -5,18 +5,21 @@
     tls-mode            of admin and ingress: given, else the mode in [tls]
     advertised-address  given, else http[s]://<advertised-host | bind ip | loopback>:<port>/,
                         with https if the port prefers TLS. Admin and ingress take the host of
-                        the node's address, if they listen wherever the node does
+                        the node's address, if they listen wherever the node does. A port
+                        that is only a unix socket advertises that socket
     node-name           given, else the host's name, or that of `node.stored_name`
     metadata-client     given, else this node itself
     limits of messages  given, else networking.message-size-limit, which none of them exceeds
     retry policies      their type decides the other keys
 
 Invariants: afterwards none of these is unset, bind-ip, bind-port and bind-address agree, and
-resolving twice changes nothing. Pure: the host's name and loopback address are arguments.
+resolving twice changes nothing. The host's name and loopback address are arguments; only the
+path of a socket depends on the working directory.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
 from itertools import combinations
@@ -28,14 +31,16 @@ from restate_node.node.config.values import join_address, split_address
 from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.nodes import Role
 from restate_node.types.options.admin import AdminOptions
-from restate_node.types.options.choices import RetryKind, TlsMode
+from restate_node.types.options.choices import ListenMode, RetryKind, TlsMode
 from restate_node.types.options.ingress import IngressOptions
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.ports import SOCKET_SCHEME
 from restate_node.types.options.settings import OptionField, Setting, mapped, walk
 from restate_node.types.options.validation import check_name, is_loopback
 from restate_node.types.options.workers import WorkersOptions
 
 _ANY_ADDRESS = ("0.0.0.0", "::", "")
+_PORT_NAMES: Final = {NodeOptions: "fabric", AdminOptions: "admin", IngressOptions: "ingress"}
 Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
 
 
@@ -64,6 +69,7 @@ def automatic_addresses(options: NodeOptions) -> frozenset[str]:
         for port, listener in listeners.items()
         if not (listener.advertised_address or listener.advertised_host)
         and _bound(listener, options)[0] in _ANY_ADDRESS
+        and not _is_socket_only(listener, options)
     )
     return ports if "fabric" in ports else frozenset()
 
@@ -150,6 +156,18 @@ def choose_ports(
     )
 
 
+def socket_address(options: NodeOptions, port: str) -> str:
+    """The address of the socket of `fabric`, `admin` or `ingress` in the data directory."""
+    path = os.path.join(options.base_dir, options.node_name, f"{port}.sock")
+    return SOCKET_SCHEME + os.path.abspath(path)
+
+
+def _is_socket_only(
+    listener: NodeOptions | AdminOptions | IngressOptions, node: NodeOptions
+) -> bool:
+    return (listener.listen_mode or node.listen_mode) is ListenMode.UNIX
+
+
 def _bound(
     listener: NodeOptions | AdminOptions | IngressOptions, node: NodeOptions
 ) -> tuple[str, int]:
@@ -174,13 +192,15 @@ def _bind(listener: Listener, node: NodeOptions, tls_mode: TlsMode, loopback: st
     host, port = _bound(listener, node)
     name = listener.advertised_host or node.advertised_host or _inherited_host(node, host)
     reachable = {"0.0.0.0": "127.0.0.1", "::": loopback, "": loopback}.get(host, host)
-    advertised = listener.advertised_address or _url(tls_mode, name or reachable, port)
+    usual = _url(tls_mode, name or reachable, port)
+    if _is_socket_only(listener, node):
+        usual = socket_address(node, _PORT_NAMES[type(listener)])
     return replace(
         listener,
         bind_ip=host,
         bind_port=port,
         bind_address=join_address(host, port),
-        advertised_address=advertised,
+        advertised_address=listener.advertised_address or usual,
     )
 
 
@@ -198,15 +218,16 @@ def _url(tls_mode: TlsMode, host: str, port: int) -> str:
 
 
 def _check_ports(options: NodeOptions) -> None:
-    listeners = [("bind-port", options.bind_ip, options.bind_port)]
-    if Role.ADMIN in options.roles:
+    on_tcp = [port for port, mode in options.listen_modes.items() if mode is not ListenMode.UNIX]
+    listeners = [("bind-port", options.bind_ip, options.bind_port)] if "fabric" in on_tcp else []
+    if "admin" in on_tcp:
         admin = options.admin
         listeners.append(("admin.bind-port", str(admin.bind_ip), admin.bind_port))
-    if Role.HTTP_INGRESS in options.roles:
+    if "ingress" in on_tcp:
         ingress = options.ingress
         listeners.append(("ingress.bind-port", str(ingress.bind_ip), ingress.bind_port))
-        if (workers := options.workers).bind_port is not None:
-            listeners.append(("workers.bind-port", str(workers.bind_ip), workers.bind_port))
+    if Role.HTTP_INGRESS in options.roles and (workers := options.workers).bind_port is not None:
+        listeners.append(("workers.bind-port", str(workers.bind_ip), workers.bind_port))
     for (one, host, port), (other, second_host, second_port) in combinations(listeners, 2):
         overlap = host == second_host or host in _ANY_ADDRESS or second_host in _ANY_ADDRESS
         if port and port == second_port and overlap:

@@ -72,19 +72,11 @@ class UnsupportedKey:
     allowed: tuple[str, ...] = ()
 
 
-_UNIX_ONLY: Final = UnsupportedKey(
-    "this node would listen on TCP all the same; write all, and bind-ip = 127.0.0.1 to be reached "
-    "from this machine only",
-    ("unix",),
-)
 REFUSED: Final = {
     "metadata-client.type": UnsupportedKey(
         "metadata is stored by the nodes with the role metadata-server; write replicated",
         allowed=("replicated", "embedded", "native", "local"),
     ),
-    "listen-mode": _UNIX_ONLY,
-    "admin.listen-mode": _UNIX_ONLY,
-    "ingress.listen-mode": _UNIX_ONLY,
     "networking.tls.mode": UnsupportedKey(
         "this section has no effect, at Restate neither; write it as [tls]",
         ("allow", "prefer", "require"),

@@ -95,7 +95,6 @@ UNUSED: Final = {
         "worker.invoker.message-size-warning",
     ),
     "ingress.ingestion-api.max-window-size sizes the batches of a stream": ("ingress.ingestion.*",),
-    "listen-mode applies to all ports": ("admin.listen-mode", "ingress.listen-mode"),
     "use-random-ports applies to all ports": (
         "admin.use-random-ports",
         "ingress.use-random-ports",

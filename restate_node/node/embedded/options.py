@@ -78,7 +78,7 @@ def load_embedded(home: Path, sockets: Path, given: EmbeddedOptions) -> Embedded
     variables = {
         f"RESTATE_{name.upper()}__BIND_ADDRESS": f"{LOOPBACK}:{port or 0}"
         for name, port in ports.items()
-    }
+    } | {f"RESTATE_{name.upper()}__LISTEN_MODE": "all" for name in ports}
     argv, text = [f"--{key}={value}" for key, value in fixed.items()], ""
 
     def read(_: str) -> str:

@@ -141,7 +141,13 @@ class _EmbeddedServer:
         resources.callback((await accept_links(sockets / LINK_SOCKET, self._links.accept)).close)
         paths = {"fabric": sockets / FABRIC_SOCKET}
         hosting = ProcessHooks(
-            plane, security, config.addresses, paths, config.file, on_signal=shutdown.signalled
+            plane,
+            security,
+            config.addresses,
+            paths,
+            config.file,
+            on_signal=shutdown.signalled,
+            is_embedded=True,
         )
         node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, hosting))
         node.tasks.spawn(TaskKind.BOOT, "other nodes", _refuse_cluster(node))

@@ -6,6 +6,7 @@ It reads no configuration file, does not talk to the service manager, and ends w
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import os
 import signal
 from contextlib import ExitStack
@@ -34,6 +35,7 @@ from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.node.reloading.config_diff import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.node.serving.ingress_api import ingress_server
+from restate_node.node.serving.listeners import tcp_addresses
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.readiness import NOT_STARTED
 from restate_node.runtime.cooperative import run_steps
@@ -41,7 +43,6 @@ from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.http.server import HttpServer, PortSharing
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.real.processes import InheritedState
-from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.terminal import print_any_text
 from restate_node.runtime.watch import Watch
@@ -88,9 +89,10 @@ async def _serve(inherited: InheritedState, settings: MemberSettings) -> int:
     member, tasks, meters = _ChildMember(node), node.tasks, node.ports.meters
     watchdog = watch_process(tasks, meters, node.live, security, memory_bytes, member.serving)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.request_shutdown, "SIGTERM")
-    addresses = {"fabric": ListenAddress(options.bind_ip, options.bind_port)}
+    for_nodes = dataclasses.replace(options, roles=())  # The first member has the other ports.
+    addresses = tcp_addresses(for_nodes)
     with ExitStack() as resources:
-        sockets = unix_sockets(options, resources)
+        sockets = unix_sockets(for_nodes, resources)
         pages = await serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         member.answer_first(pages["/metrics"])
         channel = inherited.serve(data_plane, lambda client, head: member.server.take(client, head))

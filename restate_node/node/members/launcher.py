@@ -11,9 +11,11 @@ from restate_node.node.members.setup import (
     as_member,
     existing_members,
     on_port,
+    on_socket,
     port_of,
 )
 from restate_node.node.members.supervisor import MemberSupervisor
+from restate_node.node.serving.listeners import why_no_socket
 from restate_node.protocol.member_plan import MemberPlan, plan_members
 from restate_node.runtime.processes import ChildProcess
 from restate_node.runtime.real.host.cpu_limit import usable_cores
@@ -21,6 +23,7 @@ from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
+from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.ports import PORT_MAX
 
@@ -36,6 +39,8 @@ def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
     """Why the further members could not run, and what to change."""
     if plan.further and sys.platform != "linux":
         return "several members need Linux: set members = 1"
+    if options.listen_mode is ListenMode.UNIX and plan.further:
+        return why_no_socket(as_member(options, plan.further[-1]), "fabric")
     if options.use_random_ports:
         return None
     own_ports = {options.admin.bind_port, options.ingress.bind_port, options.workers.bind_port}
@@ -65,8 +70,11 @@ def supervise(first: BaseNode, processes: RealProcesses, plan: MemberPlan) -> Me
 
     def start_member(number: int) -> ChildProcess:
         options = first.live.options
-        port = free_port() if options.use_random_ports else port_of(options, number)
-        own = on_port(as_member(options, number), port)
+        if options.listen_mode is ListenMode.UNIX:
+            own = on_socket(as_member(options, number))
+        else:
+            port = free_port() if options.use_random_ports else port_of(options, number)
+            own = on_port(as_member(options, number), port)
         processes.settings = MemberSettings(
             own,
             plan.further_bytes,

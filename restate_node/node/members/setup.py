@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from restate_node.node.config.resolution import socket_address
 from restate_node.node.config.values import join_address
 from restate_node.types.cluster.hosts import DIRECTORY_PREFIX, MEMBERS_MAX, member_name
 from restate_node.types.nodes import MEMBER_ROLES
@@ -52,6 +53,11 @@ def as_member(first: NodeOptions, number: int) -> NodeOptions:
 def port_of(first: NodeOptions, number: int) -> int:
     """The port for nodes of a further member, unless ports are random."""
     return first.bind_port + PORT_STEP * (number - 1)
+
+
+def on_socket(options: NodeOptions) -> NodeOptions:
+    """Advertise the socket in the member's own directory, for `listen-mode = "unix"`."""
+    return replace(options, advertised_address=socket_address(options, "fabric"))
 
 
 def on_port(options: NodeOptions, port: int) -> NodeOptions:

@@ -31,7 +31,7 @@ ADMIN_PART: Final = 4
 
 def main_ingress_server(
     node: Node,
-    address: ListenAddress,
+    address: ListenAddress | None,
     socket_path: Path | None = None,
     tls: ServerTls | None = None,
     further: RealProcesses | None = None,
@@ -57,7 +57,7 @@ def main_ingress_server(
 
 def admin_server(
     node: Node,
-    address: ListenAddress,
+    address: ListenAddress | None,
     socket_path: Path | None = None,
     tls: ServerTls | None = None,
 ) -> HttpServer:

@@ -35,7 +35,7 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
-from restate_node.protocol.addresses import is_loopback_address
+from restate_node.protocol.addresses import is_provisional
 from restate_node.runtime.ports import FrameLimits
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.ids import PlainNodeId
@@ -265,12 +265,10 @@ class RaftTransport:
         return True
 
     def _outdated_address(self, route: RaftRoute) -> str | None:
-        """The registered address of a starting sender whose message names another address. A
-        loopback address does not count, because the sender may not have chosen its address yet.
-        """
+        """The registered address of a starting sender whose message names another, final one."""
         registered = self._cache.address_of(route.sender)
         named = route.sender_address
-        return None if named == registered or is_loopback_address(named) else registered
+        return None if named == registered or is_provisional(named, registered) else registered
 
     def _is_of_our_group(self, route: RaftRoute) -> bool:
         """Whether sender and receiver belong to the same recovery of the group. If not, the node

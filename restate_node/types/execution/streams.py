@@ -11,6 +11,7 @@ import json
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, Literal, cast
+from urllib.parse import quote
 
 STREAM_HEADER: Final = "x-restate-stream"
 """Gives an attempt the address at which only it can write."""
@@ -99,3 +100,11 @@ def _event_in(block: str) -> StreamEvent:
 def is_name(name: object) -> bool:
     """Whether a part, a writer or a step can have this name."""
     return isinstance(name, str) and 0 < len(name) <= NAME_CHARACTERS_MAX and name.isprintable()
+
+
+def stream_addresses(ingress: str) -> str:
+    """The beginning of each address in `STREAM_HEADER`. The path of a unix socket is
+    percent-encoded, and precedes `ADDRESSES` like the path of a proxy.
+    """
+    is_socket = ingress.startswith("unix:")
+    return (quote(ingress, safe=":/") if is_socket else ingress.rstrip("/")) + ADDRESSES

@@ -6,12 +6,13 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from restate_node.types.options.auth import PORT_AUTH_MODE
-from restate_node.types.options.choices import AuthMode, TlsMode
+from restate_node.types.options.choices import AuthMode, ListenMode, TlsMode
 from restate_node.types.options.ports import (
     ADVERTISED_HOST,
     BIND_ADDRESS,
     BIND_IP,
     KEEP_ALIVE,
+    LISTEN_MODE,
     PORT_MAX,
     REQUESTS,
 )
@@ -44,6 +45,7 @@ class QueryEngineOptions:
 class AdminOptions:
     """The admin API and the cluster controller."""
 
+    listen_mode: Annotated[ListenMode | None, choice(LISTEN_MODE, ListenMode)] = None
     bind_ip: Annotated[str | None, text(BIND_IP)] = None
     bind_port: Annotated[int, count("Port to listen on.", maximum=PORT_MAX)] = 9070
     bind_address: Annotated[str | None, of_kind(ValueKind.ADDRESS, BIND_ADDRESS)] = None

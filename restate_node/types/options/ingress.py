@@ -7,13 +7,14 @@ from typing import Annotated
 
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.types.options.auth import PORT_AUTH_MODE
-from restate_node.types.options.choices import AuthMode, TlsMode
+from restate_node.types.options.choices import AuthMode, ListenMode, TlsMode
 from restate_node.types.options.networking import MESSAGE_LIMIT_KEY
 from restate_node.types.options.ports import (
     ADVERTISED_HOST,
     BIND_ADDRESS,
     BIND_IP,
     KEEP_ALIVE,
+    LISTEN_MODE,
     PORT_MAX,
     REQUESTS,
 )
@@ -53,6 +54,7 @@ class IngestionOptions:
 class IngressOptions:
     """Where clients call services."""
 
+    listen_mode: Annotated[ListenMode | None, choice(LISTEN_MODE, ListenMode)] = None
     bind_ip: Annotated[str | None, text(BIND_IP)] = None
     bind_port: Annotated[int, count("Port to listen on.", maximum=PORT_MAX)] = 8080
     bind_address: Annotated[str | None, of_kind(ValueKind.ADDRESS, BIND_ADDRESS)] = None

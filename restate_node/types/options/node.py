@@ -101,7 +101,8 @@ class NodeOptions:
         "restate-data"
     )
     listen_mode: Annotated[
-        ListenMode, choice("Kinds of socket to listen on. unix alone is not supported.", ListenMode)
+        ListenMode,
+        choice("Listen on TCP, on unix sockets in the data directory, or on both.", ListenMode),
     ] = ListenMode.ALL
     bind_ip: Annotated[
         str, text("Local address to listen on, also for other ports. :: is all of IPv4 and IPv6.")
@@ -241,6 +242,16 @@ class NodeOptions:
     auth: Annotated[AuthOptions, reloaded(table("Tokens and roles, on the ports for clients."))] = (
         field(default_factory=AuthOptions)
     )
+
+    @property
+    def listen_modes(self) -> dict[str, ListenMode]:
+        """That of each port that this node has by its roles: `fabric`, `admin`, `ingress`."""
+        modes = {"fabric": self.listen_mode}
+        if Role.ADMIN in self.roles:
+            modes["admin"] = self.admin.listen_mode or self.listen_mode
+        if Role.HTTP_INGRESS in self.roles:
+            modes["ingress"] = self.ingress.listen_mode or self.listen_mode
+        return modes
 
     @property
     def auth_modes(self) -> tuple[AuthMode, AuthMode]:

@@ -11,13 +11,15 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from restate_node.types.archives.snapshots import destination_of
 from restate_node.types.execution.hook_names import parse_hook_name
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
-from restate_node.types.options.choices import AuthMode, TlsMode
+from restate_node.types.options.choices import AuthMode, ListenMode, TlsMode
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.ports import SOCKET_SCHEME
 from restate_node.types.options.settings import walk
 from restate_node.types.texts.time_parsing import parse_moment_ms
 
@@ -112,7 +114,7 @@ VALUE_CHECKS: Final[Mapping[str, Callable[[Any], object]]] = {
 
 def validate(options: NodeOptions) -> list[str]:
     """One line for each contradiction between options."""
-    checks = _relations, _throttles, _tls, _auth, _workers
+    checks = _relations, _throttles, _sockets, _tls, _auth, _workers
     return [problem for check in checks for problem in check(options)]
 
 
@@ -154,6 +156,33 @@ def _throttles(options: NodeOptions) -> list[str]:
         for table in tables
         if values[f"{table}.capacity"] and not values[f"{table}.rate"]
     ]
+
+
+def _sockets(options: NodeOptions) -> list[str]:
+    """Check that peers and clients can use a port that is only a unix socket."""
+    modes, remedy = options.listen_modes, 'or set listen-mode = "all"'
+    problems = [
+        f'{port}: with listen-mode = "unix", clients have no IP address for [auth.networks]: set '
+        f"auth.tokens-file or [auth.jwt], {remedy}"
+        for port, auth_mode in zip(("admin", "ingress"), options.auth_modes, strict=True)
+        if modes.get(port) is ListenMode.UNIX
+        and auth_mode is AuthMode.REQUIRE
+        and not options.auth.has_tokens
+    ]
+    if options.listen_mode is not ListenMode.UNIX:
+        return problems
+    cause = 'with listen-mode = "unix", nodes on other hosts cannot reach this one'
+    problems += [
+        f"metadata-client.addresses = {address}: {cause}: name only unix sockets and loopback "
+        f"addresses, {remedy}"
+        for address in options.metadata_client.addresses
+        if not (address.startswith(SOCKET_SCHEME) or is_loopback(urlsplit(address).hostname or ""))
+    ]
+    if not (options.advertised_address or SOCKET_SCHEME).startswith(SOCKET_SCHEME):
+        problems.append(f"advertised-address: {cause}: remove it, {remedy}")
+    if options.advertised_ip is not None:
+        problems.append(f"advertised-ip: {cause}: remove it, {remedy}")
+    return problems
 
 
 def _tls(options: NodeOptions) -> list[str]:

@@ -1,0 +1,131 @@
+"""Real nodes with `listen-mode = "unix"`."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+import pytest
+import restate
+
+import restate_node
+from tests.process.node_processes import NodeProcess, ctl, end, eventually
+from tests.process.sdk_services import serve_here
+from tests.process.test_members import pids
+
+pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
+UNIX = 'listen-mode = "unix"'
+chat = restate.Service("Chat")
+
+
+@chat.handler()
+async def answer(ctx: restate.Context, prompt: str) -> str:
+    async def ask() -> str:
+        async with restate_node.stream(ctx, "answer") as out:
+            await out.write(f"you said {prompt}")
+        return "done"
+
+    return await ctx.run_typed("ask", ask)
+
+
+class SocketNode(NodeProcess):
+    """It has no advertised address in its file."""
+
+    def write_config(self) -> None:
+        super().write_config()
+        lines = self.config.read_text("utf-8").splitlines(keepends=True)
+        kept = (line for line in lines if not line.startswith("advertised-address"))
+        self.config.write_text("".join(kept), "utf-8")
+
+    def socket(self, port: str) -> Path:
+        return self.data / self.name / f"{port}.sock"
+
+    def ask(self, port: str, path: str, body: object = None, token: str = "") -> httpx.Response:
+        headers = {"authorization": f"Bearer {token}"} if token else {}
+        with httpx.Client(transport=httpx.HTTPTransport(uds=str(self.socket(port)))) as client:
+            method, url = "GET" if body is None else "POST", f"http://localhost{path}"
+            return client.request(method, url, json=body, headers=headers, timeout=30)
+
+    def wait_until_healthy(self) -> None:
+        self.wait_ready()
+        eventually(lambda: self.ask("fabric", "/ready").is_success, 60, "it is ready", [self])
+
+
+def listens_on_tcp(pid: int) -> bool:
+    tables = (Path(f"/proc/{pid}/net/{name}") for name in ("tcp", "tcp6"))
+    rows = [row.split() for one in tables if one.exists() for row in one.read_text().splitlines()]
+    listening, own = {f"socket:[{row[9]}]" for row in rows if row[3] == "0A"}, set[str]()
+    for file in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            own.add(os.readlink(file))
+    return not listening.isdisjoint(own)
+
+
+@pytest.fixture
+def nodes() -> Iterator[list[SocketNode]]:
+    """Two nodes in a short directory, whose name no header can hold as it is."""
+    with tempfile.TemporaryDirectory(prefix="a ü") as directory:
+        made = [SocketNode(Path(directory), name) for name in ("n1", "n2")]
+        for node in made:
+            node.keys = [UNIX, "default-num-partitions = 4"]
+        yield made
+        end(made)
+
+
+@pytest.mark.slow
+def test_a_node_serves_on_its_sockets_with_the_same_tokens(nodes: list[SocketNode]) -> None:
+    """Goal: no TCP port, and no way around the tokens. How: each socket, and a stream's writer."""
+    node = nodes[0]
+    tokens = node.directory / "tokens.toml"
+    create = ["tokens", "create", "a", "--role", "admin", "--role", "invoke", "--file", str(tokens)]
+    token = ctl(create).out.strip()
+    node.tables = ['auth.mode = "require"', f'auth.tokens-file = "{tokens}"']
+    node.start().wait_until_healthy()
+    assert not listens_on_tcp(node.running.pid)
+    assert node.ask("admin", "/health").is_success
+    assert node.ask("ingress", "/restate/health").is_success
+    deployment = {"uri": serve_here(chat)}
+    assert node.ask("admin", "/deployments", deployment).status_code == 401
+    assert node.ask("admin", "/deployments", deployment, token).status_code == 201
+    assert node.ask("ingress", "/Chat/answer", "hi").status_code == 401
+    invocation = node.ask("ingress", "/Chat/answer", "hi", token).headers["x-restate-id"]
+    stream = node.ask("ingress", f"/restate/invocation/{invocation}/stream", token=token)
+    assert "you said hi" in stream.text
+    assert ctl(["--data-dir", str(node.data), "status"]).code == 0
+    assert "open to anybody" not in node.log.read_text("utf-8")
+
+
+@pytest.mark.slow
+def test_nodes_and_members_of_one_machine_form_a_cluster(nodes: list[SocketNode]) -> None:
+    """Goal: they reach each other on their sockets. How: a node with data gives up TCP, gets a
+    member and a peer, and the peer returns to TCP. Then both change their modes at once.
+    """
+    first, second = nodes
+    first.keys = first.keys[1:]
+    first.start().wait_ready()
+    assert listens_on_tcp(first.running.pid) and first.terminate().code == 0
+    first.keys = [UNIX, "members = 2"]
+    first.start().wait_until_healthy()
+    address = f"unix:{first.socket('fabric')}"
+    joining = ["auto-provision = false", f"metadata-client.addresses = {json.dumps([address])}"]
+    for mode in ([UNIX], []):
+        second.keys = [*mode, *joining]
+        second.start().wait_until_healthy()
+        assert listens_on_tcp(second.running.pid) == (not mode)
+        status = json.loads(ctl(["--address", address, "status", "--json"]).out)
+        assert [one["name"] for one in status["nodes"]] == ["n1", "n1/member-2", "n2"]
+        assert second.ask("admin", "/deployments", {"uri": serve_here(chat)}).is_success
+        assert {first.ask("ingress", "/Chat/answer", "hi").json() for _ in range(8)} == {"done"}
+        assert second.terminate().code == 0
+    assert not any(map(listens_on_tcp, (first.running.pid, pids(first, 2)[-1])))
+    assert first.terminate().code == 0
+    first.keys = ["members = 2", "use-random-ports = true"]
+    second.keys = [UNIX, f"metadata-client.addresses = {json.dumps([first.address])}"]
+    for node in [node.start() for node in nodes]:
+        node.wait_until_healthy()
