@@ -21,6 +21,7 @@ from typing import Any, Final, TypeAlias
 
 from restate_node.protocol.invocation.retry import RetryPolicy
 from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.roles.worker.leader import timers
 from restate_node.roles.worker.leader.timers import TimerService
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
@@ -44,6 +45,7 @@ class TimerTracker:
         """The test's own limit, which holds for all policies."""
         self._policies: dict[Watched, RetryPolicy] = {}
         self._watched: dict[Watched, Incarnation | None] = {}
+        self._throttles: dict[Throttle, Incarnation | None] = {}
         self.given_up: set[InvocationRun] = set()
         """Runs that have interrupted their test once."""
 
@@ -54,7 +56,13 @@ class TimerTracker:
             Patch(TimerService, "run", self._watch),
             Patch(InvocationRun, "drive", self._watch),
             around(InvocationRun, "_policy", self._note_policy),
+            around(Throttle, "wait", self._note_throttle),
         ]
+
+    def are_throttled(self) -> bool:
+        """Whether a call waits for a token. No jump of the time brings one."""
+        throttles = self._throttles.items()
+        return any(one.has_waiters and (life is None or life.alive) for one, life in throttles)
 
     def earliest_ms(self, after_ms: int) -> int | None:
         """When the first task after this time is due."""
@@ -99,6 +107,10 @@ class TimerTracker:
     def _note_policy(self, find: Original, run: InvocationRun, *arguments: object) -> RetryPolicy:
         policy = self._policies[run] = find(run, *arguments)
         return policy
+
+    def _note_throttle(self, wait: Original, throttle: Throttle, *arguments: object) -> None:
+        self._throttles[throttle] = current_incarnation.get()
+        wait(throttle, *arguments)
 
     def _watch(self, inner: Drive) -> Drive:
         @wraps(inner)

@@ -127,7 +127,7 @@ class VirtualTime:
             due_ms = self._due_ms()
             if due_ms is not None:
                 self._leap(due_ms)
-            elif self._idle_polls >= STUCK_POLLS:
+            elif self._idle_polls >= STUCK_POLLS and not self._waits.are_throttled():
                 self._idle_polls = 0
                 on_stuck("nothing is running or due, but the test still waits")
 

@@ -12,11 +12,12 @@ from typing import Any
 import pytest
 import restate
 
-from restate_node import Tasks
+from restate_node import Tasks, testing
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.ctl.output.wait_reasons import explanation
 from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
 from restate_node.types.options.invoker import InvokerOptions
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.throttling import ThrottlingOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
@@ -265,3 +266,20 @@ async def test_without_options_a_node_has_no_throttle(shop):
     await shop.open()
     assert await shop.outcome(await shop.send("fill"), 1) == "succeeded"
     assert shop.world.nodes["node-1"].ports.numbers._numbers == {}
+
+
+def test_a_users_test_waits_for_a_throttle() -> None:
+    """Goal: `restate_node.testing` reports no stuck test. How: two calls at one a minute."""
+    greeter = restate.Service("Greeter")
+
+    @greeter.handler()
+    async def greet(ctx: restate.Context) -> str:
+        return "hello"
+
+    async def calls() -> list[str]:
+        invoker = InvokerOptions(invocation_throttling=ThrottlingOptions(rate="1/m"))
+        options = NodeOptions(worker=WorkerOptions(invoker=invoker))
+        async with testing.cluster(restate.app([greeter]), options=options) as cluster:
+            return [await cluster.call("Greeter/greet") for _ in range(2)]
+
+    assert testing.run(calls) == ["hello"] * 2

@@ -65,6 +65,10 @@ class Throttle:
             self._is_serving = True
             asyncio.get_running_loop().call_soon(self._serve)
 
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self._waiters)
+
     def has(self, waiter: Hashable) -> bool:
         """Whether it waits."""
         return waiter in self._waiters

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from restate_node.roles.admin.replay.replayer import Replayer
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.retry import InvocationRetryOptions
@@ -110,3 +111,13 @@ async def test_without_the_option_headers_do_not_count() -> None:
     bench = Bench()
     _, first = await register(bench, {"x-version": "a"})
     assert await register(bench, {"x-version": "b"}) == (200, first)
+
+
+async def test_a_replay_check_tells_routes_apart() -> None:
+    """Goal: new code replaces only the deployment on its route. How: one address, two versions."""
+    bench = Bench(routing_headers=("x-version",))
+    ids = [(await register(bench, {"x-version": version}))[1] for version in "ab"]
+    first, second = map(bench.cache.schema.value.deployment, ids)
+    replayer = Replayer(bench.endpoints, None, routing_headers=("x-version",))
+    assert replayer.replaces(first, first) and not replayer.replaces(second, first)
+    assert Replayer(bench.endpoints, None).replaces(second, first)
