@@ -3,6 +3,9 @@
 The worker builds a dataclass anew. `__post_init__` and validators then run again, and a field with
 `init=False` gets a new value. So the caller builds a copy in the same way, and sends the fields in
 which the copy differs. They travel in a header, so the keys of children do not depend on them.
+
+A *derived* field is one with `init=False`. It travels only if it arrives intact. Otherwise the
+value that the class builds in the worker is the better one.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import dataclasses
 import json
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from inspect import getattr_static, ismemberdescriptor
@@ -40,11 +43,12 @@ def encode_changes(
     would build it, and may raise TypeError. Raises ValueError if the header is too large.
     """
     changes: Changes = {}
+    cycles = _CycleFinder()
     for name, value in arguments.items():
         sent = {path: one for path, one in _records(value, name) if _may_change(type(one))}
         copies = dict(_records(rebuild(name), name)) if sent else {}
         for path, record in sent.items():
-            if fields := dict(_differences(record, copies.get(path))):
+            if fields := dict(_differences(record, copies.get(path), cycles)):
                 changes[path] = fields
     if len(header := _header(changes, with_derived=True)) > bytes_max:
         # Programs for 0.9.0 may keep a cache in such a field, because it did not travel.
@@ -74,7 +78,7 @@ def restore_changes(arguments: Mapping[str, object], header: str | None) -> None
 
 
 def _header(changes: Changes, *, with_derived: bool) -> str:
-    """A derived field is one with `init=False`. Empty if no field remains."""
+    """Empty if no field remains."""
     kept: dict[str, dict[str, object]] = {}
     for path, fields in changes.items():
         for field, value in fields.items():
@@ -83,13 +87,52 @@ def _header(changes: Changes, *, with_derived: bool) -> str:
     return b64encode(zlib.compress(json.dumps(kept).encode())).decode() if kept else ""
 
 
-def _differences(record: DataclassInstance, copy: object) -> Iterator[tuple[Field, object]]:
+class _CycleFinder:
+    """Finds the fields that lead back to their own record, as a `parent` does."""
+
+    def __init__(self) -> None:
+        self._contents: dict[int, dict[int, object]] = {}
+        """All that a value contains, by ids. The many children of a parent share its entry."""
+
+    def leads_back(self, record: object, field: str) -> bool:
+        if type(value := getattr(record, field, None)) in _ATOMS:
+            return False
+        if (contents := self._contents.get(id(value))) is None:
+            contents = self._contents[id(value)] = {}
+            unvisited = [value]
+            while unvisited:
+                if type(one := unvisited.pop()) not in _ATOMS and id(one) not in contents:
+                    contents[id(one)] = one
+                    unvisited += (part for _, part in _parts(one))
+        return id(record) in contents
+
+
+def _differences(
+    record: DataclassInstance, copy: object, cycles: _CycleFinder
+) -> Iterator[tuple[Field, object]]:
     """The JSON of the fields that differ. One that JSON lacks, such as a lock, stays behind."""
     for field in dataclasses.fields(record):
+        if not field.init and cycles.leads_back(record, field.name):
+            continue
         if (sent := _json_of(record, field.name)) is not _ABSENT:
             rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
-            if sent != rebuilt:
+            if sent != rebuilt and (field.init or _keeps_types(record, field.name, sent)):
                 yield field, sent
+
+
+def _keeps_types(record: object, field: str, sent: object) -> bool:
+    """Whether the worker would decode the field to the types that it has here."""
+    decode = field_converter(type(record), field, Mode.DECODE)
+    with suppress(MismatchError, RecursionError):
+        return _has_same_types(getattr(record, field), decode(json.loads(json.dumps(sent))))
+    return False
+
+
+def _has_same_types(value: object, decoded: object) -> bool:
+    if type(value) is not type(decoded):
+        return type(value) is int and type(decoded) is float  # The annotation `float` means both.
+    pairs = zip(_parts(value), _parts(decoded), strict=False)
+    return all(_has_same_types(part, other) for (_, part), (_, other) in pairs)
 
 
 def _json_of(record: object, field: str) -> object:
@@ -115,18 +158,20 @@ def _may_change(kind: Any) -> bool:
 
 def _records(value: object, path: str) -> Iterator[tuple[str, DataclassInstance]]:
     """The dataclasses within a value, each before those in its fields. `converters` checks sets."""
-    if type(value) in _ATOMS:
-        return
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         yield path, value
-        names = (one.name for one in dataclasses.fields(value) if one.init)
-        parts = ((name, getattr(value, name)) for name in names)
-    elif isinstance(value, Mapping):
-        parts = enumerate(cast("Mapping[object, object]", value).values())
-    elif isinstance(value, list | tuple):
-        parts = enumerate(cast("list[object]", value))
-    else:
-        return
-    for key, part in parts:
+    for key, part in _parts(value):
         if type(part) not in _ATOMS:
             yield from _records(part, f"{path}/{key}")
+
+
+def _parts(value: object) -> Iterable[tuple[object, object]]:
+    """The values that the JSON of a dataclass, mapping or sequence contains, with their places."""
+    if type(value) in _ATOMS:
+        return ()
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        names = (one.name for one in dataclasses.fields(value) if one.init)
+        return ((name, getattr(value, name)) for name in names)
+    if isinstance(value, Mapping):
+        return enumerate(cast("Mapping[object, object]", value).values())
+    return enumerate(cast("list[object]", value)) if isinstance(value, list | tuple) else ()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from dataclasses import InitVar, dataclass, field, fields
+from collections import Counter, OrderedDict, defaultdict
+from dataclasses import InitVar, dataclass, field, fields, make_dataclass
 from typing import NamedTuple
 from uuid import UUID, uuid4
 
@@ -11,6 +12,7 @@ import pydantic
 import pytest
 from pydantic.alias_generators import to_camel
 
+from restate_node.tasks import changed_fields
 from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.unset_fields import HEADER_BYTES_MAX
 from restate_node.tasks.values import Signature
@@ -51,6 +53,16 @@ class Basket:
 @dataclass
 class Guarded:
     lock: object = field(init=False, default_factory=threading.Lock)
+
+
+@dataclass
+class Page:
+    children: list[Page] = field(default_factory=list)
+    parent: Page | None = field(init=False, default=None, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        for child in self.children:
+            child.parent = self
 
 
 @dataclass
@@ -105,6 +117,43 @@ def test_a_result_keeps_its_aliased_fields() -> None:
 def test_a_field_that_json_lacks_is_built_anew() -> None:
     """Goal: such a dataclass still travels. How: it has a lock."""
     assert [one.name for one in fields(arrived(Guarded, Guarded()))] == ["lock"]
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "arrives"),
+    [
+        (dict[str, list[int]], {"books": [20]}, True),
+        (float, 3, True),
+        (tuple[UUID, ...], (UUID(int=1),), True),
+        (set[int], {1}, True),
+        (list[Pair], [Pair("a")], True),
+        (Page, Page([Page()]), True),
+        (dict[str, list[int]], defaultdict(list, books=[20]), False),
+        (dict[str, int], Counter("a"), False),
+        (list[dict[str, int]], [OrderedDict(a=1)], False),
+        (object, (1, 2), False),
+    ],
+)
+def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bool) -> None:
+    """Goal: a job never gets another type than its class builds. How: a field with init=False."""
+    kind = make_dataclass("Cart", [("index", hint, field(init=False, default="built anew"))])
+    sent = kind()
+    sent.index = value
+    assert arrived(kind, sent).index == (value if arrives else "built anew")
+
+
+def test_a_parent_is_not_encoded_for_each_child(monkeypatch) -> None:
+    """Goal: `delay` takes linear time for a tree. How: note the values that it encodes again."""
+    encoded, plain = [], changed_fields._json_of
+
+    def json_of(record: object, name: str) -> object:
+        encoded.append(getattr(record, name))
+        return plain(record, name)
+
+    monkeypatch.setattr(changed_fields, "_json_of", json_of)
+    site = arrived(Page, Page([Page() for _ in range(50)]))
+    assert site.children[0].parent is site
+    assert encoded and not any(isinstance(one, Page) for one in encoded)
 
 
 def test_the_key_of_a_child_ignores_a_random_field() -> None:
