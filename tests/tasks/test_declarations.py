@@ -9,10 +9,12 @@ import pytest
 from restate_node.application.api import declarations
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.embedding import ConfigurationError
+from restate_node.node.embedded import version_manager
 from restate_node.node.worker_gateway import session
 from restate_node.tasks import node_calls
 from restate_node.types.execution.jobs import DECLARATION_KEY
 from restate_node.types.execution.rules import Limits, Rate
+from tests.embedding.test_embedded_versions import stored_version, use_embedded_sessions
 from tests.tasks.test_deploys import both_forms as both_forms
 from tests.tasks.test_deploys import deploy, invoice, mail, release, with_caller
 from tests.waiting import until
@@ -221,3 +223,59 @@ async def test_a_new_leader_counts_running_jobs(world, node):
     await world.restart("node-1")
     await asyncio.gather(*(job.aresult(25) for job in jobs))
     assert most == [1, 1, 1]
+
+
+@pytest.fixture
+def in_a_directory(monkeypatch) -> None:
+    use_embedded_sessions(monkeypatch)
+
+
+@pytest.mark.usefixtures("in_a_directory")
+@with_caller
+async def test_a_setting_is_lowered_and_set_back(world, node):
+    """Goal: each holds at once, and makes no version. How: each new worker starts first."""
+    worker = await world.connect(release(mail, limits={"rate": "10/second"})[0])
+    await node.admin("PATCH", "/services/Jobs", {"idempotency_retention": "7d"})
+    for count, per in ((1, "minute"), (10, "second")):
+        former = worker
+        worker = await world.connect(release(mail, limits={"rate": f"{count}/{per}"})[0])
+        await asyncio.sleep(5)
+        await former.stop()
+        await asyncio.sleep(5)
+        assert await rules(world) == {"Jobs.mail": Limits(rate=Rate(count, per))}
+    assert stored_version(world) == "v1"
+    assert (await node.admin("GET", "/services/Jobs"))["idempotency_retention"] == "7d"
+
+
+@pytest.mark.usefixtures("in_a_directory")
+@with_caller
+async def test_only_one_worker_has_the_schedule(world, node):
+    """Goal: both get jobs. How: two jobs must overlap, and each worker has one slot."""
+    (plain, task), (scheduling, _) = release(mail), release(mail, limits=NIGHTLY)
+    await world.connect(plain, slots=1)
+    await world.connect(scheduling, slots=1)
+    jobs = [await task.adelay(10) for _ in range(2)]
+    await asyncio.sleep(15)
+    assert await succeeded(jobs) == 2
+    assert await schedules(node) == {"Jobs/mail": "active"}
+
+
+@pytest.mark.usefixtures("in_a_directory")
+@with_caller
+async def test_the_versions_of_0_10_0_keep_their_order(world, node, monkeypatch):
+    """Goal: its older code is no release for the new node, and schedule and jobs stay. How: the
+    node first stores digests that cover the declarations.
+    """
+    (old, task), (new, _) = release(mail, limits=SLOW), release(mail, limits=NIGHTLY | SLOW)
+    with monkeypatch.context() as former:
+        former.setattr(version_manager, "without_declarations", lambda service: service)
+        await (await world.connect(old)).stop()
+        await world.connect(new, version="v2")
+        job = await task.using(after_s=60).adelay()
+    world.kill("node-1")
+    await world.restart("node-1")
+    await asyncio.sleep(10)
+    await world.connect(old, settle_s=5)
+    assert stored_version(world) == "v2"
+    assert await schedules(node) == {"Jobs/mail": "active"}
+    assert await job.aresult(120) == 1

@@ -31,6 +31,7 @@ from restate_node.node.worker_gateway.compatibility_check import CompatibilityCh
 from restate_node.node.worker_gateway.direct_transport import discover_worker
 from restate_node.node.worker_gateway.session import AdmissionError
 from restate_node.protocol.schema_registration import deployment_at, register
+from restate_node.protocol.workers.declarations import redeclare, without_declarations
 from restate_node.protocol.workers.releases import VERSION_KEY, replace_code
 from restate_node.protocol.workers.versions import (
     ANY,
@@ -44,7 +45,7 @@ from restate_node.protocol.workers.versions import (
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.execution.schema import Deployment
+from restate_node.types.execution.schema import Deployment, Service
 from restate_node.types.messages.workers import WorkerState
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import APPLICATION_URI
@@ -63,6 +64,20 @@ class _CodeFile(msgspec.Struct):
     history: VersionHistory = msgspec.field(default_factory=VersionHistory)
     manifests: dict[str, dict[str, str]] = {}
     """A digest of each service of each version."""
+
+    def replace_digest(self, service: str, former: str, digest: str) -> None:
+        """Replace a digest of 0.10.0, which covers declarations. Of the versions that it has made
+        for the settings of one code, only the first that is met gets the new digest.
+        """
+        named = ((name.partition("#")[0], digests) for name, digests in self.manifests.items())
+        have_it = {base for base, digests in named if digests.get(service) == digest}
+        for name, digests in self.manifests.items():
+            if digests.get(service) == former and name.partition("#")[0] not in have_it:
+                digests[service] = digest
+
+
+def _digest(service: Service, found: Deployment) -> str:
+    return xxh3_64_hexdigest(repr((service, found.sdk_version)).encode())
 
 
 def read_code_file(content: bytes) -> _CodeFile:
@@ -191,15 +206,18 @@ class VersionManager:
     def _identify(self, offer: ServeRequest, found: Deployment) -> tuple[str, str]:
         """The version of the process's source tree, and the version that the process joins.
 
-        Changed handlers or options under a known name make a version of their own. A process
-        with the code that runs now joins its version, whatever else has changed in the source tree.
-        It stays there when it reconnects, unless another process has released that tree.
+        Changed handlers or options under a known name make a version of their own, but the limits
+        and schedules of tasks do not. A process with the code that runs now joins its version,
+        whatever else has changed in the source tree. It stays there when it reconnects, unless
+        another process has released that tree.
         """
         stored = self._stored
         digests = {
-            name: xxh3_64_hexdigest(repr((service, found.sdk_version)).encode())
+            name: _digest(without_declarations(service), found)
             for name, service in found.services.items()
         }
+        for name, service in found.services.items():
+            stored.replace_digest(name, _digest(service, found), digests[name])
         current = stored.history.current
         base = f"{offer.version}"
         if offer.assigned in stored.history.order and not (base == current or self._linked(base)):
@@ -335,7 +353,9 @@ class VersionManager:
                 await self._registry.change(undo)
         if version != former and not self._has_other_code_registered:
             self._former = deployment_at(self._registry.schema, APPLICATION_URI)
-        await self._register([one for at, one in self._linked(version).items() if at in chosen])
+        processes = [one for at, one in self._linked(version).items() if at in chosen]
+        await self._register(processes)
+        await self._declare([one for one in processes if not one.refusal])
         if remaining() or version == former:
             await self._store(stored.history.promoted(version), may_retry=not is_release)
         if version != former:
@@ -364,6 +384,15 @@ class VersionManager:
                 process.refusal = str(error)
         if len(refused := [one for one in processes if one.refusal]) < len(processes):
             await self._register(refused)
+
+    async def _declare(self, processes: list[_Process]) -> None:
+        """Register the limits and schedules of the process that has joined last, for each service.
+        Raises MetadataError.
+        """
+        found = {name: one for process in processes for name, one in process.found.services.items()}
+        decide = partial(redeclare, uri=APPLICATION_URI, found=found)
+        if found and not self._registry.has(decide):
+            await self._registry.change(decide)
 
     async def _store(self, history: VersionHistory, *, may_retry: bool = False) -> None:
         """Write `CODE_FILE`. Raises StoreError, unless a later choice `may_retry` the write."""

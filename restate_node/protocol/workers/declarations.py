@@ -1,13 +1,14 @@
 """Reads what the current version declares for its tasks, and decides which rules must change.
 
-Driven by `roles.worker.invoker.job_pacer`, and by `node.worker_gateway.declarations`, which tells
-workers what to store.
+Driven by `roles.worker.invoker.job_pacer`, by `node.embedded.version_manager`, and by
+`node.worker_gateway.declarations`, which tells workers what to store.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from typing import Final
 
@@ -15,10 +16,18 @@ import msgspec
 
 from restate_node.protocol.partition.flow.token_bucket import PERIOD_MS
 from restate_node.protocol.rule_book import LimitsUpdate, PutRule
+from restate_node.protocol.schema_registration import (
+    Decision,
+    RegistrationRejection,
+    RegistrationResult,
+    RejectionKind,
+    deployment_at,
+    with_deployment,
+)
 from restate_node.protocol.workers.releases import application_named, names_of
 from restate_node.types.execution.jobs import DECLARATION_KEY, rule_description, scope_of
 from restate_node.types.execution.rules import Limits, Rate, RuleBook
-from restate_node.types.execution.schema import Schema, Service
+from restate_node.types.execution.schema import Handler, Schema, Service
 from restate_node.types.texts.decoding import UNDECODABLE
 
 DECODED_MAX: Final = 1024
@@ -38,6 +47,31 @@ def declarations_of(service: Service | None) -> dict[str, Declaration]:
     handlers = service.handlers.items() if service else ()
     texts = ((name, handler.metadata.get(DECLARATION_KEY)) for name, handler in handlers)
     return {name: found for name, text in texts if text and (found := _decoded(text))}
+
+
+def without_declarations(service: Service) -> Service:
+    """The service with empty declarations. These may come from settings, and so are no code."""
+    return _with_declarations(service, dict.fromkeys(service.handlers, ""))
+
+
+def redeclare(schema: Schema, uri: str, found: Mapping[str, Service]) -> Decision:
+    """Give the services at a registered address the declarations that a process has now. Each
+    changed service gets a new revision, and keeps an operator's options.
+    """
+    known = deployment_at(schema, uri)
+    if known is None:
+        return RegistrationRejection(RejectionKind.NOT_FOUND, f"{uri} is not registered")
+    services = dict(known.services)
+    for name in sorted(found.keys() & services.keys()):
+        handlers = found[name].handlers.items()
+        texts = {task: handler.metadata.get(DECLARATION_KEY, "") for task, handler in handlers}
+        changed = _with_declarations(services[name], texts)
+        if changed != services[name] and schema.latest_deployment(name) == known:
+            services[name] = replace(changed, revision=changed.revision + 1)
+    if services == known.services:
+        return RegistrationResult(schema, known, is_new=False)
+    known = replace(known, services=services)
+    return RegistrationResult(with_deployment(schema, known), known, is_new=False)
 
 
 def declared_limits(schema: Schema) -> dict[str, Limits]:
@@ -96,6 +130,16 @@ def stricter(one: Limits, other: Limits) -> Limits:
     counts = filter(None, (one.concurrency, other.concurrency))
     rates = filter(None, (one.rate, other.rate))
     return Limits(min(counts, default=None), min(rates, key=_per_ms, default=None))
+
+
+def _with_declarations(service: Service, texts: Mapping[str, str]) -> Service:
+    def changed(name: str, handler: Handler) -> Handler:
+        if DECLARATION_KEY not in handler.metadata or name not in texts:
+            return handler
+        return replace(handler, metadata={**handler.metadata, DECLARATION_KEY: texts[name]})
+
+    handlers = {name: changed(name, handler) for name, handler in service.handlers.items()}
+    return replace(service, handlers=handlers)
 
 
 def _per_ms(rate: Rate) -> float:
