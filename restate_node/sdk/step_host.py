@@ -70,7 +70,13 @@ class StepHost(Protocol):
     def should_stop(self) -> bool: ...
 
     def is_excused(self, error: BaseException) -> bool:
-        """Whether a step that raises this now runs again, without using an attempt."""
+        """Whether the calling step runs again if it raises this now, without using an attempt."""
+        ...
+
+    def yield_to_loop(self) -> None:
+        """Block a step's thread for one turn of the loop. Python handles a signal only in the main
+        thread, which in a worker runs that loop.
+        """
         ...
 
 

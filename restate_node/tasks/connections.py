@@ -1,7 +1,8 @@
 """Gives Django's database connections back after a job, as Django does after a request.
 
-Otherwise each thread of a worker would keep its connection, and a pool would run dry. A job in
-virtual time shares the connection of its test, so it closes none.
+Otherwise each thread of a worker would keep its connection, and a pool would run dry. With `DEBUG`,
+the log of its queries would grow. A job in virtual time shares the connection of its test, so it
+closes none.
 """
 
 from __future__ import annotations
@@ -49,5 +50,6 @@ def _may_have_connections() -> bool:
 def _close_old_connections() -> None:
     with suppress(Exception):  # The work of the job is done, so this must not fail it.
         for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+            connection.queries_log.clear()
             if not connection.in_atomic_block:
                 connection.close_if_unusable_or_obsolete()

@@ -27,7 +27,7 @@ from restate_node.tasks.connections import closing_connections, closing_shared_c
 from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.job_log import logging_end, warn_once
-from restate_node.tasks.kept_loop import run_on_kept_loop
+from restate_node.tasks.kept_loop import Work, run_on_kept_loop
 from restate_node.tasks.node_access import NodeCall, aask, ask, is_virtual, now_s, opened_node
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.process_main import FUNCTIONS
@@ -178,7 +178,7 @@ class TaskHandler:
             if record := self._record_of_start(attempt):
                 ask(record)
             if (limit_s := self._time_limit_s) is None:
-                return encoded(self._function.call(attempt, run_on_kept_loop))
+                return encoded(self._function.call(attempt, _run_behind_decorator))
             reuses = self._options.reuse_process
             return encoded(job_process.run(self._function, attempt, limit_s, reuses=reuses))
 
@@ -204,6 +204,16 @@ class TaskHandler:
             return None
         suffix = f"/{attempt.failed_starts}" if attempt.failed_starts else ""
         return partial(node_calls.record_start, self._recorder, attempt.unique_id + suffix)
+
+
+def _run_behind_decorator(work: Work) -> object:
+    """Run the coroutine that a plain decorator has returned. It queries as any async job does."""
+
+    async def closing() -> object:
+        async with closing_shared_connections():
+            return await work
+
+    return run_on_kept_loop(closing())
 
 
 def _has_expired(attempt: JobAttempt) -> bool:

@@ -15,20 +15,24 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Coroutine, Generator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Coroutine, Generator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from typing import Any, Final, TypeAlias
+from weakref import WeakSet
 
 from restate_node.tasks.node_access import is_virtual
 
 Work: TypeAlias = Coroutine[Any, Any, object]
 
-LAST_TURNS: Final = 8
+TURNS: Final = 8
+"""Within so many turns of a loop, the work that needs no wait has ended."""
 
 _idle: Final[dict[int, asyncio.Runner]] = {}
 """By the id of the process, because a fork must not use the loop of its parent."""
+_spent: Final = WeakSet[asyncio.AbstractEventLoop]()
+"""The loops on which a job has left tasks. A global client may have needed those tasks."""
 
 
 class ProcessLoop:
@@ -41,26 +45,41 @@ class ProcessLoop:
 
     def run(self, work: Work) -> object:
         """As `asyncio.run`, but the loop stays unless the job leaves tasks. Its threads end."""
-        loop = self._runner.get_loop()
-        with ThreadPoolExecutor() as threads:
-            loop.set_default_executor(threads)
-            try:
-                return self._runner.run(work, context=copy_context())
-            finally:
-                if _has_left_tasks(loop):
-                    self.is_closed = True
-                    self._runner.close()
+        try:
+            return self._runner.run(complete(work), context=copy_context())
+        finally:
+            if _has_left_tasks(self._runner.get_loop()):
+                self.is_closed = True
+                self._runner.close()
+
+
+async def complete(work: Work) -> object:
+    """Await a job on a kept loop, and end it as `asyncio.run` would: cancel and await the tasks
+    that it leaves, and wait for its work in the executor.
+    """
+    asyncio.get_running_loop().set_default_executor(threads := _JobExecutor())
+    await _catch_up()  # A peer may have closed a connection since the last job.
+    try:
+        return await work
+    finally:
+        await _catch_up()  # asyncio closes each unfinished generator in a task.
+        await _cancel_other_tasks()
+        if threads.unfinished:
+            await asyncio.wait(map(asyncio.wrap_future, list(threads.unfinished)))
+        threads.shutdown()
 
 
 def run_on_kept_loop(work: Work) -> object:
     """As `asyncio.run`, but the next job may get the same loop."""
     with _keeping(_take()) as runner:
-        return runner.run(work, context=copy_context())
+        return runner.run(complete(work), context=copy_context())
 
 
 @contextmanager
 def kept_loop_in_thread() -> Generator[asyncio.AbstractEventLoop]:
-    """A loop that another thread runs until the block ends. The next job may get it, too."""
+    """A loop that another thread runs until the block ends. The next job may get it, too. Run
+    the job there with `complete`.
+    """
     runner = _take()
     loop = runner.get_loop()
 
@@ -93,11 +112,45 @@ def _keeping(runner: asyncio.Runner) -> Generator[asyncio.Runner]:
 
 
 def _has_left_tasks(loop: asyncio.AbstractEventLoop) -> bool:
-    """Tasks that end at once do not count. asyncio makes one for each unfinished generator."""
-    for _ in range(LAST_TURNS):
-        loop.call_soon(loop.stop)
-        loop.run_forever()
+    """Tasks that end at once do not count."""
+    if loop in _spent:
+        return True
+    if not asyncio.all_tasks(loop):
+        return False
+    loop.run_until_complete(_catch_up())
     return bool(asyncio.all_tasks(loop))
+
+
+class _JobExecutor(ThreadPoolExecutor):
+    """Knows its unfinished work, which may need the loop. `shutdown` would block the loop."""
+
+    def __init__(self) -> None:
+        super().__init__(thread_name_prefix="asyncio")
+        self.unfinished = set[Future[Any]]()
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        self.unfinished.add(work := super().submit(fn, *args, **kwargs))
+        work.add_done_callback(self.unfinished.discard)
+        return work
+
+
+async def _catch_up() -> None:
+    for _ in range(TURNS):
+        await asyncio.sleep(0)
+
+
+async def _cancel_other_tasks() -> None:
+    """Cancel and await the loop's other tasks, and report their errors."""
+    if not (others := asyncio.all_tasks() - {asyncio.current_task()}):
+        return
+    _spent.add(loop := asyncio.get_running_loop())
+    for task in others:
+        task.cancel()
+    await asyncio.wait(others)
+    for task in others:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            message = "a task that a job has left has failed"
+            loop.call_exception_handler({"message": message, "exception": error, "task": task})
 
 
 def _new_runner() -> asyncio.Runner:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -10,15 +11,24 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from restate_node.tasks import kept_loop
-from restate_node.tasks.kept_loop import kept_loop_in_thread, run_on_kept_loop
+from restate_node.tasks.kept_loop import complete, kept_loop_in_thread, run_on_kept_loop
 
 
 def run_as_django(work):
     with kept_loop_in_thread() as loop:
-        return asyncio.run_coroutine_threadsafe(work, loop).result()
+        return asyncio.run_coroutine_threadsafe(complete(work), loop).result()
 
 
 each_way = pytest.mark.parametrize("run", [run_on_kept_loop, run_as_django])
+
+
+@pytest.fixture(params=["decorator", "django", "process"])
+def run_any(request):
+    """Each way to run a job on a kept loop."""
+    process = kept_loop.ProcessLoop()
+    ways = {"decorator": run_on_kept_loop, "django": run_as_django, "process": process.run}
+    yield ways[request.param]
+    process._runner.close()
 
 
 @pytest.fixture(autouse=True)
@@ -70,8 +80,7 @@ def test_the_tasks_of_a_job_end_with_it(run) -> None:
     assert not run(own_loop()).is_closed()
 
 
-@pytest.mark.parametrize("run", [run_on_kept_loop, run_as_django, None])
-def test_an_unfinished_generator_keeps_the_loop(run) -> None:
+def test_an_unfinished_generator_keeps_the_loop(run_any) -> None:
     """Goal: it is no task of the job. How: the job returns from within `async for`."""
 
     async def rows():
@@ -82,10 +91,50 @@ def test_an_unfinished_generator_keeps_the_loop(run) -> None:
             return loop
         return None
 
-    process = kept_loop.ProcessLoop()
-    with process._runner:
-        run = run or process.run
-        assert run(job()) is run(job())
+    assert run_any(job()) is run_any(job())
+
+
+def test_a_job_sees_that_a_peer_has_closed_a_connection(run_any) -> None:
+    """Goal: a pool hands out no dead connection. How: the peer closes it between two jobs."""
+    ours, peer = socket.socketpair()
+    reader, writer = run_any(asyncio.open_connection(sock=ours))
+    peer.close()
+
+    async def next_job() -> bool:
+        is_closed = reader.at_eof()
+        writer.close()
+        return is_closed
+
+    assert run_any(next_job())
+
+
+def test_a_job_ends_after_its_work_in_the_executor(run_any) -> None:
+    """Goal: as with `asyncio.run`. How: the job leaves a thread that waits for its loop."""
+    is_due, has_ended = threading.Event(), threading.Event()
+
+    async def job() -> None:
+        loop = asyncio.get_running_loop()
+        loop.call_later(0.05, is_due.set)
+        loop.run_in_executor(None, lambda: is_due.wait(60) and has_ended.set())
+
+    run_any(job())
+    assert has_ended.is_set()
+
+
+def test_the_error_of_a_clean_up_is_logged(run_any, caplog) -> None:
+    """Goal: as with `asyncio.run`. How: a task that the job leaves raises when it is cancelled."""
+
+    async def heartbeat() -> None:
+        try:
+            await asyncio.sleep(60)
+        finally:
+            raise OSError("no database")
+
+    async def job() -> asyncio.Task:
+        return asyncio.create_task(heartbeat())
+
+    run_any(job())
+    assert "OSError: no database" in caplog.text
 
 
 def test_a_coroutine_runs_in_the_thread_of_its_decorator() -> None:

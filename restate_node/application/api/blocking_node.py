@@ -30,8 +30,9 @@ from restate_node.application.connection.reconnecting_client import CLOSED
 from restate_node.application.errors import (
     ConfigurationError,
 )
-from restate_node.application.host.graceful_shutdown import Interrupts, interruptible
+from restate_node.application.host.graceful_shutdown import GracefulShutdown, interruptible
 from restate_node.application.host.loop_thread import LoopThread
+from restate_node.application.host.stop_signals import Interrupts
 from restate_node.application.steps.attempt import CURRENT
 from restate_node.application.streams.relay import StreamRelay
 from restate_node.types.execution.streams import StreamEvent
@@ -266,7 +267,7 @@ class StartedNode(BlockingNode):
         thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive and not thread.calls:
             with interruptible():
-                thread.run(lambda _: thread.link.leave())
+                thread.run(lambda _: GracefulShutdown.leave(thread.link))
             self._has_wound_down = True
 
     def retire(self) -> None:
@@ -275,6 +276,6 @@ class StartedNode(BlockingNode):
         with self._locks.setdefault(os.getpid(), threading.Lock()):
             thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive:
-            thread.run(lambda _: thread.link.leave())
+            thread.run(lambda _: GracefulShutdown.leave(thread.link))
             if not thread.calls:
                 self._threads.pop(os.getpid()).close()

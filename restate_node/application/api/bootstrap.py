@@ -129,7 +129,7 @@ class ClientConfig:
             )
 
         try:
-            await link.leave()
+            await GracefulShutdown.leave(link)
             link.is_block_waiting = True
             while link.in_threads and may_wait():
                 await wait_at_most(END_POLL_S, link.outlast_threads())

@@ -30,7 +30,6 @@ from restate_node.application.host.child_processes import (
 )
 from restate_node.application.host.graceful_shutdown import (
     GracefulShutdown,
-    Interrupts,
     before_pools_close,
     has_running_steps,
     interruptible,
@@ -38,6 +37,7 @@ from restate_node.application.host.graceful_shutdown import (
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.loop_thread import hand_over_threads
 from restate_node.application.host.recycling import delay_recycling
+from restate_node.application.host.stop_signals import Interrupts
 from restate_node.application.host.web_servers import (
     check_server,
     master_node,

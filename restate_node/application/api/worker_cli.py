@@ -37,6 +37,7 @@ from restate_node.application.errors import (
 from restate_node.application.host import child_processes
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.long_steps import LongSteps
+from restate_node.application.host.stop_signals import StopSignals
 from restate_node.installation import Extra
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.real.host.applications import (
@@ -169,6 +170,7 @@ def _stop_at_signals(timeout_s: float) -> None:
     deadline.daemon = True
 
     def stop(number: int, _: object) -> None:
+        StopSignals.note()
         if deadline.is_alive():
             os._exit(128 + number)
         if number == signal.SIGINT:

@@ -129,6 +129,8 @@ class ReconnectingClient:
         """Ctrl-C or a cancellation ends its block."""
         self.is_block_waiting = False
         """After `leave`, its block stays open for the steps that still run."""
+        self.ends_by_itself = False
+        """The program has begun its stop, and has no handler that may have taken a signal."""
         self.node_pid = 0
 
     async def open(self) -> None:

@@ -43,5 +43,5 @@ Helper processes, of which `helper_processes` starts the first three:
     temporary_worker          runs the handlers while a server's master waits for a result
 
 `log_forwarding` and `tracing` change nothing. They pass the node's log to Python's logging, and the
-caller's context to OpenTelemetry and Sentry.
+caller's context to OpenTelemetry and Sentry. `stop_signals` only reads what handlers have noted.
 """

@@ -25,6 +25,7 @@ from typing import ClassVar, NoReturn, TypeAlias
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.host.long_steps import Conflict, LongSteps
 from restate_node.application.host.recycling import RequestLimit
+from restate_node.application.host.stop_signals import Interrupts, StopSignals
 from restate_node.application.steps import threads
 
 SignalHandler: TypeAlias = Callable[[int, FrameType | None], object]
@@ -96,12 +97,19 @@ class GracefulShutdown:
         is_ours = cls._latest is not None and cls._latest._is_installed()
         return callable(signal.getsignal(signal.SIGTERM)) and not is_ours
 
+    @classmethod
+    async def leave(cls, link: ReconnectingClient) -> None:
+        """`link.leave` when the program ends a block or itself, for whatever reason."""
+        link.ends_by_itself = not (link.is_interrupted or cls.is_left_to_program())
+        await link.leave()
+
     def _is_installed(self) -> bool:
         return signal.getsignal(signal.SIGTERM) is self._installed
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         if self._is_open and not self._is_installed():
             return  # A later handler of the program has passed the signal on, and decides.
+        StopSignals.note()
         signal.signal(signal.SIGTERM, self._former)
         leaves = [
             asyncio.run_coroutine_threadsafe(link.leave(), link.loop)
@@ -118,22 +126,6 @@ class GracefulShutdown:
         end_after_last()
         for leave in leaves:
             leave.add_done_callback(end_after_last)
-
-
-class Interrupts:
-    """Only a Ctrl-C that is known to be the second may skip the program's clean-up."""
-
-    has_come: ClassVar[bool] = False
-    """Since the newest block has begun."""
-
-    @classmethod
-    def note_end(cls, error: object) -> None:
-        """A block ends with this exception. `asyncio.run` turns the first Ctrl-C into a
-        cancellation, and counts it.
-        """
-        on_interrupt = getattr(signal.getsignal(signal.SIGINT), "func", None)
-        is_counted = getattr(getattr(on_interrupt, "__self__", None), "_interrupt_count", 0)
-        cls.has_come |= isinstance(error, KeyboardInterrupt) or bool(is_counted)
 
 
 def _has_sdk_handler() -> bool:

@@ -38,6 +38,8 @@ class ReaperClient:
         """It belongs to the calling step, if there is one."""
         attempt, step = CURRENT.get(), CURRENT_STEP.get()
         if attempt is not None and step is not None and step.is_running:
+            with suppress(OSError):  # It has ended already.
+                step.has_child_in_group |= os.getpgid(pid) == os.getpgrp()
             self._write(f"watch {id(step)} {pid}")
             with suppress(RuntimeError):  # The step has outlasted its loop.
                 attempt.loop.call_soon_threadsafe(self._follow, step, attempt)

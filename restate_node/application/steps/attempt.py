@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable
-from concurrent.futures import Executor, Future
+from concurrent.futures import Executor, Future, wait
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
@@ -44,8 +45,10 @@ class AttemptOwner(Protocol):
 
     def note_step(self, handler: str, took_s: float) -> None: ...
 
-    def may_have_failed(self, execution: Execution) -> bool:
-        """Whether the stop of the process may have caused the error that its step has now."""
+    def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
+        """Whether the stop of the process may have caused the error that the step has now. Any
+        thread may ask.
+        """
         ...
 
     def has_time_for(self, handler: str) -> bool:
@@ -78,13 +81,6 @@ class Attempt:
     @property
     def is_process_ending(self) -> bool:
         return self._owner.is_ending
-
-    def is_excused(self, error: BaseException) -> bool:
-        """Whether the stop of the process may have caused a step's error, so that the step runs
-        again. An error that says what must follow is the step's own.
-        """
-        is_meant = python_sdk.is_terminal(error) or python_sdk.names_retry_time(error)
-        return not is_meant and self._owner.may_have_failed(self.execution)
 
     def run_in_thread(
         self, executor: Executor | None, work: Callable[[], Any]
@@ -154,7 +150,7 @@ class Attempt:
             if step.is_unwanted:
                 raise python_sdk.terminal_error("cancelled", 409)
             if step.error is not None:
-                if not self.is_excused(step.error):
+                if not self._excuse(step, step.error):
                     raise step.error
                 execution.forget(step)  # The stop may have caused it, so it uses up no attempt.
                 while not stream.is_over:
@@ -207,7 +203,26 @@ class Attempt:
         step = CURRENT_STEP.get()
         return self.execution.is_released if step is None else step.is_unwanted
 
+    def is_excused(self, error: BaseException) -> bool:
+        return (step := CURRENT_STEP.get()) is not None and self._excuse(step, error)
+
+    def yield_to_loop(self) -> None:
+        turn = Future[None]()
+        with suppress(RuntimeError):  # The step has outlasted its loop.
+            self.loop.call_soon_threadsafe(turn.set_result, None)
+            while not wait([turn], STOP_POLL_S).done and self.loop.is_running():
+                pass
+
     # ------------------------------------------------------------ inside
+
+    def _excuse(self, step: StepTask, error: BaseException) -> bool:
+        """Decide whether the step runs again. An error that says what must follow is the step's
+        own. An excuse is stored, because the step's code may have acted on it.
+        """
+        if python_sdk.is_terminal(error) or python_sdk.names_retry_time(error):
+            return False
+        step.is_excused = step.is_excused or self._owner.may_have_failed(self.execution, step)
+        return step.is_excused
 
     async def _outlast(self, steps: list[StepTask]) -> None:
         """Wait until the steps have ended, or the invocation is released. After a kill the handler

@@ -15,6 +15,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, Protocol
+from weakref import WeakSet
 
 from restate_node.application.errors import (
     NotSentError,
@@ -23,6 +24,7 @@ from restate_node.application.errors import (
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.long_steps import LONG_S, Conflict, LongSteps
 from restate_node.application.host.recycling import RequestLimit
+from restate_node.application.host.stop_signals import StopSignals
 from restate_node.application.host.tracing import continue_trace, own_error_scope
 from restate_node.application.steps.abandoned_threads import GRACE_S, AbandonedThreads
 from restate_node.application.steps.admission import Admission
@@ -33,6 +35,7 @@ from restate_node.application.steps.late_results import ResultClient
 from restate_node.application.steps.loop_hooks import fail_unless_signalled
 from restate_node.application.steps.runner import StepRunner
 from restate_node.application.steps.stale_attempts import StaleAttemptFilter
+from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import CALLS_MAX, IS_FROM_THREAD, Job, StepThreadPool
 from restate_node.application.versions.replay_log_filter import quiet_if_check
 from restate_node.runtime.asgi import AsgiApplication
@@ -83,6 +86,7 @@ class TaskOwner(ResultClient, Protocol):
     """What attempts need of the `ReconnectingClient`."""
 
     is_block_waiting: bool
+    ends_by_itself: bool
 
     def new_context(self) -> Context: ...
 
@@ -129,6 +133,8 @@ class AttemptRunner:
         self._is_past_timeout = self.is_ending
         self._without_callee: set[Execution] = set()
         """The executions whose threads waited for a call that the stop has ended."""
+        self._signalled: WeakSet[StepTask] | None = None
+        """The steps that ran when a signal was first noticed, if that was before the stop."""
 
     @property
     def limits(self) -> dict[str, int]:
@@ -187,17 +193,31 @@ class AttemptRunner:
         """See `AttemptOwner`."""
         self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
 
-    def may_have_failed(self, execution: Execution) -> bool:
-        """See `AttemptOwner`. A stop can signal a step's subprocess, or end its call. After the
-        timeout, the program may also close what the step uses. Any other error is the step's own.
-        A job's subprocess may take long to end, and a stop may repeat a job in any case.
+    def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
+        """See `AttemptOwner`. A signal can end a step's subprocess, and a stop can end its call.
+        After the timeout, the program may also close what the step uses. Any other error is the
+        step's own.
         """
-        return self.is_ending and (
-            self._now_s() < self._began_s + SIGNAL_S
-            or execution.handler in self._task_paths
-            or execution in self._without_callee
-            or (self._is_past_timeout and not self._tasks.is_block_waiting)
-        )
+        if not self.is_ending:
+            return self._has_run_at_signal(step)
+        is_given_up = self._is_past_timeout and not self._tasks.is_block_waiting
+        if is_given_up or execution in self._without_callee:
+            return True
+        is_early = self._now_s() < self._began_s + SIGNAL_S
+        if execution.handler not in self._task_paths:
+            return is_early
+        if self._tasks.ends_by_itself and not StopSignals.has_come():
+            return is_early and step.has_child_in_group  # The program may have caught a Ctrl-C.
+        return True  # A job's subprocess may take long to end.
+
+    def _has_run_at_signal(self, step: StepTask) -> bool:
+        """Later steps do not count. A web server may go on for long, and would repeat a step that
+        fails by itself without end.
+        """
+        if self._signalled is None and StopSignals.has_come():
+            executions = list(self.runner.executions.values())
+            self._signalled = WeakSet(at for one in executions for at in list(one.steps.values()))
+        return step in (self._signalled or ())
 
     def has_time_for(self, handler: str) -> bool:
         """See `AttemptOwner`. A step may be longer than any so far, so it gets at least half of the

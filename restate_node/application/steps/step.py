@@ -26,6 +26,10 @@ class StepTask:
     """For threads."""
     is_unwanted = False
     """Its invocation is cancelled, or has ended."""
+    has_child_in_group = False
+    """It has started a process that a signal to the worker's whole group would reach."""
+    is_excused = False
+    """A stop may have caused its error, so it runs again."""
     output: StepOutput | None = None
     _is_cancelled = False
     _waiters: tuple[asyncio.Future[None], ...] = ()

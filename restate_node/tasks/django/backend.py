@@ -15,8 +15,7 @@ import re
 import socket
 import sys
 import traceback
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache, cached_property, partial
@@ -25,12 +24,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from uuid import uuid4
 
 import restate
-from asgiref.sync import SyncToAsync
+from asgiref.sync import SyncToAsync, async_to_sync
 from django.conf import settings
 from django.db import transaction
 from django.utils import timezone
 
 import restate_node
+from restate_node.sdk.step_host import STEP_HOST
 from restate_node.tasks import (
     JobCancelledError,
     JobFailedError,
@@ -51,7 +51,7 @@ from restate_node.tasks.django.options import BackendOptions
 from restate_node.tasks.django.queue import QueueFunction, checked_arguments
 from restate_node.tasks.django.records import TaskCall, TaskRun, task_result
 from restate_node.tasks.execution import TaskFunction, child_key
-from restate_node.tasks.kept_loop import kept_loop_in_thread
+from restate_node.tasks.kept_loop import complete, kept_loop_in_thread
 from restate_node.tasks.node_access import ask
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import JobRequest, TaskName
@@ -133,7 +133,9 @@ class Backend(BaseTaskBackend):
             return result("FAILED", TaskRun.of_failure(message))
 
     def run(self, call: TaskCall) -> TaskRun:
-        """The body of a job. If the task fails, this raises a TerminalError with the run."""
+        """The body of a job. If the task fails, this raises a TerminalError with the run. If a
+        stop may have caused the task's error, this raises that error, and the task runs again.
+        """
         task, job = call.imported_task(), current_job()
         assert job is not None, "only a job calls this"
         result = partial(task_result, task, job.id, call)
@@ -143,9 +145,10 @@ class Backend(BaseTaskBackend):
         send_signal("task_started", type(self), running)
         context = [base.TaskContext(task_result=running)] if task.takes_context else []
         try:
-            with _on_kept_loop(task):
-                value = _stored(task.call(*context, *call.args, **call.kwargs))
+            value = _stored(_call(task, *context, *call.args, **call.kwargs))
         except BaseException as error:
+            if _is_excused(error):
+                raise
             kind = f"{type(error).__module__}.{type(error).__qualname__}"
             text = traceback.format_exc()[-TRACEBACK_CHARACTERS_MAX:]
             run = replace(run, finished_at=_now(), error=kind, traceback=text)
@@ -211,18 +214,27 @@ def _serve(service: str, handlers: frozenset[str], retention_s: float | None) ->
     return served
 
 
-@contextmanager
-def _on_kept_loop(task: DjangoTask) -> Generator[None]:
-    """Within the block, `Task.call` gives an async task no new loop. It looks for one where
-    `sync_to_async` notes its own. The task's queries still run in this thread.
+def _call(task: DjangoTask, /, *args: object, **kwargs: object) -> object:
+    """`Task.call`, with an async task on a kept loop. `async_to_sync` looks for that loop where
+    `sync_to_async` notes its own. Queries run in this thread, also those of a clean-up.
     """
+    if not iscoroutinefunction(task.func):
+        return task.call(*args, **kwargs)
     noted = SyncToAsync.threadlocal
-    with kept_loop_in_thread() if iscoroutinefunction(task.func) else nullcontext() as loop:
+    with kept_loop_in_thread() as loop:
         noted.main_event_loop, noted.main_event_loop_pid = loop, os.getpid()
         try:
-            yield
+            return async_to_sync(complete)(task.acall(*args, **kwargs))
         finally:
             noted.main_event_loop = None
+
+
+def _is_excused(error: BaseException) -> bool:
+    """Whether a stop may have caused the error. Its signal may have come just now."""
+    if (host := STEP_HOST.get()) is None or not isinstance(error, Exception | SystemExit):
+        return False
+    host.yield_to_loop()
+    return not restate_node.should_stop() and host.is_excused(error)
 
 
 def _stored(value: object) -> Any:

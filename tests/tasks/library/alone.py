@@ -72,6 +72,7 @@ assert heard.count(failing.id) == heard.count(scanned.id) == 1
 for _ in range(2):
     loops, thread = ended(tasks.count_loops.enqueue()).return_value
     assert loops == 1 and thread.startswith(threads.NAME), thread
+assert ended(tasks.query_with_debug.enqueue()).return_value == 1 and not tasks.debugged[0]
 assert tasks.break_connection.delay().result() == tasks.break_connection.delay().result()
 
 query = f"select job_name, journal_retention as kept from sys_invocation where id = '{failing.id}'"

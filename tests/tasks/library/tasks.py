@@ -65,6 +65,18 @@ async def count_loops() -> list:
     return [len(loops), await sync_to_async(lambda: threading.current_thread().name)()]
 
 
+debugged = []
+
+
+@task
+def query_with_debug() -> int:
+    """Logs its query as with `DEBUG`, and returns how many its connection has logged."""
+    connection.force_debug_cursor = True
+    Group.objects.count()
+    debugged.append(connection.queries_log)
+    return len(connection.queries_log)
+
+
 @task(queue_name="slow-mail")
 def fail() -> None:
     raise KeyError("no")

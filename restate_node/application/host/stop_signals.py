@@ -1,0 +1,60 @@
+"""Tells whether a signal has asked this process to stop.
+
+The stop begins only some turns of the loop after its signal, and under a web server after the last
+request. A subprocess that has got the same signal may fail its step before that. So each of our
+handlers notes the signal at once. The handlers of uvicorn, gunicorn and `asyncio.run` keep a note
+of their own, which this module only reads.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from typing import ClassVar
+
+
+class StopSignals:
+    """SIGTERM and Ctrl-C. Any thread may ask."""
+
+    _is_noted: ClassVar[bool] = False
+
+    @classmethod
+    def note(cls) -> None:
+        """Call this first in a handler after which the process ends."""
+        cls._is_noted = True
+
+    @classmethod
+    def has_come(cls) -> bool:
+        is_uncaught = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+        return cls._is_noted or Interrupts.has_come or is_uncaught or _is_noted_by_host()
+
+
+class Interrupts:
+    """Only a Ctrl-C that is known to be the second may skip the program's clean-up."""
+
+    has_come: ClassVar[bool] = False
+    """Since the newest block has begun."""
+
+    @classmethod
+    def note_end(cls, error: object) -> None:
+        """A block ends with this exception."""
+        cls.has_come |= isinstance(error, KeyboardInterrupt) or _is_counted_by_asyncio()
+
+
+def _is_noted_by_host() -> bool:
+    """A server handles both signals in one object. The SDK may wrap its handler of SIGTERM."""
+    handler = signal.getsignal(signal.SIGINT)
+    server = getattr(handler, "__self__", None)
+    match str(getattr(handler, "__module__", "")).partition(".")[0]:
+        case "uvicorn":
+            return getattr(server, "should_exit", False)
+        case "gunicorn":
+            return not getattr(server, "alive", True)
+        case _:
+            return _is_counted_by_asyncio()
+
+
+def _is_counted_by_asyncio() -> bool:
+    """`asyncio.run` turns the first Ctrl-C into a cancellation, and counts it."""
+    on_interrupt = getattr(signal.getsignal(signal.SIGINT), "func", None)
+    return bool(getattr(getattr(on_interrupt, "__self__", None), "_interrupt_count", 0))
