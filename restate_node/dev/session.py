@@ -136,7 +136,7 @@ class Session:
         """
         failing = {
             row.id: None
-            for status in (Status.BACKING_OFF, Status.PAUSED)
+            for status in (Status.RETRYING, Status.PAUSED)
             for row in await self.admin.invocations(status)
             if row.last_failure is not None and row.last_operation != "pause"
             if (row.last_attempt_deployment_id or row.pinned_deployment_id) in (None, deployment)

@@ -118,6 +118,24 @@ def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
 
 
 @pytest.mark.slow
+def test_a_call_with_a_scope_shows_as_retrying(page: Page, node: NodeProcess) -> None:
+    """Goal: although it waits as `ready`. How: from the overview to the filter, and to its page."""
+    faults["ida"] = "over quota"
+    sent = call(node, "restate/scope/partner/send/Payment/charge", "ida")["invocationId"]
+    auth(page, node, "")
+    expect(page.get_by_role("row").filter(has_text="over quota")).to_contain_text("Retrying")
+    auth(page, node, "invocations?status=retrying&service=Payment")
+    expect(page.get_by_role("row").filter(has_text="over quota")).to_contain_text("Retrying")
+    expect(page.get_by_role("button", name="Retrying").locator("b")).to_be_visible()
+    auth(page, node, f"invocations/{sent}")
+    see(page, "The next attempt is due")
+    del faults["ida"]
+    press(page, "Retry now…")
+    confirm(page, "Retry now")
+    see(page, "This invocation succeeded")
+
+
+@pytest.mark.slow
 def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     """Goal: one sentence names the holder of a key and its failure; a kill names its reach."""
     failing_checkout(node, "ben", "card declined")

@@ -18,8 +18,11 @@ from restate.exceptions import RetryableError
 from restate_node import Tasks
 from restate_node.application.api.open_nodes import offered
 from restate_node.application.host.long_steps import LongSteps
+from restate_node.application.host.stop_signals import StopSignals
 from restate_node.application.steps import attempt_runner
+from restate_node.application.steps.step import CURRENT_STEP
 from restate_node.protocol.invocation import next_attempt
+from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.worker.leader.term import Term
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
 from restate_node.tasks.records import JobRequest, TaskName
@@ -90,6 +93,42 @@ async def test_a_retry_keeps_its_time(world, node):
     await restart(world)
     await asyncio.gather(*(node.result(id, 10) for id in ids))
     assert set(runs.values()) == {2}
+
+
+@LIMITS
+@pytest.mark.parametrize("by_id", [True, False], ids=["by id", "by status"])
+@with_caller
+async def test_a_batch_resumes_a_waiting_job(world, node, limits, by_id, monkeypatch):
+    """Goal: it counts as retrying, also with a limit. How: list it, and plan the batch."""
+    jobs, task = release(export, limits={"retries": 1, **limits})
+    await world.connect(jobs)
+    job = await task.adelay()
+    await asyncio.sleep(5)
+    monkeypatch.setattr(QueryEngine, "is_installed", property(lambda _: False), raising=False)
+    assert [one.id for one in await node.invocations(status="retrying")] == [job.id]
+    request = {
+        "action": "resume",
+        "selection": {"ids": [job.id]} if by_id else {"status": "retrying"},
+    }
+    plan = await node.admin("POST", "/internal/batches/plan", request)
+    assert [one["id"] for one in plan["subjects"]] == [job.id]
+
+
+@with_caller
+async def test_retries_keep_the_rate(world, node):
+    """Goal: `rate` is the most starts, also of jobs that fail. How: count those of a minute."""
+    starts = []
+
+    async def call() -> None:
+        starts.append(world.loop.time())
+        raise OSError("too many requests")
+
+    jobs, task = release(call, limits={"rate": "30/minute", "retries": 3})
+    await world.connect(jobs)
+    for _ in range(30):
+        await task.adelay()
+    await asyncio.sleep(70)
+    assert 25 <= sum(one < starts[0] + 59.9 for one in starts) <= 30  # The network's delay varies.
 
 
 @LIMITS
@@ -238,6 +277,55 @@ async def test_errors_during_a_stop(world, node, monkeypatch, caplog):
         await terminal.aresult(3)
     assert runs == {"signalled": 2, "terminal": 1, "early": 1, "late": 1}
     assert f"{signalled.id} was interrupted" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("after_s", "has_child", "has_signal", "starts"),
+    [(0.5, False, False, 1), (2, True, False, 1), (0.5, True, False, 2), (2, False, True, 2)],
+    ids=["no signal", "late", "maybe a caught Ctrl-C", "Ctrl-C during the end"],
+)
+@with_caller
+async def test_an_error_at_the_end_of_a_block(
+    world, node, monkeypatch, after_s, has_child, has_signal, starts
+):
+    """Goal: the job runs again only if a signal may have reached it. How: it raises that late."""
+    runs, is_ending = [], asyncio.Event()
+
+    async def report() -> None:
+        runs.append(None)
+        CURRENT_STEP.get().has_child_in_group = has_child
+        await is_ending.wait()
+        await asyncio.sleep(after_s)
+        raise KeyError("vat")
+
+    jobs, task = release(report)
+    worker = await world.connect(jobs)
+    job = await task.adelay()
+    await until(lambda: runs)
+    monkeypatch.setattr(StopSignals, "has_come", lambda: has_signal and len(runs) == 1)
+    worker.link.ends_by_itself = True
+    is_ending.set()
+    await deploy(world, worker, jobs, "v1")
+    with pytest.raises(JobFailedError, match="vat"):
+        await job.aresult(30)
+    assert len(runs) == starts
+
+
+@with_caller
+async def test_a_signal_long_before_the_stop(world, node, monkeypatch):
+    """Goal: it excuses only the run that it has met. How: a server goes on after its signal."""
+    runs = []
+
+    async def report() -> None:
+        runs.append(None)
+        monkeypatch.setattr(StopSignals, "has_come", lambda: True)
+        raise KeyError("vat")
+
+    jobs, task = release(report)
+    await world.connect(jobs)
+    with pytest.raises(JobFailedError, match="vat"):
+        await (await task.adelay()).aresult(30)
+    assert len(runs) == 2
 
 
 @pytest.mark.parametrize("kind", [OSError, restate.TerminalError])

@@ -125,7 +125,12 @@ def _advice(cause: Standing) -> list[str]:
         ]
     if not cause.failure:
         return [f"`{resume}` lets it continue."]
-    then = f"Then run `{resume}`." if cause.status == "paused" else "The next attempt uses it."
+    if cause.status == "paused":
+        then = f"Then run `{resume}`."
+    elif cause.HasField("next_attempt_at_ms"):
+        then = f"The next attempt uses it, and `{resume}` starts that attempt now."
+    else:
+        then = "The next attempt uses it."
     deploy = {
         "connect": "replace its workers with a new version",
         "embedded": "restart the application",

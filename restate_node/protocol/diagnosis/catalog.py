@@ -252,7 +252,8 @@ class FindingCode(Enum):
     )
     HANDLER_FAILS = (
         "Invocations have been retried without progress for ten seconds or more.",
-        "Fix the handler, or what it calls. The invocations continue at their next attempt. If "
+        "Fix the handler, or what it calls. The invocations continue at their next attempt, or at "
+        "once with `restatectl invocations resume --status retrying`. If "
         "workers crash, see [A job that kills its process](steps.md#a-job-that-kills-its-process).",
     )
     KEY_HELD = (

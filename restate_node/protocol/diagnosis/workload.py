@@ -290,7 +290,11 @@ def handlers(cluster: ClusterAnalysis) -> Iterator[Finding]:
                 f"Attempts of {first.handler} have failed for {span(first.for_ms)} "
                 f"({_why(first)}): {counted(count, 'call')} {waits} for a retry."
             )
-            action = "Fix the handler, or what it calls."
+            service, _, handler = first.handler.partition("/")
+            action = (
+                "Fix the handler, or what it calls. To retry at once, run `restatectl invocations "
+                f"resume --service {service} --handler {handler} --status retrying`."
+            )
         yield FindingCode.HANDLER_FAILS.finding(
             Severity.WARNING,
             (first.handler, first.example),

@@ -55,7 +55,7 @@ class Status(StrEnum):
             case Status.UNFINISHED:
                 return UNFINISHED
             case Status.RETRYING:
-                return in_status("backing-off")
+                return retrying_or()
             case Status.SUCCEEDED:
                 return COMPLETED & has("completion_result", "success")
             case Status.FAILED:
@@ -139,6 +139,7 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
     target_service_key: str | None = None
     idempotency_key: str | None = None
     job_name: str | None = None
+    next_retry_at: int | None = None
 
     @property
     def failure(self) -> str | None:
@@ -182,6 +183,16 @@ class Condition:
 def in_status(*statuses: str) -> Condition:
     sql = f"in {literals(statuses)}" if statuses[1:] else f"= {literal(statuses[0])}"
     return Condition(f"status {sql}", statuses=frozenset(map(str, statuses)))
+
+
+def retrying_or(*statuses: str) -> Condition:
+    """It waits for a retry, or has one of these statuses. A call with a scope frees its slot for
+    that wait, and then is `ready`.
+    """
+    return in_status(*statuses, "backing-off", "ready") & Condition(
+        "status <> 'ready' or next_retry_at is not null",
+        lambda row: row.status != "ready" or row.next_retry_at is not None,
+    )
 
 
 def has(column: str, value: str | None) -> Condition:

@@ -26,3 +26,11 @@ def test_the_advice_follows_the_cause_of_a_pause(fields: dict[str, str], advice:
     paused = Standing(id="inv_1", status="paused", operation="pause", **fields)
     lines = explanation(ExplainInvocationResponse(chain=[paused]), TimeStyle(TimeFormat.HUMAN, 0))
     assert lines[-1].startswith(advice)
+
+
+@pytest.mark.parametrize("status", ["backing-off", "ready"])
+def test_the_advice_for_a_retry_names_resume(status: str) -> None:
+    """Goal: a fix need not wait for a late retry. How: a call without a scope, and one with."""
+    waiting = Standing(id="inv_1", status=status, failure="boom", next_attempt_at_ms=1)
+    lines = explanation(ExplainInvocationResponse(chain=[waiting]), TimeStyle(TimeFormat.HUMAN, 0))
+    assert "`restatectl invocations resume inv_1` starts that attempt now" in lines[-1]

@@ -60,6 +60,7 @@ from restate_node.types.execution.invocation_filters import (
     Status,
     has,
     in_status,
+    retrying_or,
 )
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.execution.journal_commands import WorkflowTarget
@@ -109,9 +110,7 @@ _RULES: Final = {
         in_status("ready", "running", "backing-off", "suspended"),
         "is paused, has not begun, or has ended",
     ),
-    BatchAction.RESUME: _ActionSpec(
-        ControlAction.RESUME, in_status("paused", "backing-off"), "is not paused"
-    ),
+    BatchAction.RESUME: _ActionSpec(ControlAction.RESUME, retrying_or("paused"), "is not paused"),
     BatchAction.RESTART: _ActionSpec(
         ControlAction.RESTART_AS_NEW,
         COMPLETED & has("restarted_as", None),

@@ -9,7 +9,7 @@ it. The node queries only when a page asks, and at most a fifth of the time.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import aclosing
 from typing import Any, Final, TypeAlias
 
@@ -55,7 +55,7 @@ _FAILURES: Final = """
     select id, status, target_service_name as service, target_handler_name as handler,
         coalesce(pinned_deployment_id, last_attempt_deployment_id) as deployment,
         left(coalesce(completion_failure, last_failure), 2000) as message, invoked_by_id,
-        invoked_as, idempotency_key, target_service_name, target_service_key, scope
+        invoked_as, idempotency_key, target_service_name, target_service_key, scope, next_retry_at
     from sys_invocation where {condition} order by modified_at desc limit {limit}"""
 
 
@@ -94,6 +94,11 @@ class ActivitySummary:
         sql = _COMPLETIONS.format(stopped=stopped, since=since, limit=COMPLETIONS_MAX)
         completions = await self._rows(sql)
         stuck = await self._failures("status in ('backing-off', 'paused')")
+        if any(row["status"] == "ready" for row in counts):
+            # The index cannot tell retries from a backlog, so only the newest rows are read.
+            ready = await self._failures("status = 'ready'")
+            retrying = [row | {"status": "backing-off"} for row in ready if "next_retry_at" in row]
+            counts, stuck = _recounted(counts, retrying), stuck + retrying
         failed = await self._failures(
             f"{Status.FAILED.condition(self._formats()).sql} and completed_at >= '{since}'"
             " and restarted_as is null"
@@ -118,6 +123,14 @@ class ActivitySummary:
     async def _rows(self, sql: str) -> list[Row]:
         async with aclosing(self._engine.query(sql, ResultFormat.JSON)) as chunks:
             return msgspec.json.decode(b"".join([chunk async for chunk in chunks]))["rows"]
+
+
+def _recounted(counts: list[Row], retrying: list[Row]) -> list[Row]:
+    """Count these `ready` invocations, which wait for a retry, as `backing-off`."""
+    totals = Counter({(row["service"], row["status"]): row["count"] for row in counts})
+    totals -= Counter((row["service"], "ready") for row in retrying)
+    totals += Counter((row["service"], "backing-off") for row in retrying)
+    return [{"service": key[0], "status": key[1], "count": count} for key, count in totals.items()]
 
 
 def failure_groups(rows: list[Row], is_cut: bool = False) -> list[Row]:

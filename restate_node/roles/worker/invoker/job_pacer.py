@@ -93,7 +93,7 @@ class JobPacer:
     async def wait_for_turn(self, scope: str, *, is_running: bool) -> bool:
         """Wait until the calling run may ask for a worker. Returns whether it had to wait.
 
-        A run keeps its turn for further attempts, unless too many have one. A job that `is_running`
+        A run keeps its turn until `give_up_turn`, unless too many have one. A job that `is_running`
         on a worker only counts.
         """
         run, line = self._join(scope)
@@ -126,7 +126,7 @@ class JobPacer:
             line.window.started(self._clock.unix_ms())
 
     def give_up_turn(self, scope: str | None) -> None:
-        """The calling run waits for other code. Its job has not started, so it needs a new turn."""
+        """The calling run waits for a retry or for other code. Its next start needs a new turn."""
         if (line := self._lines.get(scope or "")) is not None:
             self._leave(asyncio.current_task(), line)
 

@@ -561,6 +561,7 @@ class InvocationRun:
                 self._observer.attempt_failed(is_retried=isinstance(step, Retry))
                 log_failed_attempt(self.invocation, failed, self.deployment, counts.attempts, step)
                 if isinstance(step, Retry):
+                    context.pacer.give_up_turn(target.scope)
                     await self._wait(target, failure, step, events)
                 elif isinstance(step, PauseInvocation):
                     self._drop_drafts()

@@ -26,6 +26,7 @@ OPEN = sorted({one for stage in STAGES.values() for one in stage.statuses} - {"c
 FAILURES = ["[500] it's full", "[409] taken", *(f"[409] {text}" for text in STOP_TEXTS)]
 STANDINGS = [
     *({"status": one, "last_failure": last} for one in OPEN for last in (None, FAILURES[0])),
+    *({"status": one, "next_retry_at": 1} for one in ("ready", "backing-off")),
     {"status": "completed", "completion_result": "success"},
     *(
         {"status": "completed", "completion_result": "failure", "completion_failure": failure}
@@ -61,7 +62,8 @@ def test_both_forms_select_the_same(known: int) -> None:
     and what each action needs, on rows of all kinds.
     """
     names = SelectedRow.__struct_fields__
-    types = dict.fromkeys(names, pyarrow.string()) | {"created_at": pyarrow.timestamp("ms", "UTC")}
+    times = dict.fromkeys(("created_at", "next_retry_at"), pyarrow.timestamp("ms", "UTC"))
+    types = dict.fromkeys(names, pyarrow.string()) | times
     engine = SessionContext()
     table = pyarrow.Table.from_pylist([*map(asdict, ROWS)], pyarrow.schema(types))
     engine.from_arrow(table, "invocations")

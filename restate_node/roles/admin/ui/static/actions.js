@@ -6,7 +6,7 @@ import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count, number } from "./format.js";
 import { deploymentOf, may, serviceNamed } from "./session.js";
-import { invocationLink, readReasons, statusBadge } from "./status.js";
+import { invocationLink, readReasons, shownStatus, statusBadge } from "./status.js";
 import { button, checkbox, input, muted, notice, select, snippet, toast } from "./widgets.js";
 
 const REACHED_MAX = 100;
@@ -108,7 +108,7 @@ const effectOf = (action, step) => [
 ];
 
 function isPossible(action, invocation) {
-  if (!may("operate") || !action.statuses.includes(invocation.status)) return false;
+  if (!may("operate") || !action.statuses.includes(shownStatus(invocation))) return false;
   return action !== RESTART || invocation.journal_size > 0;
 }
 
@@ -236,7 +236,7 @@ export const bulkButtons = (rows, selection, condition) =>
   ACTIONS.map(
     (action) =>
       may("operate") &&
-      rows.some(({ status }) => action.statuses.includes(status)) &&
+      rows.some((row) => action.statuses.includes(shownStatus(row))) &&
       button(`${action.verb}…`, () => confirmBulk(action, selection, condition), {
         class: "small",
       }),
@@ -249,7 +249,7 @@ async function readPlan({ batch: [action, , status] }, selection, options) {
   const plan = await request("POST", "internal/batches/plan", body, { signal });
   const ids = plan.subjects.slice(0, EXAMPLES_MAX).map(({ id }) => id);
   const examples = ids.length
-    ? await query(sql`select id, target, status, completion_result, stop_reason,
+    ? await query(sql`select id, target, status, next_retry_at, completion_result, stop_reason,
       left(completion_failure, 20) as completion_failure from sys_invocation where id in ${ids}`)
     : [];
   return { ...plan, examples };

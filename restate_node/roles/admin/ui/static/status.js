@@ -29,10 +29,14 @@ const STATUSES = {
 /** Killed, or cancelled and ended with 409, as in `selections.py`. That is no failure. */
 const isStopped = (row) => row.stop_reason && row.completion_failure?.startsWith("[409]");
 
+/** A call with a scope waits for its retry as `ready`. */
+export const shownStatus = ({ status, next_retry_at, next_attempt_at_ms }) =>
+  status === "ready" && (next_retry_at ?? next_attempt_at_ms) ? "backing-off" : status;
+
 const stateOf = (row) =>
   isStopped(row)
     ? row.stop_reason
-    : ({ success: "succeeded", failure: "failed" }[row.completion_result] ?? row.status);
+    : ({ success: "succeeded", failure: "failed" }[row.completion_result] ?? shownStatus(row));
 
 /** The failure of an invocation, or of its last attempt. */
 export const failureOf = (row) =>
@@ -54,6 +58,7 @@ export const readReasons = async (id) => ({
 
 /** "This invocation waits for the key a, held by X, which has failed 3 times: …" */
 export function explanation({ chain, is_deadlock }) {
+  chain = chain.map((one) => ({ ...one, status: shownStatus(one) }));
   const blockerOf = ({ blocker: id }) => chain.find((one) => one.id === id) ?? { id, target: id };
   const clauses = chain.map((one, at) => [
     at ? ", which " : "This invocation ",
@@ -76,9 +81,9 @@ function advice({ status, failure, is_cancelled, newer_deployment, deployment_sc
     return "It does not use the newer deployment until you retry or resume it there.";
   if (status === "paused" && CHECKS.includes(operator))
     return "The changed code does not fit its journal. Undo the change and resume, or kill it.";
-  const next = status === "paused" ? "Then resume." : "The next attempt then continues there.";
+  const next = status === "paused" ? "resume" : "wait, or retry now";
   const deploy = DEPLOYS[deployment_scheme] ?? "run the service at the same address";
-  return failure && `Fix the cause, and ${deploy}. ${next}`;
+  return failure && `Fix the cause, and ${deploy}. Then ${next}.`;
 }
 
 /** Names the operator, except for a caller without a token, whose address is among the details. */

@@ -27,9 +27,10 @@ import { withAdvice } from "./sql.js";
 const PAGE_ROWS = 50;
 const ROWS_MAX = 1000;
 const HELD_MAX = 100;
+const READY_MAX = 200;
 const COLUMNS = sql`id, target, job_name, status, scope, limit_key, created_at, completed_at,
   completion_result, left(completion_failure, 300) as completion_failure, stop_reason,
-  left(last_failure, 600) as last_failure`;
+  left(last_failure, 600) as last_failure, next_retry_at`;
 
 /** The offered values of the filter `status`, each with the statuses that it counts. */
 export const GROUPS = {
@@ -74,7 +75,7 @@ function timeCondition({ created, from, until }) {
 function selectionOf({ status, service, handler, key, deployment, scope, queue, text, ...times }) {
   const isOwn = OWN_GROUPS.includes(status);
   const where = [
-    isOwn && sql`status in ${GROUPS[status]}`,
+    isOwn && sql`status in ${GROUPS[status]} and next_retry_at is null`,
     times.created && timeCondition(times),
     queue && sql`vqueue_id = ${queue}`,
     scope && sql`scope = ${scope}`,
@@ -238,8 +239,14 @@ export function invocationsView(parameters) {
 /** The index counts by service and handler. With another filter, a count would read every row. */
 async function readCounts({ status, service, handler, ...others }) {
   if (Object.keys(others).length) return [];
-  return query(sql`select status, count(*) as amount from sys_invocation
-    where ${await conditionOf({ status: "unfinished", service, handler })} group by status`);
+  const open = await conditionOf({ status: "unfinished", service, handler });
+  const counts = await query(sql`select status, count(*) as amount from sys_invocation
+    where ${open} group by status`);
+  // The index cannot tell retries from a backlog.
+  const [{ amount }] = await query(sql`select count(next_retry_at) as amount from (select
+    next_retry_at from sys_invocation where ${open} and status = 'ready'
+    order by modified_at desc limit ${READY_MAX})`);
+  return [...counts, { status: "ready", amount: -amount }, { status: "backing-off", amount }];
 }
 
 const elapsed = (row) => (Date.parse(row.completed_at) || now()) - Date.parse(row.created_at);

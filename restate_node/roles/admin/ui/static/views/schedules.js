@@ -43,8 +43,8 @@ export const readSchedule = async (name) =>
 export const readRuns = async (ids) =>
   ids.length
     ? query(sql`select id, status, created_at, completed_at, completion_result, stop_reason,
-      left(completion_failure, 300) as completion_failure, left(last_failure, 600) as last_failure
-      from sys_invocation where id in ${ids} order by created_at desc, id`)
+      left(completion_failure, 300) as completion_failure, left(last_failure, 600) as last_failure,
+      next_retry_at from sys_invocation where id in ${ids} order by created_at desc, id`)
     : [];
 
 export const unknownSchedule = (name) =>
