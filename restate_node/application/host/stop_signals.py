@@ -4,12 +4,17 @@ The stop begins only some turns of the loop after its signal, and under a web se
 request. A subprocess that has got the same signal may fail its step before that. So each of our
 handlers notes the signal at once. The handlers of uvicorn, gunicorn and `asyncio.run` keep a note
 of their own, which this module only reads.
+
+Python runs a handler only in the main thread. If the loop has another thread, a step can still fail
+in the moment between the kernel's delivery of the signal and the first line of its handler.
 """
 
 from __future__ import annotations
 
 import signal
 import sys
+from contextlib import suppress
+from pathlib import Path
 from typing import ClassVar
 
 
@@ -27,6 +32,16 @@ class StopSignals:
     def has_come(cls) -> bool:
         is_uncaught = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
         return cls._is_noted or Interrupts.has_come or is_uncaught or _is_noted_by_host()
+
+    @staticmethod
+    def is_pending() -> bool:
+        """Whether Linux holds a signal for a main thread that still waits for a core. Ask this
+        before `has_come`.
+        """
+        with suppress(OSError, IndexError, ValueError):
+            mask = Path("/proc/self/status").read_bytes().partition(b"ShdPnd:")[2].split()[0]
+            return any(int(mask, 16) >> (one - 1) & 1 for one in (signal.SIGTERM, signal.SIGINT))
+        return False
 
 
 class Interrupts:

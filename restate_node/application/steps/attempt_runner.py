@@ -214,7 +214,8 @@ class AttemptRunner:
         """Later steps do not count. A web server may go on for long, and would repeat a step that
         fails by itself without end.
         """
-        if self._signalled is None and StopSignals.has_come():
+        is_pending = step.has_child_in_group and StopSignals.is_pending()
+        if self._signalled is None and (is_pending or StopSignals.has_come()):
             executions = list(self.runner.executions.values())
             self._signalled = WeakSet(at for one in executions for at in list(one.steps.values()))
         return step in (self._signalled or ())
