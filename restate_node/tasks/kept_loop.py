@@ -62,8 +62,8 @@ async def complete(work: Work) -> object:
     try:
         return await work
     finally:
-        await _catch_up()  # asyncio closes each unfinished generator in a task.
-        await _cancel_other_tasks()
+        with suppress(asyncio.CancelledError):  # A `SystemExit` in another task closes the loop.
+            await _cancel_other_tasks()
         if threads.unfinished:
             await asyncio.wait(map(asyncio.wrap_future, list(threads.unfinished)))
         threads.shutdown()
@@ -117,7 +117,9 @@ def _has_left_tasks(loop: asyncio.AbstractEventLoop) -> bool:
         return True
     if not asyncio.all_tasks(loop):
         return False
-    loop.run_until_complete(_catch_up())
+    for _ in range(TURNS):
+        loop.call_soon(loop.stop)
+        loop.run_forever()
     return bool(asyncio.all_tasks(loop))
 
 
@@ -141,7 +143,11 @@ async def _catch_up() -> None:
 
 async def _cancel_other_tasks() -> None:
     """Cancel and await the loop's other tasks, and report their errors."""
-    if not (others := asyncio.all_tasks() - {asyncio.current_task()}):
+    await asyncio.sleep(0)  # asyncio closes each unfinished generator in a further task.
+    if others := _other_tasks():
+        await _catch_up()
+        others = _other_tasks()
+    if not others:
         return
     _spent.add(loop := asyncio.get_running_loop())
     for task in others:
@@ -151,6 +157,10 @@ async def _cancel_other_tasks() -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             message = "a task that a job has left has failed"
             loop.call_exception_handler({"message": message, "exception": error, "task": task})
+
+
+def _other_tasks() -> set[asyncio.Task[Any]]:
+    return asyncio.all_tasks() - {asyncio.current_task()}
 
 
 def _new_runner() -> asyncio.Runner:
