@@ -28,7 +28,12 @@ SUITES = {
     ),
 }
 SINCE = {"tasks": "0.8.0"}
-CASES = [(one, suite) for one in RELEASES for suite in SUITES if one >= SINCE.get(suite, one)]
+CASES = [
+    (one, suite)
+    for one in RELEASES
+    for suite in SUITES
+    if RELEASES.index(one) >= RELEASES.index(SINCE.get(suite, one))
+]
 LEFT_OUT = {
     "test_an_installation_needs_no_checkout": "it builds with the release's project file",
     "test_whoever_does_not_use_it_is_left_alone": "it lists internal modules",
@@ -60,7 +65,8 @@ def test_programs_of_the_release_still_work(tmp_path: Path, release: str, suite:
     (tree / "restate_node").symlink_to(ROOT / "restate_node")
     paths = [sorted(tree.glob(pattern)) for pattern in SUITES[suite].split()]
     assert all(paths)
-    racy = [name for name, corrected in RACES.items() if release < corrected]
+    later = RELEASES[RELEASES.index(release) + 1 :]
+    racy = [name for name, corrected in RACES.items() if corrected in later]
     command = [
         *(sys.executable, "-m", "pytest", "--tb=short", "-m", ""),
         *("-W", "ignore::DeprecationWarning"),
