@@ -1,11 +1,15 @@
-"""A signal is known before its handler has run."""
+"""A signal is known from its arrival until the stop begins."""
 
 from __future__ import annotations
 
+import signal
 import sys
 
 import pytest
+import uvicorn
 
+from restate_node.application.host import graceful_shutdown
+from restate_node.application.host.stop_signals import Interrupts, StopSignals
 from tests.embedding.embedded_nodes import output_of
 
 PROGRAM = """
@@ -25,3 +29,20 @@ async def test_a_signal_that_the_kernel_still_holds(name: str) -> None:
     """Goal: a main thread without a core fails no job. How: it blocks that signal and another."""
     printed = f"False\n{sys.platform == 'linux'}\n"
     assert await output_of("-c", PROGRAM.format(name)) == (0, printed)
+
+
+def test_the_note_of_a_server_stays_visible(monkeypatch) -> None:
+    """Goal: also once the end of a block has put its own handler of Ctrl-C around the server's.
+    How: uvicorn handles SIGTERM while a step runs.
+    """
+    monkeypatch.setattr(graceful_shutdown, "has_running_steps", lambda: True)
+    monkeypatch.setattr(Interrupts, "has_come", False)
+    server = uvicorn.Server(uvicorn.Config("unused:app", log_config=None))
+    former = signal.signal(signal.SIGINT, server.handle_exit)
+    try:
+        assert not StopSignals.has_come()
+        server.handle_exit(signal.SIGTERM, None)
+        with graceful_shutdown.interruptible():
+            assert StopSignals.has_come()
+    finally:
+        signal.signal(signal.SIGINT, former)

@@ -19,6 +19,7 @@ import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
+from functools import wraps
 from types import FrameType
 from typing import ClassVar, NoReturn, TypeAlias
 
@@ -159,6 +160,7 @@ def _exit_at_interrupt() -> SignalHandler | None:
     if not (callable(former) and _is_main_thread()) or hasattr(sys, "ps1"):
         return None
 
+    @wraps(former)  # `StopSignals` still finds the server behind it.
     def handle(number: int, frame: FrameType | None) -> None:
         if threads.unfinished and Interrupts.has_come:
             _exit(128 + number)

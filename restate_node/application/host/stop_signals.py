@@ -11,6 +11,7 @@ in the moment between the kernel's delivery of the signal and the first line of 
 
 from __future__ import annotations
 
+import inspect
 import signal
 import sys
 from contextlib import suppress
@@ -59,6 +60,7 @@ class Interrupts:
 def _is_noted_by_host() -> bool:
     """A server handles both signals in one object. The SDK may wrap its handler of SIGTERM."""
     handler = signal.getsignal(signal.SIGINT)
+    handler = inspect.unwrap(handler) if callable(handler) else handler
     server = getattr(handler, "__self__", None)
     match str(getattr(handler, "__module__", "")).partition(".")[0]:
         case "uvicorn":

@@ -27,6 +27,7 @@ from restate_node.application.api.bootstrap import ClientConfig
 from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.errors import ConfigurationError
 from restate_node.application.host.loop_thread import LoopThread
+from restate_node.application.host.stop_signals import StopSignals
 from restate_node.application.host.temporary_worker import temporary_worker
 from restate_node.types.execution.streams import StreamEvent
 
@@ -205,6 +206,7 @@ def outlast_uvicorn() -> None:
     if callable(former) and is_of_uvicorn and threading.current_thread() is threading.main_thread():
 
         def handle(number: int, frame: FrameType | None) -> None:
+            StopSignals.note()
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
             former(number, frame)
 
