@@ -18,7 +18,9 @@ from dataclasses import dataclass, field
 from restate_node.testing import run
 from tests.ctl.pairs.scenes import running
 
-VIRTUAL_S_MAX = 600
+VIRTUAL_S_MAX = 120
+HOLD_S_MAX = 12
+"""A node may make the second command wait for the first."""
 
 
 @dataclass
@@ -52,9 +54,12 @@ class Script:
             held = asyncio.create_task(first.is_held.wait())
             await asyncio.wait([task, held], return_when=asyncio.FIRST_COMPLETED)
             assert held.done() == (self.hold_at is not None), f"it has not reached {self.hold_at}"
-            others = [await scene.start(line)[1] for line in self.lines[1:]]
+            tasks = [task]
+            for line in self.lines[1:]:
+                tasks.append(scene.start(line)[1])
+                await asyncio.wait(tasks[-1:], timeout=HOLD_S_MAX if self.hold_at else None)
             first.resume.set()
-            runs = [await task, *others]
+            runs = await asyncio.gather(*tasks)
         errors = [one.error for one in runs]
         succeeded = sorted(line for line, e in zip(self.lines, errors, strict=True) if e is None)
         outcome = Outcome(succeeded, await scene.state(), errors, runs[0].writes if runs else [])

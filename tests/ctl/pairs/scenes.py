@@ -149,16 +149,13 @@ class Services(Scene):
     ROLES = (tuple(Role), (Role.ADMIN,))
 
     async def prepare(self):
-        cluster = self.cluster
-        for _ in range(3):
-            placed = await cluster.register(restate.app([shop, cart]))
-            if len(self.names) == 0:
-                self.names = await self._invocations()
-        deployments = {one.uri: one.id for one in self.node.cache.schema.value.deployments.values()}
-        old, new, spare = (deployments[uri] for uri in sorted(deployments))
-        self.names |= {"old": old, "new": new, "free": placed.uri}
+        placed = await self.cluster.register(restate.app([shop, cart]))
+        self.names = await self._invocations() | {"free": "http://app-3/"}
+        for uri in ("http://app-2/", "http://app-3/"):
+            self.cluster._parts.services.serve(uri, placed._service)
+        await self.do('POST /deployments {"uri": "http://app-2/"}')
+        self.names["old"], self.names["new"] = self.node.cache.schema.value.deployments
         await self.do(
-            f"DELETE /deployments/{spare}?force=true",
             "schedules create nightly Shop/order --cron '0 3 * * *' --overlap allow",
             'PUT /limits/rules [{"pattern": "a", "limits": {"concurrency": 1}}]',
         )

@@ -85,7 +85,11 @@ def test_two_commands_at_once(first, second, player):
         is_request(first) :
     ]:  # A request reads nothing before it is sent.
         outcome = play(first, second, hold_at=write)
-        if outcome not in orders:
+        # Two commands with the same effect may both succeed, although a second run would fail.
+        is_explained = outcome in orders or (
+            not any(outcome.errors) and play(first).state == play(second).state == outcome.state
+        )
+        if not is_explained:
             said = f"held at {write}: {outcome}\nbut in order: {orders}"
             assert any(outcome.errors) and "" not in outcome.errors, said
             assert play(*outcome.succeeded).state in (outcome.state, outcome.undone), said

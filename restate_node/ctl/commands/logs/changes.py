@@ -223,7 +223,7 @@ async def trim(
     async def one(log: LogId) -> Outcome:
         request = TrimLogRequest(log_id=log, trim_point=points[log])
         await session.cluster.ask_admin(ClusterCtrlSvc.TrimLog, request)
-        return (f"Submitted for log {log}",), {"id": log, "trim_point": trim_point, "error": None}
+        return (f"Submitted for log {log}",), {"id": log, "trim_point": points[log], "error": None}
 
     return await _each(session, ids, "trim", one)
 
