@@ -28,12 +28,12 @@ from urllib.request import Request, urlopen
 
 import psutil
 
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.http_caller import HOST, Caller
-from benchmarks.calling.local_nodes import NAP, PAUSE_S, READY_WITHIN_S, LocalNodes
-from benchmarks.calling.sleeping_service import SERVICE, sleeping_service
-from benchmarks.calling.workloads import WORKLOADS
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.duplex_service import duplex_service
+from benchmarks.calls.http_caller import HOST, Caller
+from benchmarks.calls.local_nodes import NAP, PAUSE_S, READY_WITHIN_S, LocalNodes
+from benchmarks.calls.sleeping_service import SERVICE, sleeping_service
+from benchmarks.calls.workloads import WORKLOADS
 from benchmarks.common.processes import free_ports, processor_seconds
 from benchmarks.common.workplace import workplace
 from restate_node.roles.worker.backup.distributed_upload import ALONE_BYTES_MAX

@@ -22,20 +22,20 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from benchmarks.appending.cluster import cluster_world
-from benchmarks.appending.load import make_batches
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.http_caller import Caller
-from benchmarks.calling.local_nodes import local_nodes
-from benchmarks.calling.workloads import LARGE_BYTES, WORKLOADS
+from benchmarks.append.cluster import cluster_world
+from benchmarks.append.load import make_batches
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.duplex_service import duplex_service
+from benchmarks.calls.http_caller import Caller
+from benchmarks.calls.local_nodes import local_nodes
+from benchmarks.calls.workloads import LARGE_BYTES, WORKLOADS
 from benchmarks.common.markdown import figure, markdown_table
 from benchmarks.common.processes import free_ports
 from benchmarks.common.workplace import workplace
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.runtime.real.loop import run
 
-SOURCE: Final = Path(__file__).with_name("working") / "copy_counter.c"
+SOURCE: Final = Path(__file__).with_name("work") / "copy_counter.c"
 CAN_COUNT: Final = sys.platform == "linux" and shutil.which("cc") is not None
 BLOCK_BYTES: Final = 512
 CALLS: Final = 300

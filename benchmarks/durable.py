@@ -19,10 +19,10 @@ from time import perf_counter
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.appending.report import print_table
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.local_nodes import LocalNodes, local_nodes, send_all
-from benchmarks.calling.sleeping_service import SERVICE
+from benchmarks.append.report import print_table
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.local_nodes import LocalNodes, local_nodes, send_all
+from benchmarks.calls.sleeping_service import SERVICE
 from benchmarks.common.host import host_facts
 from benchmarks.common.measurement import MEGABYTE
 from benchmarks.common.processes import processor_seconds, resident_bytes

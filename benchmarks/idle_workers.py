@@ -23,10 +23,10 @@ import restate
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.idle import measure_idle
-from benchmarks.calling.local_nodes import READY_WITHIN_S
-from benchmarks.calling.worker_nodes import WorkerNodes
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.idle import measure_idle
+from benchmarks.calls.local_nodes import READY_WITHIN_S
+from benchmarks.calls.worker_nodes import WorkerNodes
 from benchmarks.common.markdown import figure, markdown_table
 from benchmarks.common.workplace import workplace
 from restate_node import __version__

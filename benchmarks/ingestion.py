@@ -26,11 +26,11 @@ from h2.connection import H2Connection
 from h2.events import DataReceived
 from rich.table import Table
 
-from benchmarks.appending.cluster_files import HOST, Place
-from benchmarks.appending.report import print_table
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.local_nodes import PARTITIONS, local_nodes
-from benchmarks.calling.sleeping_service import SERVICE
+from benchmarks.append.cluster_files import HOST, Place
+from benchmarks.append.report import print_table
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.local_nodes import PARTITIONS, local_nodes
+from benchmarks.calls.sleeping_service import SERVICE
 from benchmarks.common.host import host_facts
 from benchmarks.common.measurement import MEGABYTE
 from benchmarks.common.processes import processor_seconds, resident_bytes

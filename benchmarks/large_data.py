@@ -21,17 +21,17 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
 
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.call_load import call_for
-from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.http_caller import Caller
-from benchmarks.calling.local_nodes import OUR_SERVER, LocalNodes, local_nodes
-from benchmarks.calling.workloads import OBJECT, WORKLOADS
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.call_load import call_for
+from benchmarks.calls.duplex_service import duplex_service
+from benchmarks.calls.http_caller import Caller
+from benchmarks.calls.local_nodes import OUR_SERVER, LocalNodes, local_nodes
+from benchmarks.calls.workloads import OBJECT, WORKLOADS
 from benchmarks.common import processes
 from benchmarks.common.markdown import figure, markdown_table
 from benchmarks.common.measurement import MEGABYTE, percentile
 from benchmarks.common.workplace import disk_bytes, workplace
-from benchmarks.growing.large_stores import OBJECTS_PER_GB, RETAINED_SERVICE, fill, make_timers_due
+from benchmarks.growth.large_stores import OBJECTS_PER_GB, RETAINED_SERVICE, fill, make_timers_due
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.real.rocksdb.files import drop_cache
 

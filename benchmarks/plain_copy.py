@@ -24,7 +24,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from benchmarks.appending.world import WorldFailed
+from benchmarks.append.world import WorldFailed
 from restate_node.types.options.snapshots import SnapshotOptions
 
 PREFIX = "plain-copy"

@@ -14,10 +14,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 from time import perf_counter
 
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.http_caller import HOST
-from benchmarks.calling.local_nodes import LocalNodes, local_nodes, send_all
-from benchmarks.calling.sleeping_service import SERVICE
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.http_caller import HOST
+from benchmarks.calls.local_nodes import LocalNodes, local_nodes, send_all
+from benchmarks.calls.sleeping_service import SERVICE
 from benchmarks.common.measurement import MEGABYTE
 from benchmarks.common.processes import processor_seconds, resident_bytes
 from benchmarks.common.workplace import workplace

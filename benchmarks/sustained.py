@@ -28,14 +28,14 @@ from statistics import fmean, median
 from time import perf_counter
 from typing import Final, TypeAlias
 
-from benchmarks.appending.load import sleep_until
-from benchmarks.appending.plot import draw_over_time
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling.call_load import ANSWER_WITHIN_S
-from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.http_caller import Caller
-from benchmarks.calling.local_nodes import OUR_SERVER, LocalNodes, local_nodes
-from benchmarks.calling.workloads import WORKLOADS
+from benchmarks.append.load import sleep_until
+from benchmarks.append.plot import draw_over_time
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls.call_load import ANSWER_WITHIN_S
+from benchmarks.calls.duplex_service import duplex_service
+from benchmarks.calls.http_caller import Caller
+from benchmarks.calls.local_nodes import OUR_SERVER, LocalNodes, local_nodes
+from benchmarks.calls.workloads import WORKLOADS
 from benchmarks.common import other_load, processes
 from benchmarks.common.host import host_facts
 from benchmarks.common.markdown import figure, markdown_table

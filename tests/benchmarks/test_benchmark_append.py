@@ -16,16 +16,16 @@ from unittest.mock import Mock
 import pytest
 from rich.console import Console
 
-from benchmarks import append
-from benchmarks.appending.arguments import parse
-from benchmarks.appending.cases import CASES, find
-from benchmarks.appending.cluster import ClusterWorld
-from benchmarks.appending.cluster_files import CLUSTER_NAME, places, write_configuration
-from benchmarks.appending.load import FixedRate, make_batches
-from benchmarks.appending.report import as_json
-from benchmarks.appending.runner import Effort, run_append_case
-from benchmarks.appending.world import WorldFailed
-from benchmarks.calling import idle
+from benchmarks.append import command as append
+from benchmarks.append.arguments import parse
+from benchmarks.append.cases import CASES, find
+from benchmarks.append.cluster import ClusterWorld
+from benchmarks.append.cluster_files import CLUSTER_NAME, places, write_configuration
+from benchmarks.append.load import FixedRate, make_batches
+from benchmarks.append.report import as_json
+from benchmarks.append.runner import Effort, run_append_case
+from benchmarks.append.world import WorldFailed
+from benchmarks.calls import idle
 from benchmarks.common import processes
 from restate_node.bifrost.errors import AppendFailed
 from tests.process.node_processes import eventually

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.appending.arguments import parse
-from benchmarks.appending.cases import CASES, find
+from benchmarks.append.arguments import parse
+from benchmarks.append.cases import CASES, find
 from benchmarks.common.workplace import workplace
 
 

@@ -13,12 +13,12 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from benchmarks.calling import applications
-from benchmarks.calling.call_load import CallRound, caller_of
-from benchmarks.calling.cases import Case, all_cases, as_markdown
-from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.workloads import FANOUT, LARGE_BYTES, STEPS, WORKLOADS
-from benchmarks.calls import main
+from benchmarks.calls import applications
+from benchmarks.calls.call_load import CallRound, caller_of
+from benchmarks.calls.cases import Case, all_cases, as_markdown
+from benchmarks.calls.command import main
+from benchmarks.calls.duplex_service import duplex_service
+from benchmarks.calls.workloads import FANOUT, LARGE_BYTES, STEPS, WORKLOADS
 from benchmarks.common.processes import free_ports
 from tests.process.node_processes import PROGRAMS, NodeProcess, end
 

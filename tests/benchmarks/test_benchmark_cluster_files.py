@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from benchmarks.appending.cluster_files import places, write_configuration
+from benchmarks.append.cluster_files import places, write_configuration
 from restate_node.node.config.loading import load_config
 from restate_node.types.nodes import Role
 

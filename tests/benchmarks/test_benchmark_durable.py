@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from benchmarks.calling.http_caller import Caller
-from benchmarks.calling.sleeping_service import MANIFEST, OBJECT, SERVICE, sleeping_service
+from benchmarks.calls.http_caller import Caller
+from benchmarks.calls.sleeping_service import MANIFEST, OBJECT, SERVICE, sleeping_service
 from benchmarks.common import processes
 from benchmarks.durable import Restarts, Suspended
 from restate_node.types.execution.journal import MessageType

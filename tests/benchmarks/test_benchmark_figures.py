@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.appending.disk_limit import DiskLimit, measure_disk_limit
-from benchmarks.appending.load import ClosedLoop, make_batches
+from benchmarks.append.disk_limit import DiskLimit, measure_disk_limit
+from benchmarks.append.load import ClosedLoop, make_batches
 from benchmarks.common.measurement import Figures, Round, percentile
 from restate_node.bifrost.appender import OnCommitted
 from restate_node.bifrost.errors import AppendFailed

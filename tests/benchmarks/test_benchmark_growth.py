@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.calling.grown_stores import add_history, completed_invocation
-from benchmarks.growing.cases import WORK
-from benchmarks.growth import ITEM, Figure, as_markdown
+from benchmarks.calls.grown_stores import add_history, completed_invocation
+from benchmarks.growth.cases import WORK
+from benchmarks.growth.command import ITEM, Figure, as_markdown
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.ids import PartitionId

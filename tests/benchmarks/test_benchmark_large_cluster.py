@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.large_cluster import ROWS, table
-from benchmarks.simulating.zoned_cluster import Figures, run
+from benchmarks.large_cluster.command import ROWS, table
+from benchmarks.large_cluster.zoned_cluster import Figures, run
 
 
 def check_bounds(figures: Figures) -> None:

@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from benchmarks.operating.arguments import CASES, STORES, parse
-from benchmarks.operating.backup_case import measure_backup
-from benchmarks.operating.figures import (
+from benchmarks.operations.arguments import CASES, STORES, parse
+from benchmarks.operations.backup_case import measure_backup
+from benchmarks.operations.command import as_json, as_table
+from benchmarks.operations.figures import (
     BackupFigures,
     BackupRound,
     CallCosts,
@@ -28,12 +29,11 @@ from benchmarks.operating.figures import (
     TransferRound,
     TrimFigures,
 )
-from benchmarks.operating.rebuild_case import measure_rebuild
-from benchmarks.operating.replay_case import measure_replay
-from benchmarks.operating.restart_case import RestartPlan, measure_restart
-from benchmarks.operating.snapshot_case import TransferPlan
-from benchmarks.operating.strain import straining
-from benchmarks.operations import as_json, as_table
+from benchmarks.operations.rebuild_case import measure_rebuild
+from benchmarks.operations.replay_case import measure_replay
+from benchmarks.operations.restart_case import RestartPlan, measure_restart
+from benchmarks.operations.snapshot_case import TransferPlan
+from benchmarks.operations.strain import straining
 from benchmarks.plain_copy import PlainCopy, plain_copy
 
 

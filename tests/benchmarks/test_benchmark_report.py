@@ -10,9 +10,9 @@ from xml.etree import ElementTree
 import pytest
 from rich.console import Console
 
-from benchmarks.appending.cases import find
-from benchmarks.appending.plot import HEIGHT, WIDTH, Point, draw
-from benchmarks.appending.report import (
+from benchmarks.append.cases import find
+from benchmarks.append.plot import HEIGHT, WIDTH, Point, draw
+from benchmarks.append.report import (
     Report,
     append_row,
     as_json,
@@ -22,7 +22,7 @@ from benchmarks.appending.report import (
     idle_row,
     print_table,
 )
-from benchmarks.calling.failover import FailOver
+from benchmarks.calls.failover import FailOver
 from benchmarks.common.measurement import Figures, Round
 
 SVG = "{http://www.w3.org/2000/svg}"

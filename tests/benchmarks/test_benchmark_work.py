@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from benchmarks.work import PYTHON, RECORDED, rises
+from benchmarks.work.command import PYTHON, RECORDED, rises
 from tests.tidy.sources import ROOT
 
 VERSIONS = json.loads(RECORDED.read_text())

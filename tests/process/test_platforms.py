@@ -77,7 +77,7 @@ def test_the_benchmark_measures_the_disk_of_macos(tmp_path: Path) -> None:
     program = f"""{AS_ON_MACOS}
 import pathlib
 sys.path.insert(0, "{ROOT}")
-from benchmarks.appending.raw_sync import measure_raw_sync
+from benchmarks.append.raw_sync import measure_raw_sync
 measure_raw_sync(pathlib.Path("{tmp_path}"), 64, 0.01)
 """
     outcome = run(["python", "-c", program])

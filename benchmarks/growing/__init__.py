@@ -1,1 +1,0 @@
-"""The cases of `benchmarks.growth` in which one piece of work is large."""

@@ -1,0 +1,1 @@
+"""What operators do to a running cluster: one module for each case, and what the cases share."""

@@ -1,0 +1,7 @@
+"""Runs `python -m benchmarks.operations`."""
+
+import sys
+
+from benchmarks.operations.command import main
+
+sys.exit(main())

@@ -1,0 +1,1 @@
+"""The work of a call: a real node in virtual time, and the counter of its work."""

@@ -1,0 +1,7 @@
+"""Runs `python -m benchmarks.work`."""
+
+import sys
+
+from benchmarks.work.command import main
+
+sys.exit(main())
