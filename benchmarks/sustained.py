@@ -268,7 +268,8 @@ def _report(given: argparse.Namespace, rounds: Sequence[Round]) -> None:
     }
     print(json.dumps(content, indent=2) if given.json else as_markdown(rounds))
     if given.plot is not None:
-        given.plot.write_text(draw_over_time(title, given.minutes, servers), encoding="utf-8")
+        caption = other_load.marked(title, _others_shares(rounds))
+        given.plot.write_text(draw_over_time(caption, given.minutes, servers), encoding="utf-8")
 
 
 def main() -> int:

@@ -30,6 +30,7 @@ from benchmarks.append.runner import Effort, run_append_case
 from benchmarks.append.world import World, WorldFailed
 from benchmarks.calls.failover import FailOver
 from benchmarks.calls.idle import measure_idle
+from benchmarks.common import other_load
 from benchmarks.common.measurement import Figures
 from benchmarks.common.other_load import OtherLoad, percent
 from benchmarks.common.workplace import workplace
@@ -181,7 +182,6 @@ def main() -> int:
     else:
         report.print_table((report.as_wide_table if arguments.bare else report.as_table)(result))
     if arguments.plot is not None:
-        arguments.plot.write_text(
-            draw(result.sweep, result.description.rpartition("; ")[2]), encoding="utf-8"
-        )
+        caption = other_load.marked(result.description.rpartition("; ")[2], result.others)
+        arguments.plot.write_text(draw(result.sweep, caption), encoding="utf-8")
     return 0

@@ -151,7 +151,8 @@ def _compare_servers(arguments: argparse.Namespace) -> None:
         points = [
             Point(case.in_flight, median(one.calls_per_s for one in case.ours)) for case in cases
         ]
-        picture = draw(points, host_facts()["processor"], counted="Calls", in_flight="calls")
+        caption = other_load.marked(host_facts()["processor"], others_shares(cases))
+        picture = draw(points, caption, counted="Calls", in_flight="calls")
         arguments.plot.write_text(picture, encoding="utf-8")
 
 

@@ -95,6 +95,11 @@ def verdict(shares: Mapping[str, Share]) -> str:
     return f"DISTURBED: other processes took more than {limit} of the CPU time in: {places}"
 
 
+def marked(caption: str, shares: Mapping[str, Share]) -> str:
+    """The caption of a picture. It names a disturbance, because pictures are shown alone."""
+    return f"DISTURBED by other processes; {caption}" if disturbed(shares) else caption
+
+
 def as_json(shares: Mapping[str, Share]) -> dict[str, object]:
     """The same, for `--json`."""
     return {"shares": dict(shares), "disturbed": disturbed(shares)}

@@ -88,3 +88,9 @@ def test_time_that_vanishes_is_not_called_quiet(monkeypatch: pytest.MonkeyPatch)
 def test_one_row_disturbs_a_run(shares: dict, line: str) -> None:
     """Goal: the reader learns which rows to measure again. How: a table."""
     assert verdict(shares) == line
+
+
+@pytest.mark.parametrize(("share", "is_marked"), [(None, False), (0.01, False), (0.2, True)])
+def test_a_picture_names_a_disturbance(share: float | None, is_marked: bool) -> None:
+    """Goal: a published plot does not hide other load. How: the caption for one row."""
+    assert other_load.marked("Xeon", {"row": share}).startswith("DISTURBED") == is_marked

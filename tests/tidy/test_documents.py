@@ -135,6 +135,11 @@ def test_every_option_is_described() -> None:
     assert silent == []
 
 
+def test_no_key_has_the_unit_or_the_suffix_of_its_field() -> None:
+    """Goal: a bound such as `wait_ms_max` gets a key for users, with `key=`. How: all keys."""
+    assert [key for key in sorted(known_keys()) if re.search(r"-ms\b|-max$", key)] == []
+
+
 def _can_start(module: str) -> bool:
     found = find_spec(module)
     if found is None or not found.submodule_search_locations:

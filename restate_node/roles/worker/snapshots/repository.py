@@ -21,7 +21,7 @@ Invariants
     If the newest snapshot is corrupted, the one before it is used; the log and the result name
     both.
 
-Memory: pieces of at most a mebibyte, for up to `TRANSFERS_MAX` files at a time, besides what the
+Memory: pieces of at most 2 MiB, for up to `TRANSFERS_MAX` files at a time, besides what the
 store itself needs for parts. Digests are computed here, next to the source and the destination of
 the files, so that they reveal errors of every proxy, disk and library in between.
 

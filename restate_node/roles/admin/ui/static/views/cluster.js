@@ -7,7 +7,9 @@ import { session } from "../session.js";
 import { badge, card, heading, muted, table } from "../widgets.js";
 
 const PARTS = { leader: "leads", follower: "follows", behind: "catches up", absent: "no replica" };
-const VOTES = { leader: "leads", votes: "votes", none: "does not vote" };
+const VOTES = { leader: "leader", votes: "voter", none: "does not vote" };
+/** For a node that does not report its vote. Restate calls a voter a member. */
+const storedVote = ({ metadata_state }) => (metadata_state === "member" ? "voter" : metadata_state);
 const ON_TOP_MAX = 3;
 
 export function clusterView() {
@@ -50,7 +52,7 @@ function square(node, partition) {
 }
 
 function nodeHealth(node) {
-  if (!node.alive) return badge("bad", "Silent");
+  if (!node.alive) return badge("bad", "Down");
   const notes = [
     `up ${duration(node.uptime_s * 1000)}`,
     node.roles.includes("worker") &&
@@ -105,7 +107,7 @@ export function nodesCard(aside) {
 
 function name(id) {
   const node = session.cluster.nodes.find((known) => known.id === id);
-  return node ? `${node.name}${node.alive ? "" : " (silent)"}` : `N${id} (removed)`;
+  return node ? `${node.name}${node.alive ? "" : " (down)"}` : `N${id} (removed)`;
 }
 
 function disk({ free_bytes, size_bytes }) {
@@ -132,7 +134,7 @@ function machinesCard() {
     table(session.cluster.nodes.toSorted(byName), [
       ["Node", (node) => [h("strong", node.name), h("small", node.address)]],
       ["Release", (node) => node.release],
-      ["Metadata", ofRole("metadata-server", (node) => VOTES[node.vote] ?? node.metadata_state)],
+      ["Metadata", ofRole("metadata-server", (node) => VOTES[node.vote] ?? storedVote(node))],
       ["Log server", ofRole("log-server", (node) => node.storage_state)],
       ["Worker", ofRole("worker", (node) => node.worker_state)],
       ["Disk", disk],
