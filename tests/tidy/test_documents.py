@@ -109,8 +109,8 @@ def test_each_page_is_in_the_index() -> None:
 
 
 def test_stages_are_those_of_the_task_center() -> None:
-    """Goal: the order of shutdown in ARCHITECTURE.md is the one of the code. How: compare."""
-    text = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
+    """Goal: the order of shutdown in the code map is the one of the code. How: compare."""
+    text = (ROOT / "docs/contributing/code-map.md").read_text(encoding="utf-8")
     table = re.findall(r"^\| (-?\d+) \| `([A-Z_]+)` \| ([a-z ]+?) \|", text, re.MULTILINE)
     kinds = [(str(kind.stage), kind.name, kind.on_failure.value) for kind in TaskKind]
     assert table == kinds

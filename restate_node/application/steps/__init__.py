@@ -14,5 +14,5 @@
     admission       starts a handler only while none of its steps waits for a thread
     backpressure    keeps the work for which there is no thread on the node
 
-ARCHITECTURE.md has the design, under "Steps and leases".
+docs/contributing/code-map.md has the design, under "Steps and leases".
 """
