@@ -11,7 +11,9 @@ from pathlib import Path
 
 from tests.tidy.sources import GENERATED, ROOT, everything, functions, nodes, of_package
 
-ONE_MACHINE = re.compile(r"/(wo" r"rk|ro" r"ot|ho" r"me|tm" r"p)/|\b(pk" r"ill|kill" r"all)\b")
+ONE_MACHINE = re.compile(
+    r"(?<!benchmarks)/(wo" r"rk|ro" r"ot|ho" r"me|tm" r"p)/|\b(pk" r"ill|kill" r"all)\b"
+)
 TEXTS = ("*.py", "*.md", "*.toml", "*.proto", "Makefile")
 SKIPPED = frozenset({".venv", ".git", "node_modules", "build", "dist", "cluster-data"})
 

@@ -1,4 +1,4 @@
-// The cluster map: a row for each node with a square for each partition, and the logs.
+// The cluster map: nodes, partitions and logs.
 
 import { h } from "../dom.js";
 import { count, duration, number, size } from "../format.js";
@@ -7,9 +7,8 @@ import { session } from "../session.js";
 import { badge, card, heading, muted, table } from "../widgets.js";
 
 const PARTS = { leader: "leads", follower: "follows", behind: "catches up", absent: "no replica" };
-const VOTES = { leader: "leader", votes: "voter", none: "does not vote" };
-/** For a node that does not report its vote. Restate calls a voter a member. */
-const storedVote = ({ metadata_state }) => (metadata_state === "member" ? "voter" : metadata_state);
+const VOTES = { leader: "leads", votes: "voter", member: "voter", none: "does not vote" };
+const voteOf = ({ vote, metadata_state: state }) => VOTES[vote ?? state] ?? state;
 const ON_TOP_MAX = 3;
 
 export function clusterView() {
@@ -134,7 +133,7 @@ function machinesCard() {
     table(session.cluster.nodes.toSorted(byName), [
       ["Node", (node) => [h("strong", node.name), h("small", node.address)]],
       ["Release", (node) => node.release],
-      ["Metadata", ofRole("metadata-server", (node) => VOTES[node.vote] ?? storedVote(node))],
+      ["Metadata", ofRole("metadata-server", voteOf)],
       ["Log server", ofRole("log-server", (node) => node.storage_state)],
       ["Worker", ofRole("worker", (node) => node.worker_state)],
       ["Disk", disk],

@@ -187,7 +187,7 @@ function confirmRemoval(deployment) {
     async act([shown]) {
       const [[now]] = await Promise.all([countPinned(), loadSession()]);
       if ((now.pinned && !shown.pinned) || namesServed().some((name) => !names.includes(name)))
-        throw new Error("Nothing was removed: the deployment has come into use meanwhile.");
+        throw new Error("Nothing was removed: it has come into use.");
       await request("DELETE", `deployments/${deployment.id}?force=true`);
       toast("Removed.");
     },
