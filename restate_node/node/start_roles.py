@@ -259,6 +259,7 @@ def services_of(node: BaseNode, calls: PartitionClient) -> InvokerServices:
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
     throttles = Throttles.of(node.options.worker.invoker, node.ports.numbers, node.ports.clock)
+    node.workers.throttle = throttles.backlogs
     slots = SlotPool(
         _running_max(node.live.options),
         node.shares.queued_runs_max,

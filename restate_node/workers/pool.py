@@ -37,7 +37,7 @@ from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.relay import RelayedRequest, RemoteWorkers
 from restate_node.workers.version_states import VersionStates
-from restate_node.workers.wait_queue import Redirect, WaitQueue
+from restate_node.workers.wait_queue import BacklogThrottle, Redirect, WaitQueue
 
 INVOKE: Final = "/invoke/"
 OVERFLOW_TICK_S: Final = 0.1
@@ -73,6 +73,8 @@ class WorkerPool:
         """The beginnings of the addresses that workers serve. An embedded node adds its own."""
         self.local = LocalWorkers(self._refresh)
         self.leases: LeaseManager | None = None
+        self.throttle: BacklogThrottle | None = None
+        """Not for an attempt that is cancelled, or that returns to the holder of its lease."""
         self.versions = VersionStates(schema, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
@@ -156,10 +158,18 @@ class WorkerPool:
         """Whether any node has a worker for the service."""
         return any(group.uri == uri and service in group.services for group in self._all_groups())
 
+    def waits_for_token(self, uri: str, service: str, handler: str) -> bool:
+        """Whether the throttle keeps attempts of this handler from their workers."""
+        meant = uri, f"{INVOKE}{service}/{handler}"
+        queues = self._queues.items()
+        return any((one.uri, one.path) == meant and queue.waits_for_token for one, queue in queues)
+
     def waiting(self) -> Iterator[WaitingAttempts]:
+        """The attempts that lack a worker. More workers would not help those that lack a token."""
         by_service: dict[tuple[str, str], list[WaitQueue]] = {}
         for wanted, queue in self._queues.items():
-            if wanted.needs_slot and wanted.service is not None and queue:
+            lacks_worker = bool(queue) and not queue.waits_for_token
+            if wanted.needs_slot and wanted.service is not None and lacks_worker:
                 by_service.setdefault((wanted.uri, wanted.service), []).append(queue)
         for (uri, service), queues in by_service.items():
             longest_s = max(queue.waiting_s for queue in queues)
@@ -201,7 +211,8 @@ class WorkerPool:
         queue = self._queues.get(wanted)
         if queue is None:
             loads = self._loads.setdefault(wanted.uri, Counter())
-            queue = WaitQueue(wanted, self.local, loads)
+            throttle = self.throttle if wanted.path and not wanted.holder else None
+            queue = WaitQueue(wanted, self.local, loads, throttle)
             queue.use(self._holders(wanted))
         if not queue.has_workers and (cause := _cause_without_workers(wanted)):
             raise ServiceUnreachable(address, cause, NO_WORKER)

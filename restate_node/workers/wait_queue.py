@@ -6,6 +6,9 @@ needed yet because other claims are still unanswered.
 A request that overflows also waits in a second queue, for the previous version. It takes the first
 slot that either queue gets.
 
+Requests pile up while no worker takes them, as in a deploy. Under a throttle, the claims for such a
+backlog need tokens: otherwise the next worker would start it all at once.
+
 Drives `protocol.workers.load_balancing`.
 """
 
@@ -13,11 +16,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from restate_node.protocol.workers.load_balancing import next_source
 from restate_node.protocol.workers.rollout import OVERFLOW_S
@@ -32,9 +35,21 @@ from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.worker import SlottedExchange
 
 REROUTES_PER_TURN_MAX: Final = 64
+BACKLOG_AFTER_S: Final = 1.0
+"""A queue is a backlog while its oldest request has waited for so long."""
 
 Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None]
 """Changes a request into one for the version at this address, if that is still registered."""
+
+
+class BacklogThrottle(Protocol):
+    """A line of waiters for tokens. See `roles.worker.invoker.throttles`."""
+
+    def take_now(self) -> bool: ...
+
+    def wait(self, waiter: Hashable, on_token: Callable[[], None]) -> None: ...
+
+    def has(self, waiter: Hashable) -> bool: ...
 
 
 @dataclass(eq=False, slots=True)
@@ -82,12 +97,18 @@ class WaitQueue:
     """
 
     def __init__(
-        self, wanted: SlotRequest, local: SlotProvider, loads: Counter[SlotProvider]
+        self,
+        wanted: SlotRequest,
+        local: SlotProvider,
+        loads: Counter[SlotProvider],
+        throttle: BacklogThrottle | None = None,
     ) -> None:
         """`loads` counts the open exchanges at each holder, for all services of the deployment."""
         self._wanted = wanted
         self._local = local
         self._loads = loads
+        self._throttle = throttle
+        self._has_token = False
         self._loop = asyncio.get_running_loop()
         self._sources: dict[SlotProvider, _CandidateNode] = {}
         self._waiters = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
@@ -113,6 +134,11 @@ class WaitQueue:
         return now_s - next((waiter.since_s for waiter in self._waiters.values()), now_s)
 
     @property
+    def waits_for_token(self) -> bool:
+        """Whether the throttle keeps its requests from their workers."""
+        return self._throttle is not None and self.has_workers and self._throttle.has(self)
+
+    @property
     def may_overflow(self) -> bool:
         return bool(self._unshared or self._overflow)
 
@@ -130,7 +156,7 @@ class WaitQueue:
         if wanted is None:
             return
         if self._overflow is None:
-            self._overflow = WaitQueue(wanted, self._local, Counter())
+            self._overflow = WaitQueue(wanted, self._local, Counter(), self._throttle)
         due_s = self._loop.time() - OVERFLOW_S
         while self._unshared and next(iter(self._unshared.values())).since_s <= due_s:
             self._overflow._waiters.update([self._unshared.popitem(last=False)])
@@ -210,6 +236,8 @@ class WaitQueue:
 
     def _claim_enough(self) -> None:
         while self._waiters and (source := next_source(self._sources.values(), len(self._waiters))):
+            if self._throttle is not None and not self._may_claim(self._throttle):
+                break
             claim = source.holder.claim(self._wanted, partial(self._changed, source))
             source.claims[claim] = None
             self._follow(source, claim)
@@ -217,6 +245,19 @@ class WaitQueue:
             for source in self._sources.values():
                 if source.claims:
                     source.cancel_claims()
+
+    def _may_claim(self, throttle: BacklogThrottle) -> bool:
+        """Take a token if the claim needs one. If there is none, wait for one."""
+        has_token, self._has_token = self._has_token, False
+        if has_token or self.waiting_s < BACKLOG_AFTER_S or throttle.take_now():
+            return True
+        throttle.wait(self, self._use_token)
+        return False
+
+    def _use_token(self) -> None:
+        self._has_token = True
+        self._claim_enough()
+        self._has_token = False
 
     def _changed(self, source: _CandidateNode, claim: SlotClaim) -> None:
         self._follow(source, claim)

@@ -16,6 +16,7 @@ from restate_node import Tasks, testing
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.ctl.output.wait_reasons import explanation
 from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
+from restate_node.types.execution.jobs import SIGNATURE_HEADER
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.throttling import ThrottlingOptions
@@ -160,6 +161,51 @@ async def test_jobs_start_at_the_rate(shop):
     for _ in range(4):
         await shop.caller.run(shop.caller.node.request("POST", "/Jobs/mail/send", {}))
     await until(lambda: len(shop.times["mail"]) == 4)
+    assert min(shop.gaps("mail")) > 0.9
+
+
+@in_shop
+async def test_calls_that_pile_up_without_a_worker_start_at_the_rate(shop):
+    """Goal: a deploy causes no burst; `why` says so, and a cancellation is prompt. How: the next
+    worker connects after all calls have had their tokens.
+    """
+    await shop.open(invocation="1/s")
+    await shop.worker.stop()
+    *sent, cancelled = [await shop.send("order", key) for key in range(8)]
+    await asyncio.sleep(20)
+    await shop.world.connect(shop._app())
+    await until(lambda: shop.times["order"])
+    assert f"{STARTS}: 1 per second" in await shop.why(sent[-1])
+    assert not list(shop.world.nodes["node-1"].workers.waiting()), "doctor asks for no worker"
+    await shop.operate(cancelled, "cancel")
+    await shop.outcome(cancelled, 0.5)
+    assert len(shop.times["order"]) <= 2
+    assert {await shop.outcome(one, 10) for one in sent} == {"succeeded"}
+    assert shop.times["order"][-1] - shop.times["order"][0] == pytest.approx(6, abs=0.2)
+
+
+@in_shop
+async def test_jobs_that_wait_for_their_code_start_at_the_rate(shop):
+    """Goal: a registration causes no burst. How: the jobs are sent before their worker has the
+    argument that they pass.
+    """
+    old, new = Tasks("Jobs"), Tasks("Jobs")
+
+    @old.task(name="mail")
+    async def without_argument() -> None: ...
+
+    @new.task
+    async def mail(to: str) -> None:
+        shop.note("mail")
+
+    await shop.open(old, invocation="1/s")
+    headers = {"content-type": "application/json", SIGNATURE_HEADER: "of the new release"}
+    ingress = shop.caller.node._ingress
+    for _ in range(6):
+        await shop.caller.run(ingress.post("/Jobs/mail/send", headers, b'{"to": "a"}'))
+    await asyncio.sleep(100)
+    await shop.world.connect(new, version="v2")
+    await until(lambda: len(shop.times["mail"]) == 6)
     assert min(shop.gaps("mail")) > 0.9
 
 

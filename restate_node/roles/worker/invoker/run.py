@@ -178,7 +178,7 @@ class InvocationRun:
     def waits_for_release(self) -> bool:
         """Whether it is a job that no worker can run yet."""
         back_off = None if self.machine.end else self._back_off
-        return back_off is not None and isinstance(back_off.wait, AwaitCode)
+        return back_off is not None and back_off.awaits_code
 
     @property
     def waits_for_lease(self) -> bool:

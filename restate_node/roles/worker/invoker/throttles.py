@@ -2,11 +2,15 @@
 
     invocations ─┬ starts    `slots`: a run waits in its queue
                  └ retries   `back_off`: after a long pause, it waits before its attempt
+    invocations ── backlogs  `workers.wait_queue`: attempts that have piled up wait for a slot
     actions ────── actions   `action_gate`: an attempt waits before it acts on a message
 
-Each of the three is a line of waiters. Lines that share a bucket take turns, and so do the members
+Each of the four is a line of waiters. Lines that share a bucket take turns, and so do the members
 of a host, because each line reserves only the token for its first waiter. So waiters that leave
 waste at most one token.
+
+The attempts in a backlog have had a token, so they use a second bucket with the same rate. With one
+bucket, a node that always has work would start it at half the rate.
 
 Drives `protocol.partition.flow.token_bucket`.
 """
@@ -28,7 +32,7 @@ from restate_node.types.options.invoker import InvokerOptions
 
 LOCKED_PAUSE_MS: Final = 1
 """The pause after another member has held the bucket's lock."""
-_BUCKETS: Final = ("invocation-throttling", "action-throttling")
+_BUCKETS: Final = ("invocation-throttling", "action-throttling", "invocation-throttling")
 """By their index in the shared numbers."""
 
 
@@ -124,6 +128,7 @@ class Throttles:
     starts: Throttle | None = None
     retries: Throttle | None = None
     actions: Throttle | None = None
+    backlogs: Throttle | None = None
 
     @staticmethod
     def of(options: InvokerOptions, numbers: SharedNumbers, clock: Clock) -> Throttles:
@@ -133,6 +138,7 @@ class Throttles:
             starts=runs and Throttle(0, runs, numbers, clock),
             retries=runs and Throttle(0, runs, numbers, clock),
             actions=actions and Throttle(1, actions, numbers, clock),
+            backlogs=runs and Throttle(2, runs, numbers, clock),
         )
 
     def cause_of_wait(self, waiter: Hashable) -> str | None:

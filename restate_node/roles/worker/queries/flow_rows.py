@@ -139,7 +139,12 @@ def _awaited_worker(
         return None
     if not pool.has_workers(home.uri, service):
         return f"a worker of `{home.uri}`: none with {service} is connected"
-    return f"a worker of `{home.uri}`: none has room" if run.waits_for_worker else None
+    if not run.waits_for_worker:
+        return None
+    throttle = view.services.throttles.backlogs
+    if throttle and pool.waits_for_token(home.uri, service, handler):
+        return throttle.cause
+    return f"a worker of `{home.uri}`: none has room"
 
 
 def _entry_status(
