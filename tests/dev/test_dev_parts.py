@@ -77,6 +77,16 @@ def test_options_of_the_user_win(tmp_path: Path) -> None:
     assert "RESTATE_WORKER__INVOKER__ABORT_TIMEOUT" not in setup.program.variables
 
 
+@pytest.mark.parametrize("key", ["listen-mode", "admin.listen-mode", "ingress.listen-mode"])
+def test_a_port_that_is_only_a_socket_is_refused(key: str, tmp_path: Path) -> None:
+    """Goal: `dev` names the cause instead of waiting for that port. How: each of the keys."""
+    config = tmp_path / "node.toml"
+    config.write_text(f'{key} = "unix"\n')
+    refusal = pytest.raises(DevError, match="needs TCP ports")
+    with claim(tmp_path / "data", is_fresh=False) as directory, refusal:
+        node_setup(directory, str(config), HOST)
+
+
 @pytest.mark.parametrize(
     ("line", "application", "command"),
     [
