@@ -16,7 +16,7 @@ from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, Segme
 from restate_node.types.log.chains import Chain
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import StorageState
+from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateResponse
@@ -112,6 +112,24 @@ def test_a_restart_of_another_node_fails_no_drain(ctl):
         fake.rivals = [lambda: store_node(fake, 3, current_generation=restarted)]
         assert ctl("-s", fake.address, *DRAIN).code == 0
     assert fake.nodes.storage_state(PlainNodeId(2)) is StorageState.READ_ONLY
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_removed"),
+    [
+        ({"worker_state": WorkerState.ACTIVE}, False),
+        ({"storage_state": StorageState.READ_WRITE}, False),
+        ({"worker_state": WorkerState.DISABLED}, True),
+    ],
+)
+def test_a_node_that_returns_to_service_is_not_removed(changes, is_removed, ctl, monkeypatch):
+    """Goal: only a return fails the removal. How: a drained node changes during the question."""
+    with Operable() as fake:
+        store_node(fake, 3, storage_state=StorageState.DISABLED, worker_state=WorkerState.DRAINING)
+        fake.knows(fake.nodes)
+        during_the_question(monkeypatch, lambda: store_node(fake, 3, **changes))
+        ended = ctl("-s", fake.address, "nodes", "remove", "--nodes", "3")
+    assert fake.nodes.is_tombstone(PlainNodeId(3)) == (ended.code == 0) == is_removed
 
 
 def test_a_forced_seal_spares_a_segment_that_it_has_not_shown(ctl, monkeypatch):

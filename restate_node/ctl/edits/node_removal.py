@@ -34,6 +34,7 @@ from restate_node.types.nodes import (
     NodesConfiguration,
     Role,
     StorageState,
+    WorkerState,
 )
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.pb.methods import MetadataServerSvc
@@ -52,7 +53,7 @@ async def remove_nodes(session: Session, wanted: Sequence[PlainNodeId]) -> tuple
 
     async def change(present: NodesConfiguration | None) -> NodesConfiguration | None:
         result = stored = provisioned(present)
-        if not (nodes := _not_restarted(shown, stored)):
+        if not (nodes := _still_unused(shown, stored)):
             return None
         await _check(session, stored, await read(cluster, LOGS) or await cluster.logs(), nodes)
         for node in nodes:
@@ -118,13 +119,18 @@ def _is_idle(node: Node) -> bool:
     return not stores and node.metadata_server_state is not MetadataServerState.MEMBER
 
 
-def _not_restarted(shown: Sequence[Node], stored: NodesConfiguration) -> Sequence[Node]:
-    """The stored entries of the nodes that are not removed yet. Raises CtlError after a restart."""
-    left = [node for node in shown if stored.node(node.id) is not None]
-    for node in left:
-        if stored.find(node.current_generation) is None:
-            raise CtlError(f"{plain_text(node.id)} restarted meanwhile: it is not removed")
-    return known_nodes([node.id for node in left], stored)
+def _still_unused(shown: Sequence[Node], stored: NodesConfiguration) -> list[Node]:
+    """The stored entries of the nodes that are not removed yet. Raises CtlError if one has
+    restarted, or if an operator has made it an active worker again.
+    """
+    left = [(was, node) for was in shown if (node := stored.node(was.id)) is not None]
+    for was, node in left:
+        name = plain_text(node.id)
+        if node.current_generation != was.current_generation:
+            raise CtlError(f"{name} restarted meanwhile: it is not removed")
+        if node.worker_state is WorkerState.ACTIVE and was.worker_state is not WorkerState.ACTIVE:
+            raise CtlError(f"{name} became an active worker meanwhile: it is not removed")
+    return [node for _, node in left]
 
 
 async def _check(
