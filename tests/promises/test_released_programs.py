@@ -42,6 +42,9 @@ LEFT_OUT = {
     "test_a_further_thread_is_only_lent": "it tests the internal pool of threads",
     "test_the_tables_are_complete": "the old manual cannot name what an internal enum has gained",
     "test_beside_the_last_release": "it unpacks another release, and this tree has no history",
+    "test_a_deploy_and_its_rollback": "it unpacks another release, too",
+    "test_a_random_week": "today's tests run the same model with the same seeds",
+    "test_the_model_misses_no_remedy": "it patches internal functions",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
