@@ -4,8 +4,8 @@ The worker builds a dataclass anew. `__post_init__` and validators then run agai
 `init=False` gets a new value. So the caller builds a copy in the same way, and sends the fields in
 which the copy differs. They travel in a header, so the keys of children do not depend on them.
 
-A *derived* field is one with `init=False`. It travels only if it arrives intact. Otherwise the
-value that the class builds in the worker is the better one.
+A *derived* field is one with `init=False`. It stays behind if it would lose the behaviour of its
+type, as a `defaultdict` would, or if it is a `parent` that the class links anew.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ Changes: TypeAlias = dict[str, dict[Field, object]]
 """By the path of the record: the JSON of each field that differs."""
 
 _ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
+_SEQUENCES: Final = frozenset[type]((list, tuple, set, frozenset))
 _ABSENT: Final = object()
 
 
@@ -43,12 +44,12 @@ def encode_changes(
     would build it, and may raise TypeError. Raises ValueError if the header is too large.
     """
     changes: Changes = {}
-    cycles = _CycleFinder()
+    comparer = _Comparer()
     for name, value in arguments.items():
         sent = {path: one for path, one in _records(value, name) if _may_change(type(one))}
         copies = dict(_records(rebuild(name), name)) if sent else {}
         for path, record in sent.items():
-            if fields := dict(_differences(record, copies.get(path), cycles)):
+            if fields := dict(comparer.differences(record, copies.get(path))):
                 changes[path] = fields
     if len(header := _header(changes, with_derived=True)) > bytes_max:
         # Programs for 0.9.0 may keep a cache in such a field, because it did not travel.
@@ -87,15 +88,37 @@ def _header(changes: Changes, *, with_derived: bool) -> str:
     return b64encode(zlib.compress(json.dumps(kept).encode())).decode() if kept else ""
 
 
-class _CycleFinder:
-    """Finds the fields that lead back to their own record, as a `parent` does."""
+class _Comparer:
+    """Compares records with their copies. The many children of a parent share the work on it."""
 
     def __init__(self) -> None:
         self._contents: dict[int, dict[int, object]] = {}
-        """All that a value contains, by ids. The many children of a parent share its entry."""
+        """All that a value contains, by ids."""
+        self._changes: dict[tuple[Field, int, int], tuple[object, ...]] = {}
+        """By the ids of two values: their `_change`, and the values, so that the ids stay valid."""
 
-    def leads_back(self, record: object, field: str) -> bool:
-        if type(value := getattr(record, field, None)) in _ATOMS:
+    def differences(
+        self, record: DataclassInstance, copy: object
+    ) -> Iterator[tuple[Field, object]]:
+        """The JSON of the fields that differ. One that JSON lacks, such as a lock, stays behind."""
+        for field in dataclasses.fields(record):
+            if field.init:
+                change = _change(record, copy, field)
+            else:
+                change = self._derived_change(record, copy, field)
+            if change is not _ABSENT:
+                yield field, change
+
+    def _derived_change(self, record: object, copy: object, field: Field) -> object:
+        value, rebuilt = (getattr(one, field.name, _ABSENT) for one in (record, copy))
+        if self._contains(rebuilt, copy) and self._contains(value, record):
+            return _ABSENT  # The class links this parent anew.
+        if (key := (field, id(value), id(rebuilt))) not in self._changes:
+            self._changes[key] = _change(record, copy, field), value, rebuilt
+        return self._changes[key][0]
+
+    def _contains(self, value: object, record: object) -> bool:
+        if type(value) in _ATOMS:
             return False
         if (contents := self._contents.get(id(value))) is None:
             contents = self._contents[id(value)] = {}
@@ -107,17 +130,13 @@ class _CycleFinder:
         return id(record) in contents
 
 
-def _differences(
-    record: DataclassInstance, copy: object, cycles: _CycleFinder
-) -> Iterator[tuple[Field, object]]:
-    """The JSON of the fields that differ. One that JSON lacks, such as a lock, stays behind."""
-    for field in dataclasses.fields(record):
-        if not field.init and cycles.leads_back(record, field.name):
-            continue
-        if (sent := _json_of(record, field.name)) is not _ABSENT:
-            rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
-            if sent != rebuilt and (field.init or _keeps_types(record, field.name, sent)):
-                yield field, sent
+def _change(record: object, copy: object, field: Field) -> object:
+    """The JSON of the field if it must travel, and otherwise `_ABSENT`."""
+    if (sent := _json_of(record, field.name)) is _ABSENT:
+        return _ABSENT
+    rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
+    travels = sent != rebuilt and (field.init or _keeps_types(record, field.name, sent))
+    return sent if travels else _ABSENT
 
 
 def _keeps_types(record: object, field: str, sent: object) -> bool:
@@ -129,8 +148,9 @@ def _keeps_types(record: object, field: str, sent: object) -> bool:
 
 
 def _has_same_types(value: object, decoded: object) -> bool:
-    if type(value) is not type(decoded):
-        return type(value) is int and type(decoded) is float  # The annotation `float` means both.
+    """A tuple may become a list, and a `StrEnum` text, as in any argument."""
+    if not (type(value) in (type(decoded), *_SEQUENCES) or type(decoded) in _ATOMS):
+        return False
     pairs = zip(_parts(value), _parts(decoded), strict=False)
     return all(_has_same_types(part, other) for (_, part), (_, other) in pairs)
 

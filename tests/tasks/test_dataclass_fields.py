@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import InitVar, dataclass, field, fields, make_dataclass
+from http import HTTPMethod
 from typing import NamedTuple
 from uuid import UUID, uuid4
 
@@ -63,6 +64,18 @@ class Page:
     def __post_init__(self) -> None:
         for child in self.children:
             child.parent = self
+
+
+@dataclass
+class Line:
+    order: Order | None = field(init=False, default=None, repr=False, compare=False)
+    history: list = field(init=False, default_factory=list)
+
+
+@dataclass
+class Order:
+    number: int
+    lines: list[Line]
 
 
 @dataclass
@@ -131,7 +144,7 @@ def test_a_field_that_json_lacks_is_built_anew() -> None:
         (dict[str, list[int]], defaultdict(list, books=[20]), False),
         (dict[str, int], Counter("a"), False),
         (list[dict[str, int]], [OrderedDict(a=1)], False),
-        (object, (1, 2), False),
+        (str, HTTPMethod.PUT, True),
     ],
 )
 def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bool) -> None:
@@ -142,8 +155,16 @@ def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bo
     assert arrived(kind, sent).index == (value if arrives else "built anew")
 
 
-def test_a_parent_is_not_encoded_for_each_child(monkeypatch) -> None:
-    """Goal: `delay` takes linear time for a tree. How: note the values that it encodes again."""
+def test_a_tuple_does_not_hold_a_derived_field_back() -> None:
+    """Goal: the job loses no value. How: a tuple without an annotation, which arrives as a list."""
+    line = Line()
+    line.history.append(("paid", 3))
+    assert arrived(Line, line).history == [["paid", 3]]
+
+
+@pytest.fixture
+def encoded(monkeypatch) -> list[object]:
+    """The values of the fields that `delay` encodes again."""
     encoded, plain = [], changed_fields._json_of
 
     def json_of(record: object, name: str) -> object:
@@ -151,6 +172,21 @@ def test_a_parent_is_not_encoded_for_each_child(monkeypatch) -> None:
         return plain(record, name)
 
     monkeypatch.setattr(changed_fields, "_json_of", json_of)
+    return encoded
+
+
+def test_a_parent_that_the_caller_has_set_arrives(encoded) -> None:
+    """Goal: it is encoded only once. How: send an order whose class links no line, and a line."""
+    order = Order(7, [Line() for _ in range(20)])
+    for line in order.lines:
+        line.order = order
+    assert [line.order.number for line in arrived(Order, order).lines] == [7] * 20
+    assert sum(one is order for one in encoded) == 1
+    assert arrived(Line, order.lines[0]).order.number == 7
+
+
+def test_a_parent_is_not_encoded_for_each_child(encoded) -> None:
+    """Goal: `delay` takes linear time for a tree. How: its class links the parents."""
     site = arrived(Page, Page([Page() for _ in range(50)]))
     assert site.children[0].parent is site
     assert encoded and not any(isinstance(one, Page) for one in encoded)
