@@ -46,3 +46,14 @@ def test_the_note_of_a_server_stays_visible(monkeypatch) -> None:
             assert StopSignals.has_come()
     finally:
         signal.signal(signal.SIGINT, former)
+
+
+def test_an_interactive_session_outlives_a_ctrl_c(monkeypatch) -> None:
+    """Goal: a notebook repeats no failed job after an interrupted cell. How: Python's note of an
+    uncaught Ctrl-C, in a script and behind a prompt.
+    """
+    monkeypatch.setattr(Interrupts, "has_come", False)
+    monkeypatch.setattr(sys, "last_value", KeyboardInterrupt(), raising=False)
+    assert StopSignals.has_come()
+    monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
+    assert not StopSignals.has_come()

@@ -31,7 +31,9 @@ class StopSignals:
 
     @classmethod
     def has_come(cls) -> bool:
-        is_uncaught = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+        # An interactive session outlives its uncaught exceptions.
+        uncaught = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+        is_uncaught = isinstance(uncaught, KeyboardInterrupt)
         return cls._is_noted or Interrupts.has_come or is_uncaught or _is_noted_by_host()
 
     @staticmethod
