@@ -7,8 +7,10 @@ import sys
 
 import pytest
 import uvicorn
+from gunicorn.workers.sync import SyncWorker
 
 from restate_node.application.host import graceful_shutdown
+from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.host.stop_signals import Interrupts, StopSignals
 from tests.embedding.embedded_nodes import output_of
 
@@ -57,3 +59,32 @@ def test_an_interactive_session_outlives_a_ctrl_c(monkeypatch) -> None:
     assert StopSignals.has_come()
     monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
     assert not StopSignals.has_come()
+
+
+@pytest.mark.parametrize(
+    ("limit", "is_signal"),
+    [
+        (4, True),
+        (3, False),
+        (RequestLimit(3, is_busy=lambda: True), True),
+        (RequestLimit(3, is_busy=lambda: False), False),
+    ],
+    ids=["below", "reached", "delayed", "reached when idle"],
+)
+def test_the_request_limit_of_gunicorn_is_no_signal(monkeypatch, limit, is_signal) -> None:
+    """Goal: a failing job of a worker's last request runs once. How: ask after the third request,
+    and after SIGTERM, which adds nothing to gunicorn's note once the limit is reached.
+    """
+    monkeypatch.setattr(Interrupts, "has_come", False)
+    monkeypatch.setattr(RequestLimit, "is_reached", False)
+    monkeypatch.setattr(RequestLimit, "_reached_s", 0.0)
+    worker = SyncWorker.__new__(SyncWorker)
+    worker.nr, worker.max_requests = 3, limit
+    worker.alive = not worker.nr >= worker.max_requests
+    former = signal.signal(signal.SIGINT, worker.handle_quit)
+    try:
+        assert not StopSignals.has_come()
+        worker.handle_exit(signal.SIGTERM, None)
+        assert StopSignals.has_come() == is_signal
+    finally:
+        signal.signal(signal.SIGINT, former)

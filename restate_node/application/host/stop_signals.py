@@ -18,6 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar
 
+from restate_node.application.host.recycling import RequestLimit
+
 
 class StopSignals:
     """SIGTERM and Ctrl-C. Any thread may ask."""
@@ -68,9 +70,16 @@ def _is_noted_by_host() -> bool:
         case "uvicorn":
             return getattr(server, "should_exit", False)
         case "gunicorn":
-            return not getattr(server, "alive", True)
+            return not (getattr(server, "alive", True) or _is_recycled(server))
         case _:
             return _is_counted_by_asyncio()
+
+
+def _is_recycled(worker: object) -> bool:
+    """gunicorn keeps the same note for `--max-requests`, which sends no signal."""
+    if isinstance(limit := getattr(worker, "max_requests", sys.maxsize), RequestLimit):
+        return RequestLimit.is_reached
+    return getattr(worker, "nr", 0) >= limit
 
 
 def _is_counted_by_asyncio() -> bool:
