@@ -148,8 +148,10 @@ def _keeps_types(record: object, field: str, sent: object) -> bool:
 
 
 def _has_same_types(value: object, decoded: object) -> bool:
-    """A tuple may become a list, and a `StrEnum` text, as in any argument."""
-    if not (type(value) in (type(decoded), *_SEQUENCES) or type(decoded) in _ATOMS):
+    """Only containers count. As in any argument, a tuple may become a list, a `StrEnum` text, and
+    a library's subclass of `UUID` a plain one.
+    """
+    if type(decoded) in (dict, *_SEQUENCES) and type(value) not in (type(decoded), *_SEQUENCES):
         return False
     pairs = zip(_parts(value), _parts(decoded), strict=False)
     return all(_has_same_types(part, other) for (_, part), (_, other) in pairs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import InitVar, dataclass, field, fields, make_dataclass
+from datetime import datetime
 from http import HTTPMethod
 from typing import NamedTuple
 from uuid import UUID, uuid4
@@ -145,6 +146,8 @@ def test_a_field_that_json_lacks_is_built_anew() -> None:
         (dict[str, int], Counter("a"), False),
         (list[dict[str, int]], [OrderedDict(a=1)], False),
         (str, HTTPMethod.PUT, True),
+        (UUID, type("UUID7", (UUID,), {})(int=7), True),
+        (datetime, type("Timestamp", (datetime,), {})(2030, 1, 2), True),
     ],
 )
 def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bool) -> None:
