@@ -112,8 +112,8 @@ def test_trim_asks_before_it_deletes_what_is_not_safe(
     """Goal: only a terminal is asked, and later records stay. How: a log of LSN 3 to 19, with
     replicas on N1 and N2.
     """
-    terminal = type("Input", (io.StringIO,), {"isatty": lambda _: typed is not None})
-    monkeypatch.setattr(io, "StringIO", terminal)
+    terminal = type("Input", (io.TextIOWrapper,), {"isatty": lambda _: typed is not None})
+    monkeypatch.setattr(io, "TextIOWrapper", terminal)
     fake, state = Operable(), ClusterStateResponse()
     chains = Chains(fake)
     epochs(fake, 1, 2)
