@@ -64,6 +64,11 @@ class CallFailed(CtlError):
         return self.status == "UNAVAILABLE" and self.reason == CONNECTION_REFUSED
 
     @property
+    def has_lost_answer(self) -> bool:
+        """Whether the request may have arrived, although the node gave no answer."""
+        return self.unreachable and not self.refused
+
+    @property
     def timed_out(self) -> bool:
         """Whether the call timed out. The node may still be executing it."""
         return self.status == "DEADLINE_EXCEEDED"

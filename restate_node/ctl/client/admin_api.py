@@ -43,7 +43,7 @@ async def call_admin_api(
     """
 
     def is_final(failure: CallFailed) -> bool:
-        if failure.unreachable and not failure.refused:
+        if failure.has_lost_answer:
             on_lost()
         return not failure.unreachable and failure.status != "UNIMPLEMENTED"
 

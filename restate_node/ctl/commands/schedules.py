@@ -40,7 +40,7 @@ class ScheduleRefused(CtlError):
 
     def __init__(self, failed: CallsFailed, refusal: CallFailed) -> None:
         super().__init__(refusal.reason)
-        is_repeated = any(one.unreachable and not one.refused for one in failed.failures)
+        is_repeated = any(one.has_lost_answer for one in failed.failures)
         self.is_gone_after_lost_answer = is_repeated and refusal.status == "NOT_FOUND"
 
 

@@ -187,7 +187,7 @@ async def _remove(
             await cluster.call(cluster.client_for(voter), MetadataServerSvc.RemoveNode, request)
             return
         except CallFailed as failure:
-            if failure.unreachable and not failure.refused:
+            if failure.has_lost_answer:
                 lost.append(failure)
             if failure.status == "INVALID_ARGUMENT":
                 if lost and was_voter:
