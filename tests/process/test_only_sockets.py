@@ -19,7 +19,10 @@ from tests.process.node_processes import NodeProcess, ctl, end, eventually
 from tests.process.sdk_services import serve_here
 from tests.process.test_members import pids
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc"),
+]
 UNIX = 'listen-mode = "unix"'
 chat = restate.Service("Chat")
 
