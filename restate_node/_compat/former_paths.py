@@ -1,7 +1,9 @@
 """Keeps the imports working that programs wrote for earlier releases, with a DeprecationWarning.
 
-`moved_modules.MOVED` has the modules with a new path, `SPLIT` those from which names have moved,
-and `renamed_names.RENAMED` those with new names. Add a row when you move a released module.
+    moved_modules.MOVED       a module or a whole package has a new path
+    moved_names.MOVED_NAMES   a class or a function has a new name, or is in another module
+    moved_names.SPLIT         the names of a module are spread over a package
+    renamed_names.RENAMED     the names that changed up to 0.6.0
 
 No other module knows its past, and an application's imports pay nothing: Python asks our finder
 last, and the former names are added when a module is bound to its package.
@@ -14,33 +16,14 @@ import warnings
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, Final, cast
 
+from restate_node._compat.moved_names import MOVED_NAMES, SPLIT
 from restate_node._compat.renamed_names import RENAMED
 
 PACKAGE: Final = "restate_node."
-SPLIT: Final = {
-    "ctl.commands.logs": "ctl.commands.logs",
-    "ctl.commands.metadata_server": "ctl.commands.metadata_server",
-    "ctl.commands.nodes": "ctl.commands.nodes",
-    "ctl.commands.partitions": "ctl.commands.partitions",
-    "ctl.commands.replicated_loglet": "ctl.commands.replicated_loglet",
-    "node.serving.control_endpoints": "node.serving",
-    "node.serving.metrics": "node.process_setup",
-    "roles.admin.controller": "roles.admin.controller",
-    "roles.worker.leader": "roles.worker.leader",
-    "roles.worker.snapshots": "roles.worker.snapshots",
-    "roles.worker.snapshots.snapshotter": "roles.worker.snapshots.exports",
-    "sdk.python_sdk": "sdk.step_function",
-    "runtime.real.rocksdb": "runtime.real.rocksdb",
-    "runtime.simulated.loop": "runtime.simulated.handles",
-    "sim.history": "sim.history",
-    "sim.probes": "sim.probes",
-    "types.options": "types.options",
-    "types.wal": "types.execution.progress",
-}
-"""Where the names are now: in this module, or in the modules within this package."""
+_WITH_FORMER_NAMES: Final = {*RENAMED, *SPLIT, *(name.rpartition(".")[0] for name in MOVED_NAMES)}
 
 
 def keep_former_paths(root: str) -> None:
@@ -64,8 +47,22 @@ def current_path(module: str) -> str:
         return module
     from restate_node._compat.moved_modules import MOVED
 
-    former = module.removeprefix(PACKAGE)
-    return PACKAGE + MOVED.get(former, former)
+    moved = path = module.removeprefix(PACKAGE)
+    while moved and moved not in MOVED:
+        moved = moved.rpartition(".")[0]
+    if not moved:
+        return module
+    return current_path(PACKAGE + MOVED[moved] + path.removeprefix(moved))  # It may move again.
+
+
+def current_paths(prefix: str) -> list[str]:
+    """Today's name of the module `prefix`, and then those of the moved modules `prefix_*`."""
+    if not prefix.startswith(PACKAGE):
+        return [prefix]
+    from restate_node._compat.moved_modules import MOVED
+
+    longer = (PACKAGE + path for path in MOVED if (PACKAGE + path).startswith(f"{prefix}_"))
+    return [current_path(path) for path in (prefix, *longer)]
 
 
 class _MovedModules:
@@ -79,21 +76,25 @@ class _MovedModules:
     def create_module(self, spec: ModuleSpec) -> None:
         """Let Python create an ordinary module."""
 
+    def get_code(self, fullname: str) -> CodeType:
+        """The program for `python -m` with a former path: it runs the module at its new path."""
+        _warn(fullname, current := current_path(fullname))
+        program = f"import runpy; runpy.run_module({current!r}, None, '__main__', alter_sys=True)"
+        return compile(program, fullname, "exec")
+
     def exec_module(self, module: ModuleType) -> None:
         """Replace a moved module by the one at its new path."""
         _warn(module.__name__, current := current_path(module.__name__))
         moved = import_module(current)
-        if _had_modules(module.__name__):
-            # With the new package's path, Python would load its modules a second time.
-            vars(module).update(__path__=[], __getattr__=partial(getattr, moved))
+        if "__path__" in vars(moved):
+            _forward_package(module, moved)
         else:
             sys.modules[module.__name__] = moved
 
 
-def _had_modules(former: str) -> bool:
-    from restate_node._compat.moved_modules import MOVED
-
-    return any((PACKAGE + path).startswith(f"{former}.") for path in MOVED)
+def _forward_package(former: ModuleType, moved: ModuleType) -> None:
+    # With the new package's path, Python would load its modules a second time.
+    vars(former).update(__path__=[], __getattr__=partial(getattr, moved))
 
 
 class _Package(ModuleType):
@@ -126,12 +127,16 @@ class _FormerAttribute:
 
 def _add_former_names(module: ModuleType) -> None:
     path = module.__name__.removeprefix(PACKAGE)
+    # In a checkout, a moved package leaves its `__pycache__`, and Python imports that folder.
+    is_leftover = vars(module).get("__file__", "") is None
+    if is_leftover and (current := current_path(module.__name__)) != module.__name__:
+        _forward_package(module, import_module(current))
     if "." in RENAMED.get(path, ""):
         for former, current in _renamed_in(module).items():
             owner, _, name = former.rpartition(".")
             if owner:
                 setattr(getattr(module, owner), name, _FormerAttribute(former, current))
-    if path in RENAMED or path in SPLIT:
+    if path in _WITH_FORMER_NAMES:
         vars(module)["__getattr__"] = partial(_by_former_name, module)
     if "__path__" in vars(module):
         module.__class__ = _Package
@@ -145,12 +150,17 @@ def _renamed_in(module: ModuleType) -> dict[str, str]:
 
 
 def _by_former_name(module: ModuleType, name: str) -> Any:
+    former = f"{module.__name__}.{name}"
+    if moved := MOVED_NAMES.get(former.removeprefix(PACKAGE)):
+        _warn(former, PACKAGE + moved)
+        path, _, current = moved.rpartition(".")
+        return getattr(import_module(PACKAGE + path), current)
     # Each `from … import` asks for `__path__`, so private names must fail fast.
     home = None if name.startswith("_") else _home_of(module, name)
     if home is None:
         raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
     current = _renamed_in(home).get(name, name)
-    _warn(f"{module.__name__}.{name}", f"{home.__name__}.{current}")
+    _warn(former, f"{home.__name__}.{current}")
     return getattr(home, current)
 
 

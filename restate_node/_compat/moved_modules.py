@@ -1,4 +1,7 @@
-"""The modules that have moved since a release. `former_paths` loads this table when it needs it."""
+"""The modules that have moved since a release. `former_paths` loads this table when it needs it.
+
+The row of a package covers all modules in it. A row may lead to a path that has moved again.
+"""
 
 from typing import Final
 

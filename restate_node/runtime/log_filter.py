@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node._compat.former_paths import current_path
+from restate_node._compat.former_paths import current_paths
 
 DEFAULT: Final = "warn,restate=info"
 
@@ -79,7 +79,9 @@ def parse_log_filter(text: str) -> tuple[LogFilter, tuple[str, ...]]:
                 "or part=level, such as restate=debug"
             )
         else:
-            levels[_module(name)] = _LEVELS[level.lower()]
+            module, *moved = _modules(name)
+            levels = dict.fromkeys(moved, _LEVELS[level.lower()]) | levels
+            levels[module] = _LEVELS[level.lower()]
     if not levels:
         return parse_log_filter(DEFAULT)[0], tuple(complaints)
     return LogFilter(levels), tuple(complaints)
@@ -89,7 +91,8 @@ def _is_name(name: str) -> bool:
     return all(part.isidentifier() for part in name.replace("::", ".").split("."))
 
 
-def _module(name: str) -> str:
-    """Map a name to our logger's. A module inside a part of Restate selects the whole part."""
+def _modules(name: str) -> list[str]:
+    """Map a name to our loggers. A module inside a part of Restate selects the whole part."""
     name = name.replace("::", ".")
-    return _PARTS.get(name.partition(".")[0]) or current_path(name)
+    part = _PARTS.get(name.partition(".")[0])
+    return [part] if part else current_paths(name)

@@ -70,8 +70,8 @@ def test_no_released_class_is_lost(release: str) -> None:
 def test_former_paths_lead_to_the_modules(former: str) -> None:
     """Goal: there is one module, with two names. How: import it by both."""
     found = import_module(PACKAGE + former)
-    is_moved_package = any(other.startswith(f"{former}.") for other in MOVED)
-    current = import_module(PACKAGE + MOVED[former])
+    current = import_module(current_path(PACKAGE + former))
+    is_moved_package = hasattr(current, "__path__")
     # In an older checkout, a leftover `__pycache__` makes the former folder a namespace package.
     assert found.__file__ in (current.__file__, None) if is_moved_package else found is current
 

@@ -1,0 +1,31 @@
+"""The classes and functions that have another name or module since a release. See `former_paths`.
+
+A row names the former module by the path that it has today.
+"""
+
+from typing import Final
+
+MOVED_NAMES: Final[dict[str, str]] = {}
+"""For each `module.FormerName`, its `module.CurrentName`."""
+
+SPLIT: Final = {
+    "ctl.commands.logs": "ctl.commands.logs",
+    "ctl.commands.metadata_server": "ctl.commands.metadata_server",
+    "ctl.commands.nodes": "ctl.commands.nodes",
+    "ctl.commands.partitions": "ctl.commands.partitions",
+    "ctl.commands.replicated_loglet": "ctl.commands.replicated_loglet",
+    "node.serving.control_endpoints": "node.serving",
+    "node.serving.metrics": "node.process_setup",
+    "roles.admin.controller": "roles.admin.controller",
+    "roles.worker.leader": "roles.worker.leader",
+    "roles.worker.snapshots": "roles.worker.snapshots",
+    "roles.worker.snapshots.snapshotter": "roles.worker.snapshots.exports",
+    "sdk.python_sdk": "sdk.step_function",
+    "runtime.real.rocksdb": "runtime.real.rocksdb",
+    "runtime.simulated.loop": "runtime.simulated.handles",
+    "sim.history": "sim.history",
+    "sim.probes": "sim.probes",
+    "types.options": "types.options",
+    "types.wal": "types.execution.progress",
+}
+"""For each module that was split, the module or package that has its names now."""
