@@ -38,7 +38,7 @@ from benchmarks.common.workplace import workplace
 from restate_node.ingest.cluster import IngressConnections, open_channel
 from restate_node.ingest.producer import Producer
 from restate_node.runtime.real.loop import run
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.types.monitoring.metrics import ATTEMPTS

@@ -11,10 +11,10 @@ from restate_node.version import is_python_optimized as is_python_optimized
 from restate_node.version import version_line as version_line
 
 if TYPE_CHECKING:
-    from restate_node.application import connect as connect
-    from restate_node.application import embedded as embedded
-    from restate_node.application import should_stop as should_stop
-    from restate_node.application import stream as stream
+    from restate_node.client import connect as connect
+    from restate_node.client import embedded as embedded
+    from restate_node.client import should_stop as should_stop
+    from restate_node.client import stream as stream
     from restate_node.tasks import Tasks as Tasks
     from restate_node.tasks import current_job as current_job
 
@@ -28,9 +28,9 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
             return getattr(tasks, name)
         if name not in ("embedded", "connect", "should_stop", "stream"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from restate_node import application
+        from restate_node import client
 
-        return getattr(application, name)
+        return getattr(client, name)
 
 
 def _number_steps() -> None:

@@ -13,7 +13,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     enable_faulthandler()
     argv = list(sys.argv[1:] if arguments is None else arguments)
     if argv[:1] == ["worker"]:
-        from restate_node.application.api import worker_cli
+        from restate_node.client.api import worker_cli
 
         return worker_cli.main(argv[1:])
     from restate_node.node import __main__ as node

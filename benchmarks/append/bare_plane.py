@@ -32,7 +32,7 @@ from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.real.sockets.port_multiplexer import PortMultiplexer
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (

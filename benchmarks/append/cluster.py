@@ -41,7 +41,7 @@ from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.real.sockets.port_multiplexer import PortMultiplexer
 from restate_node.runtime.request_identity import NullSigner
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId
 from restate_node.types.nodes import NodesConfiguration, StorageState

@@ -38,7 +38,7 @@ from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.tls import ClientTls
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.ids import LogId, loglet_id

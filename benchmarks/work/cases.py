@@ -26,7 +26,7 @@ from benchmarks.calls.workloads import KEYS, WORKLOADS
 from benchmarks.common.processes import free_ports
 from benchmarks.work.counter import WorkCounter
 from benchmarks.work.machine import Machine
-from restate_node.application.connection import local_dialer
+from restate_node.client.connection import local_dialer
 from restate_node.node import process
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.sources import read_text

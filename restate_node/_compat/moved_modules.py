@@ -361,6 +361,9 @@ _TO_OTHER_PACKAGE: Final = {
     "types.tls_options": "types.options.tls",
     "types.trace_context": "types.execution.trace_context",
     "types.tracing_options": "types.options.tracing",
+    "runtime.tasks": "runtime.task_center",
+    "application": "client",
+    "workers": "worker_pool",
 }  # fmt: skip
 _WITHIN_PACKAGE: Final = {
     "access": "gate=auth_middleware",

@@ -44,7 +44,7 @@ from restate_node.protocol.log.server_repair import (
     open_segments,
     unrepairable,
 )
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
 from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, to_lsn

@@ -47,7 +47,7 @@ from restate_node.protocol.gossip.effects import (
     StatesChanged,
 )
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import (

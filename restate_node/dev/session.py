@@ -26,7 +26,7 @@ from restate_node.dev.process_group import process_group
 from restate_node.dev.services import Service
 from restate_node.dev.stderr_filter import StderrFilter
 from restate_node.installation import Extra
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.execution.invocation_filters import Status
 from restate_node.types.texts.plurals import counted
 

@@ -28,7 +28,7 @@ from restate_node.fabric.relay import RelayRegistry
 from restate_node.fabric.router import Router
 from restate_node.protocol.challenge_response import AuthResponder
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Route, Transport
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import LargePing, Ping, Pong, RpcCode, RpcFailure, Swimlane

@@ -36,7 +36,7 @@ from restate_node.fabric.deadline_timer import SWEEP_INTERVAL_S
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.outgoing import Connect, OnReply, OutgoingConnection, PendingCall
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport, Unreachable
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import PlainNodeId

@@ -23,7 +23,7 @@ from typing import Final
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.router import Reply
 from restate_node.runtime.ports import FrameConnection, FrameLimits, Transport, Unreachable
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.messages.fabric import OpenRelay, RelayOpened, RpcCode, RpcFailure
 
 RELAYS_MAX: Final = 512

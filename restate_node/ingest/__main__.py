@@ -38,7 +38,7 @@ from restate_node.ingest.routes import Route
 from restate_node.installation import Extra
 from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.log_queue import LogWriter
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.version import __version__
 
 if TYPE_CHECKING:

@@ -37,7 +37,7 @@ from restate_node.ingest.partition_consumer import (
 from restate_node.ingest.resume_points import RESET_ADVICE, OffsetReset, ResumePointResolver
 from restate_node.ingest.routes import Route
 from restate_node.runtime.real.threads import finish, finish_in_thread, forget
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 
 logger = structlog.get_logger(__name__)
 

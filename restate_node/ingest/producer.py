@@ -22,7 +22,7 @@ import grpc
 import structlog
 
 from restate_node.ingest.cluster import RETRIES, FatalIngestError, IngressConnections, reason_of
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH, exceeded_limit
 from restate_node.wire.pb import ingestion_pb2 as pb

@@ -30,14 +30,14 @@ from restate_node.roles.admin.sql.query_process import QueryProcesses
 from restate_node.roles.admin.sql.rate_limit import QueryRateLimit
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.memory_budget import MemoryBudget
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.cluster.cluster_secret import secret_of
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
-from restate_node.workers.pool import WorkerPool
+from restate_node.worker_pool.pool import WorkerPool
 
 
 class BaseNode:

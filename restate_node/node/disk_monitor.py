@@ -21,7 +21,7 @@ from restate_node.cluster.membership import Membership
 from restate_node.node.base_node import BaseNode
 from restate_node.protocol.disk_health import STALLED_S, DiskFailureDetector, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types.cluster.hosts import host_of
 from restate_node.types.ids import PartitionId, PlainNodeId

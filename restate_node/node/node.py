@@ -20,7 +20,7 @@ from restate_node.node.restore import Restorer
 from restate_node.node.start import boot
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.real.control_plane.handlers import PageHandler
-from restate_node.runtime.tasks import ShutdownCause, TaskKind
+from restate_node.runtime.task_center import ShutdownCause, TaskKind
 from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger(__name__)

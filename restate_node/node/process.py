@@ -102,7 +102,7 @@ from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOption
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.request_identity import NullSigner
 from restate_node.runtime.shared_numbers import LocalNumbers
-from restate_node.runtime.tasks import ShutdownCause, TaskKind
+from restate_node.runtime.task_center import ShutdownCause, TaskKind
 from restate_node.runtime.telemetry import name_node
 from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
 from restate_node.types.data_format import UnsupportedFormat

@@ -24,7 +24,7 @@ from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
 from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
 from restate_node.runtime.real.source_snapshot import keep_sources
 from restate_node.runtime.summary import WINDOW_S
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.telemetry import log_queue
 from restate_node.runtime.tracing import Tracer
 from restate_node.types.monitoring import metrics

@@ -10,7 +10,7 @@ from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.releases.drain import ReleaseContext
 from restate_node.roles.admin.releases.reconciler import Reconciler
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 
 
 def start_reconciler(node: ComposedNode) -> None:

@@ -37,7 +37,7 @@ from restate_node.roles.worker.backup.workspace import FAILURES, Workspace
 from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.ports import StoreError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.archives.backups import BackupError, Progress, history_name
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import PartitionId, PlainNodeId

@@ -37,7 +37,7 @@ from restate_node.protocol.disk_health import hung_disks
 from restate_node.protocol.joining import JoinResult
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.service import LogServerState
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import GenerationalNodeId

@@ -54,7 +54,7 @@ from restate_node.roles.worker.snapshots.repository import (
 )
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.archives.snapshots import BucketDestination, parse_destination
 from restate_node.types.execution.streams import stream_addresses
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from typing import TypeVar
 
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.cooperative import Steps
 
 Result = TypeVar("Result")

@@ -1,5 +1,5 @@
 """What an SDK asks of the step runner. `patches` makes the SDK for Python do so, the simulator's
-SDK does it by itself, and `application.steps` answers.
+SDK does it by itself, and `client.steps` answers.
 
 Applications import this module, so it MUST need only the standard library.
 """

@@ -25,7 +25,7 @@ from typing import Final, NoReturn
 
 import restate
 
-from restate_node.application.host.django_connections import check_connections
+from restate_node.client.host.django_connections import check_connections
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks.connections import closing_connections
 from restate_node.tasks.execution import TaskFunction

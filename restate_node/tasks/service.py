@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import restate
 
-from restate_node.application.api.declarations import DeclarationSync
+from restate_node.client.api.declarations import DeclarationSync
 from restate_node.embedding import EmbeddedNode
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.handler import TaskHandler

@@ -17,9 +17,9 @@ from itertools import takewhile
 from typing import Any, Final, TypeVar, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from restate_node.application.api.client import SdkResponse
-from restate_node.application.api.node import EmbeddedNode
-from restate_node.application.api.open_nodes import LoopNode, test_clusters
+from restate_node.client.api.client import SdkResponse
+from restate_node.client.api.node import EmbeddedNode
+from restate_node.client.api.open_nodes import LoopNode, test_clusters
 from restate_node.roles.http_ingress.responses import failure_answer, status_answer
 from restate_node.sdk import python_sdk
 from restate_node.testing.client import Client, _invocations

@@ -24,7 +24,7 @@ from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.testing.cluster_handle import NodeUrls
 from restate_node.types.options.node import NodeOptions
 

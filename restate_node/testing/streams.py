@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeAlias
 
-from restate_node.application.streams.transports import run_on
+from restate_node.client.streams.transports import run_on
 from restate_node.node.node import Node
 from restate_node.roles.http_ingress.responses import IngressError, refusal
 from restate_node.roles.http_ingress.stream_writes import submit_write

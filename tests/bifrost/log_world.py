@@ -34,7 +34,7 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.volume import SimVolume
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import (

@@ -18,7 +18,7 @@ from restate_node.cluster.metadata_client import (
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cluster.metadata_kv import (
     DoesNotExist,
     Done,

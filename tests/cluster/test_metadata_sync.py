@@ -13,7 +13,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_sync import MetadataSync, NodeSupersededError
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, Version
 from restate_node.types.log.chains import Chain, InMemorySegment, Logs

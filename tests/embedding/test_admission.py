@@ -15,8 +15,8 @@ import restate
 from restate import sessions
 
 import restate_node
-from restate_node.application.steps import backpressure
-from restate_node.application.steps.threads import THREADS_MIN
+from restate_node.client.steps import backpressure
+from restate_node.client.steps.threads import THREADS_MIN
 from restate_node.protocol.workers.backpressure import FIRST_LIMIT
 from tests.waiting import until
 

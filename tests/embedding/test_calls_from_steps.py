@@ -13,7 +13,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.steps.threads import THREADS_MIN, Job, StepThreadPool
+from restate_node.client.steps.threads import THREADS_MIN, Job, StepThreadPool
 from restate_node.embedding import BlockingNode, EmbeddingError
 
 WAIT_S_MAX = 60

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.application.connection.data_directory import prepare_home
+from restate_node.client.connection.data_directory import prepare_home
 from restate_node.embedding import ConfigurationError
 
 

@@ -19,8 +19,8 @@ import restate
 import uvloop
 
 import restate_node
-from restate_node.application.steps import abandoned_threads, attempt_runner
-from restate_node.application.steps.threads import THREADS_MIN
+from restate_node.client.steps import abandoned_threads, attempt_runner
+from restate_node.client.steps.threads import THREADS_MIN
 from tests.process.node_processes import ctl
 from tests.waiting import until
 

@@ -17,7 +17,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.connection import local_dialer
+from restate_node.client.connection import local_dialer
 from restate_node.embedding import EmbeddingError
 from tests.embedding import tally_app as handlers
 from tests.embedding.embedded_nodes import end_node, output_of, restatectl

@@ -10,7 +10,7 @@ import pytest
 import restate
 from structlog.testing import capture_logs
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.client.errors import EmbeddingError
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.embedded.links import NodeComponents, _LocalRegistrar
 from restate_node.node.embedded.version_manager import CODE_FILE, VersionManager, read_code_file

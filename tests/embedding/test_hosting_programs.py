@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.application.host import recycling
-from restate_node.application.steps.attempt_runner import CANCELLED_S_MAX
+from restate_node.client.host import recycling
+from restate_node.client.steps.attempt_runner import CANCELLED_S_MAX
 from tests.embedding.embedded_nodes import END_S_MAX, fetch, output_of, running
 from tests.ports import HOST, free_ports
 from tests.waiting import until
@@ -104,7 +104,7 @@ def application(environment, respond):
     return [json.dumps(os.getpid()).encode()]
 """
 LAST_VIEW = """
-from restate_node.application.host import recycling
+from restate_node.client.host import recycling
 recycling.LAST_REQUESTS_S = 600
 
 @jobs.handler()
@@ -148,7 +148,7 @@ asyncio.run(main())
     "uvicorn": f"{ASGI}import uvicorn; uvicorn.run(application, port=0)",
 }
 ENDS = """
-restate_node.application.api.entry_points.BLOCK_TIMEOUT_S = 600
+restate_node.client.api.entry_points.BLOCK_TIMEOUT_S = 600
 block = restate_node.embedded(restate.app([jobs]), "data")
 
 async def main():

@@ -40,8 +40,8 @@ with restate_node.embedded(restate.app([jobs]), "data", stop_timeout_s=600) as n
 ZIPPED = """
 import sys
 sys.path.insert(0, sys.argv[1])
-from restate_node.application.connection import watchdog
-from restate_node.application.host import helper_processes, reaper_client
+from restate_node.client.connection import watchdog
+from restate_node.client.host import helper_processes, reaper_client
 assert ".zip" in reaper_client.PROGRAM
 for file, *more in ([reaper_client.PROGRAM, "1"], [watchdog.__file__, "no number", "0"]):
     helper_processes.start_helper([*helper_processes.isolated(file), *more], stdin=-3).wait()

@@ -9,14 +9,14 @@ import pytest
 import uvicorn
 from gunicorn.workers.sync import SyncWorker
 
-from restate_node.application.host import graceful_shutdown
-from restate_node.application.host.recycling import RequestLimit
-from restate_node.application.host.stop_signals import Interrupts, StopSignals
+from restate_node.client.host import graceful_shutdown
+from restate_node.client.host.recycling import RequestLimit
+from restate_node.client.host.stop_signals import Interrupts, StopSignals
 from tests.embedding.embedded_nodes import output_of
 
 PROGRAM = """
 import os, signal
-from restate_node.application.host.stop_signals import StopSignals
+from restate_node.client.host.stop_signals import StopSignals
 
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.{0}])
 for number in (signal.SIGUSR1, signal.{0}):

@@ -6,7 +6,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version

@@ -12,7 +12,7 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.runtime.tasks import ShutdownCause
+from restate_node.runtime.task_center import ShutdownCause
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import DetailedRunMode
 from restate_node.types.options.metadata_client import MetadataClientOptions

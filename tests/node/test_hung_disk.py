@@ -18,7 +18,7 @@ from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.types.archives.backups import Progress
 from restate_node.types.cluster.hosts import member_directory, member_name
-from restate_node.workers.holder_file import HOLDERS_FILE, PROMPT_HOLDERS_MAX, WRITE_TIMEOUT_S
+from restate_node.worker_pool.holder_file import HOLDERS_FILE, PROMPT_HOLDERS_MAX, WRITE_TIMEOUT_S
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 from tests.workers.step_lab import in_lab

@@ -10,7 +10,7 @@ import pytest
 from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.roles.worker.replica import replay
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
 from restate_node.types.options.metadata_client import MetadataClientOptions

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ import restate
 from playwright.sync_api import Browser, Page
 
 import restate_node
-from restate_node.application.streams import relay
+from restate_node.client.streams import relay
 from restate_node.embedding import BlockingNode, stream_client
 from tests.embedding.embedded_nodes import end_node
 from tests.page.steps import see

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from restate_node.application.connection.connect_options import ConnectOptions
+from restate_node.client.connection.connect_options import ConnectOptions
 from restate_node.ctl.client import node_client, tls_tunnel
 from restate_node.ctl.commands import metadata
 from restate_node.ctl.commands.workers import key

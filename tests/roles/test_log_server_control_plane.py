@@ -17,7 +17,7 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.volume import SimVolume
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.ids import GenerationalNodeId, LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.log.records import pack

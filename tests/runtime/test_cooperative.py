@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.runtime.cooperative import run_steps, start_steps
 from restate_node.runtime.simulated.loop import simulate
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cooperative import WEIGHT_PER_STEP, at_once, mapped
 
 

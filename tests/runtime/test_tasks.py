@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.tasks import (
+from restate_node.runtime.task_center import (
     STAGE_SECONDS_MIN,
     FailurePolicy,
     TaskCenter,

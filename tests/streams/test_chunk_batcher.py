@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from restate_node import testing
-from restate_node.application.streams.chunk_batcher import TICK_S, ChunkBatcher
-from restate_node.application.streams.chunks import chunks_of
-from restate_node.application.streams.destination import StreamDestination
+from restate_node.client.streams.chunk_batcher import TICK_S, ChunkBatcher
+from restate_node.client.streams.chunks import chunks_of
+from restate_node.client.streams.destination import StreamDestination
 from restate_node.runtime.link.requests import LinkResponse
 
 ADDRESS = "http://node/restate/streams/a/b"

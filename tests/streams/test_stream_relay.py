@@ -14,7 +14,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.streams.relay import HEARTBEAT_S, RESPONSE_S_MAX
+from restate_node.client.streams.relay import HEARTBEAT_S, RESPONSE_S_MAX
 from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.execution.stream_encoding import ResponseEncoder
 from restate_node.types.execution.streams import HEARTBEAT, EventParser

@@ -17,7 +17,7 @@ import restate as sdk
 from structlog.testing import capture_logs
 
 import restate_node
-from restate_node.application.streams import writers
+from restate_node.client.streams import writers
 from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
 from restate_node.roles.worker.invoker.attempt_stream import COMMIT_IN_BLOCK

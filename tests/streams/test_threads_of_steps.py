@@ -13,7 +13,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.streams.writers import DETACHED
+from restate_node.client.streams.writers import DETACHED
 from restate_node.embedding import EmbeddingError
 from tests.streams.readers import text_of
 from tests.waiting import WAIT_S_MAX

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.application.api import declarations
+from restate_node.client.api import declarations
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.embedding import ConfigurationError
 from restate_node.node.embedded import version_manager

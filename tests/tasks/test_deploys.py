@@ -16,8 +16,8 @@ import restate
 from restate.exceptions import RetryableError
 
 from restate_node import Tasks, current_job
-from restate_node.application.api.open_nodes import offered
-from restate_node.application.host.long_steps import LongSteps
+from restate_node.client.api.open_nodes import offered
+from restate_node.client.host.long_steps import LongSteps
 from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.roles.http_ingress.submission import InvocationClient
@@ -26,7 +26,7 @@ from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.values import Signature
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
-from restate_node.workers import wait_queue
+from restate_node.worker_pool import wait_queue
 from tests.embedding.test_embedded_versions import use_embedded_sessions
 from tests.waiting import until
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run

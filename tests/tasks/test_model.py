@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.application.api.declarations import DeclarationSync
+from restate_node.client.api.declarations import DeclarationSync
 from restate_node.node.worker_gateway import declarations
 from restate_node.roles.worker.invoker import job_pacer
 from restate_node.roles.worker.invoker.back_off import BackOff

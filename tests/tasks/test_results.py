@@ -7,7 +7,7 @@ import asyncio
 import pytest
 import restate
 
-from restate_node.application.api.open_nodes import offered
+from restate_node.client.api.open_nodes import offered
 from restate_node.tasks import JobFailedError, job_log
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions

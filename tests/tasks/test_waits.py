@@ -16,11 +16,11 @@ import restate
 from restate.exceptions import RetryableError
 
 from restate_node import Tasks
-from restate_node.application.api.open_nodes import offered
-from restate_node.application.host.long_steps import LongSteps
-from restate_node.application.host.stop_signals import StopSignals
-from restate_node.application.steps import attempt_runner
-from restate_node.application.steps.step import CURRENT_STEP
+from restate_node.client.api.open_nodes import offered
+from restate_node.client.host.long_steps import LongSteps
+from restate_node.client.host.stop_signals import StopSignals
+from restate_node.client.steps import attempt_runner
+from restate_node.client.steps.step import CURRENT_STEP
 from restate_node.protocol.invocation import next_attempt
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.worker.leader.term import Term

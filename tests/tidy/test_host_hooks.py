@@ -1,11 +1,11 @@
-"""The library does nothing to the user's process that `application.host` does not list."""
+"""The library does nothing to the user's process that `client.host` does not list."""
 
 from __future__ import annotations
 
 import ast
 import re
 
-from restate_node.application import host
+from restate_node.client import host
 from tests.tidy.sources import Source, dotted, nodes, of_package
 
 CALLS = re.compile(
@@ -40,7 +40,7 @@ def own_fields() -> set[str]:
     """The data attributes of the library's classes. Setting any other attribute is a patch."""
     link = [one for one in of_package("runtime") if "/link/" in one.path]
     found = set()
-    for source in (*of_package("application"), *link):
+    for source in (*of_package("client"), *link):
         lines = (line for one in nodes(source.tree, ast.ClassDef) for line in one.body)
         fields = (line for line in lines if isinstance(line, ast.Assign | ast.AnnAssign))
         found |= {name.id for line in fields for name in nodes(line, ast.Name) if is_set(name)}
@@ -59,7 +59,7 @@ def set_attributes(source: Source) -> list[ast.Attribute]:
 def test_no_hook_is_added() -> None:
     """Goal: no further patch, signal handler or helper process. How: find each such line."""
     fields, found = own_fields(), {}
-    for source in of_package("application"):
+    for source in of_package("client"):
         calls = filter(CALLS.fullmatch, (dotted(one.func) for one in nodes(source.tree, ast.Call)))
         patches = (dotted(one) for one in set_attributes(source) if one.attr not in fields)
         names = [one.rpartition(".")[2] for one in (*calls, *patches) if one not in OF_OWN_OBJECTS]

@@ -39,7 +39,7 @@ def test_no_modules_import_each_other() -> None:
 
 
 def test_no_module_imports_the_root() -> None:
-    """Goal: no import goes up to the package, which imports `application`. How: read imports.
+    """Goal: no import goes up to the package, which imports `client`. How: read imports.
     Only `tasks` may, which uses the public API as a program does.
     """
     upward = [

@@ -12,8 +12,8 @@ import pytest
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.runtime.services import DispatchInfo, RequestHead
 from restate_node.types.workers.link import LIMITS, TRIALS
-from restate_node.workers.claims import ClaimState, SlotRequest
-from restate_node.workers.wait_queue import WaitQueue
+from restate_node.worker_pool.claims import ClaimState, SlotRequest
+from restate_node.worker_pool.wait_queue import WaitQueue
 from tests.workers.step_lab import ONCE, in_lab
 
 PATH = "/invoke/Job/run"

@@ -8,7 +8,7 @@ import pytest
 import restate
 from structlog.testing import capture_logs
 
-from restate_node.application.steps import admission
+from restate_node.client.steps import admission
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from tests.waiting import until

@@ -9,8 +9,8 @@ import pytest
 from wsproto import ConnectionType, WSConnection, events
 
 import restate_node
-from restate_node.application.connection import cluster_dialer, happy_eyeballs
-from restate_node.application.connection.cluster_sockets import retry_after_s
+from restate_node.client.connection import cluster_dialer, happy_eyeballs
+from restate_node.client.connection.cluster_sockets import retry_after_s
 from restate_node.runtime.link.websocket import WebSocket
 from tests.ports import HOST, free_ports
 from tests.waiting import until

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from restate_node.application.connection.dialer import encoded
+from restate_node.client.connection.dialer import encoded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from restate_node.application.connection.dialer import encoded
+from restate_node.client.connection.dialer import encoded
 from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import WINDOW_BYTES, LinkStream

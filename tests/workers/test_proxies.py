@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.application.connection.cluster_dialer import ClusterDialer
+from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import ConfigurationError, EmbeddingError, NotSentError
 from restate_node.installation import Extra
 from restate_node.runtime.link.websocket import UNAUTHENTICATED_BYTES_MAX, WebSocket

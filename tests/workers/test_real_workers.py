@@ -20,8 +20,8 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.connection import cluster_dialer, cluster_sockets
-from restate_node.application.connection.cluster_dialer import ClusterDialer
+from restate_node.client.connection import cluster_dialer, cluster_sockets
+from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import (
     ConfigurationError,
     EmbeddingError,

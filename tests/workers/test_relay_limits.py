@@ -7,10 +7,10 @@ from typing import Any
 
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.types.messages.workers import Ack
-from restate_node.workers.claims import ClaimState, SlotRequest
-from restate_node.workers.fabric_pipe import WINDOW_BYTES, FabricPipe
-from restate_node.workers.local_workers import LocalWorkers
-from restate_node.workers.worker import Worker
+from restate_node.worker_pool.claims import ClaimState, SlotRequest
+from restate_node.worker_pool.fabric_pipe import WINDOW_BYTES, FabricPipe
+from restate_node.worker_pool.local_workers import LocalWorkers
+from restate_node.worker_pool.worker import Worker
 
 
 class SlowFabric:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.application.steps.stale_attempts import StaleAttemptFilter
+from restate_node.client.steps.stale_attempts import StaleAttemptFilter
 from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.runtime.link.connection import PING_FRAME
 from restate_node.runtime.link.requests import answer_with

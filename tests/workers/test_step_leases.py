@@ -12,14 +12,14 @@ import restate
 from structlog.testing import capture_logs
 
 import restate_node
-from restate_node.application.errors import TransientConnectError
-from restate_node.application.steps import runner
+from restate_node.client.errors import TransientConnectError
+from restate_node.client.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from restate_node.sdk import step_context
 from restate_node.sim.workers.dialer import SimDialer
-from restate_node.workers.presence import Presence
+from restate_node.worker_pool.presence import Presence
 from tests.streams.readers import all_of, text_of
 from tests.waiting import until
 from tests.workers.step_lab import ONCE, in_lab

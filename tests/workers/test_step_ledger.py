@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 import restate_node
-from restate_node.application.steps.threads import THREADS_MIN
+from restate_node.client.steps.threads import THREADS_MIN
 from restate_node.types.workers.link import SILENT_S_MAX
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import NodeProcess, end, guarded

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.application.api import worker_cli
+from restate_node.client.api import worker_cli
 from tests.access.guarded_node import ENTRIES, running, token, write_tokens
 from tests.ports import free_ports
 from tests.process.node_processes import eventually, http

@@ -24,7 +24,7 @@ from typing import Any
 import restate
 
 import restate_node
-from restate_node.application.connection.cluster_dialer import ClusterDialer
+from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import EmbeddingError
 from tests.access.guarded_node import entry, token, write_tokens
 from tests.workers.walled_machines import Machine, build_bridge

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from restate_node.application.api.client import IngressClient, sdk_client
-from restate_node.application.api.node import EmbeddedNode
-from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.steps.attempt_runner import HandlerConfig
+from restate_node.client.api.client import IngressClient, sdk_client
+from restate_node.client.api.node import EmbeddedNode
+from restate_node.client.connection.reconnecting_client import ReconnectingClient
+from restate_node.client.steps.attempt_runner import HandlerConfig
 from restate_node.node.worker_gateway.port import WorkersPort
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop

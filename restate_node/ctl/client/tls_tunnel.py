@@ -25,7 +25,7 @@ from typing import Final
 from restate_node.ctl.client.address import Address
 from restate_node.ctl.settings import Credentials
 from restate_node.runtime.real.resolver import open_connection
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.runtime.trust_store import load_authorities, load_identity, with_usual_trust
 
 PIECE_BYTES_MAX: Final = 256 * 1024

@@ -11,5 +11,5 @@
     quiescence       waits until the node has no work
     log_relay        sends the node's log to a process
 
-`application` is the other side, and `types.workers.embedding` has what both agree on.
+`client` is the other side, and `types.workers.embedding` has what both agree on.
 """

@@ -1,4 +1,4 @@
-"""The program of an embedded node. Only `application.connection.local_dialer` starts it.
+"""The program of an embedded node. Only `client.connection.local_dialer` starts it.
 
 Its arguments are the data directory and the descriptor of the start lock. Its standard input is the
 link to the process that has started it.

@@ -27,7 +27,7 @@ from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.workers.embedding import EmbeddedOptions, LocalJoinRequest
@@ -43,8 +43,8 @@ from restate_node.types.workers.link import (
     ServeResponse,
 )
 from restate_node.version import __version__
-from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.worker import Worker, WorkerInfo
+from restate_node.worker_pool.link_exchange import LinkedProcess
+from restate_node.worker_pool.worker import Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 

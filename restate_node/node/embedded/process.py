@@ -55,7 +55,7 @@ from restate_node.runtime.real.host.process_locks import is_locked
 from restate_node.runtime.real.sockets.data_plane import LoopbackTransport
 from restate_node.runtime.real.sockets.link_sockets import accept_links, accept_starter
 from restate_node.runtime.real.sockets.listen_address import BindError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types.workers.embedding import (

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.node.embedded.links import LinkServer
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 

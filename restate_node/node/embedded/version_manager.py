@@ -44,13 +44,13 @@ from restate_node.protocol.workers.versions import (
 )
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.runtime.ports import StoreError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.execution.schema import Deployment, Service
 from restate_node.types.messages.workers import WorkerState
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import APPLICATION_URI
 from restate_node.types.workers.link import REFUSED, ServeRequest, ServeResponse
-from restate_node.workers.worker import PreemptionReason, Worker, WorkerConnection, WorkerInfo
+from restate_node.worker_pool.worker import PreemptionReason, Worker, WorkerConnection, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 

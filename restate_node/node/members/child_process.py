@@ -43,7 +43,7 @@ from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.http.server import HttpServer, PortSharing
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.real.processes import InheritedState
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.terminal import print_any_text
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind

@@ -24,7 +24,7 @@ from restate_node.protocol.joining import why_no_members
 from restate_node.protocol.member_plan import MemberAction, MemberPlan
 from restate_node.runtime.processes import ChildProcess
 from restate_node.runtime.supervisor import CHECK_S_MAX, ChildState, Supervisor
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.cluster.hosts import member_name

@@ -38,7 +38,7 @@ from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk, without_secrets
-from restate_node.workers.worker import Worker
+from restate_node.worker_pool.worker import Worker
 
 NO_END: Final = (1 << 64) - 1
 """The end of a reader that follows the log without end."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.runtime.real.host.systemd import SystemdNotifier
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 
 

@@ -24,7 +24,7 @@ from restate_node.runtime.real.services.http2_client import PREFACE
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOptions, PortMultiplexer
 from restate_node.runtime.real.sockets.tls import ServerTls
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.workers.link import MAGIC
 
 SPEAK_FIRST_AFTER_MS: Final = 1000

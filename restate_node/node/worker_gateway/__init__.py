@@ -9,6 +9,6 @@
     link_handler         one link on that port
     tunnel_handler       one tunnel of an SDK on that port
 
-`node.embedded` uses the first three. `application` is the other side, and `types.workers.link` has
+`node.embedded` uses the first three. `client` is the other side, and `types.workers.link` has
 what both agree on. Nothing here opens a socket, so the simulator runs it.
 """

@@ -36,7 +36,7 @@ from restate_node.types.workers.link import (
     why_no_version,
 )
 from restate_node.wire.storage_codec import CodecError
-from restate_node.workers.worker import Worker, WorkerConnection, WorkerInfo
+from restate_node.worker_pool.worker import Worker, WorkerConnection, WorkerInfo
 
 NO_TOKEN: Final = Unauthenticated(
     "this port needs a token: create one with `restatectl tokens create NAME --role serve`",

@@ -20,9 +20,9 @@ from restate_node.node.worker_gateway.direct_transport import DirectTransport
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import checked, unchecked_services
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.wire.storage_codec import CodecError
-from restate_node.workers.worker import Worker
+from restate_node.worker_pool.worker import Worker
 
 logger = structlog.get_logger(__name__)
 

@@ -1,6 +1,6 @@
 """Tells a worker which limits and schedules to store.
 
-`application.api.declarations` is the worker's side. Drives `protocol.workers.declarations`.
+`client.api.declarations` is the worker's side. Drives `protocol.workers.declarations`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFaile
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.workers.link import REFUSED
-from restate_node.workers.worker import WorkerConnection
+from restate_node.worker_pool.worker import WorkerConnection
 
 UNSIGNED: Final = (
     "it answers 401: remove identity_keys= and authentication middleware, since only the node can "

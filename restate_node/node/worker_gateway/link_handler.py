@@ -22,7 +22,7 @@ from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.connection import PAYLOAD_BYTES_MAX, LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.workers import link as paths
 from restate_node.types.workers.link import (
@@ -33,9 +33,9 @@ from restate_node.types.workers.link import (
     ServeRequest,
     ServeResponse,
 )
-from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.stalls import StallDetector
-from restate_node.workers.worker import Worker, WorkerInfo
+from restate_node.worker_pool.link_exchange import LinkedProcess
+from restate_node.worker_pool.stalls import StallDetector
+from restate_node.worker_pool.worker import Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 

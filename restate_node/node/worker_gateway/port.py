@@ -24,10 +24,10 @@ from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
 from restate_node.node.worker_gateway.session import AdmissionError
 from restate_node.runtime.connection_slots import ConnectionSlots
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.workers.link import NOT_NOW
-from restate_node.workers.worker import Worker
+from restate_node.worker_pool.worker import Worker
 
 logger = structlog.get_logger(__name__)
 

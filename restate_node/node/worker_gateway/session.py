@@ -25,7 +25,7 @@ from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.cluster.hosts import host_of
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.ids import GenerationalNodeId
@@ -39,10 +39,10 @@ from restate_node.types.workers.link import (
     ServeRequest,
     ServeResponse,
 )
-from restate_node.workers.holder_file import WRITE_TIMEOUT_S
-from restate_node.workers.leases import LeaseManager
-from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.worker import PreemptionReason, Worker
+from restate_node.worker_pool.holder_file import WRITE_TIMEOUT_S
+from restate_node.worker_pool.leases import LeaseManager
+from restate_node.worker_pool.link_exchange import LinkedProcess
+from restate_node.worker_pool.worker import PreemptionReason, Worker
 
 OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16

@@ -24,7 +24,7 @@ from restate_node.protocol.access.unknown_credentials import FILE_GRACE_MS
 from restate_node.runtime.real.services.transport import transport_options
 from restate_node.runtime.real.services.tunnel import HAS_LEFT, Tunnel, tunnel_options
 from restate_node.runtime.services import FailureCause, ResponseHead, ServiceError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.execution.schema import CONNECTED
 from restate_node.types.messages.workers import WorkerState
 from restate_node.types.workers.link import NOT_NOW, SILENT_S_MAX
@@ -36,7 +36,7 @@ from restate_node.types.workers.tunnel import (
     why_no_application,
     why_no_tunnel_name,
 )
-from restate_node.workers.worker import PreemptionReason, Worker, WorkerInfo
+from restate_node.worker_pool.worker import PreemptionReason, Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 

@@ -5,8 +5,8 @@ window: it doubles while threads are free, and falls to what can run when steps 
 attempts that wait for the world raise it above `FIRST_LIMIT`: more of those that wait for the
 CPU or for the node would cost memory, and gain nothing.
 
-Driven by `application.steps.backpressure`, `application.steps.admission` and
-`application.steps.threads`. Applications import this module, so it MUST need only the standard
+Driven by `client.steps.backpressure`, `client.steps.admission` and
+`client.steps.threads`. Applications import this module, so it MUST need only the standard
 library.
 """
 

@@ -6,7 +6,7 @@
 
 Invariant K6: an invocation gets no attempt elsewhere while a worker may hold its lease.
 
-Driven by `workers.leases`.
+Driven by `worker_pool.leases`.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ attempt waits at one node while another has room.
     a node that is not known to be full    gets one claim for each attempt, the least loaded first
     a full node                            keeps a few claims, which wait there for a free slot
 
-Driven by `workers.wait_queue`.
+Driven by `worker_pool.wait_queue`.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ gets its new calls. The open invocations of a version without workers follow the
     it is no longer expected back    the same, but only those that are ready to run
     after `workers.move-after`       those that fit move, and the others are paused
 
-Driven by `roles.admin.releases`, and by `workers.version_states` for the overflow.
+Driven by `roles.admin.releases`, and by `worker_pool.version_states` for the overflow.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ find no slot wait in the order of their arrival.
 
 Invariant: no claim waits while a worker that could serve it has room.
 
-Driven by `workers.local_workers`.
+Driven by `worker_pool.local_workers`.
 """
 
 from __future__ import annotations

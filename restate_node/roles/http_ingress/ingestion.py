@@ -34,7 +34,7 @@ from restate_node.roles.http_ingress.requests import ClientDisconnected
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature

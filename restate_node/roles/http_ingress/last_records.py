@@ -17,7 +17,7 @@ from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.ingestion.stream import producer_named
 from restate_node.roles.http_ingress.grpc_call import GrpcCall
 from restate_node.runtime.memory_budget import Reservation
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.messages.grpc_status import StatusCode
 from restate_node.types.messages.ingestion import LastRecord, LastRecords, ReadLastRecords
 from restate_node.wire.ingestion import PRODUCERS_MAX, decode_producer_ids, encode_last_records

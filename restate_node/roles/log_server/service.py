@@ -30,7 +30,7 @@ from restate_node.roles.log_server.reclaim import SpaceReclaimer
 from restate_node.roles.log_server.start import StartMode
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import StoreError
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogId, LogletId, SegmentIndex
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure

@@ -65,7 +65,7 @@ from restate_node.runtime.cooperative import start_steps
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import (
     NODES_CONFIGURATION_KEY,

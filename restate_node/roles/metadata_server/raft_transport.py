@@ -37,7 +37,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.addresses import is_provisional
 from restate_node.runtime.ports import FrameLimits
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.metadata import (

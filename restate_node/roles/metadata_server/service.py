@@ -25,7 +25,7 @@ from restate_node.roles.metadata_server.replica import (
     Replica,
     ReplicaUnavailable,
 )
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.cluster.metadata_kv import (
     Delete,
     Provision,

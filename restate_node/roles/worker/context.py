@@ -25,7 +25,7 @@ from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.processes import Coprocess
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import (
     GenerationalNodeId,

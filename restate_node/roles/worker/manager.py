@@ -48,7 +48,7 @@ from restate_node.roles.worker.snapshots.checkpoint_server import CheckpointServ
 from restate_node.roles.worker.snapshots.snapshotter import remove_leftovers
 from restate_node.roles.worker.space_usage import SpaceUsage
 from restate_node.runtime.ports import StoreCorrupted
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import jittered
 from restate_node.types.execution.rules import RulesSynced, SyncRules

@@ -20,7 +20,7 @@ from restate_node.protocol.partition.rows.tables import CorruptTable, successor
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.diagnosis.facts import DiskUsage, StoredRows
 from restate_node.types.ids import PartitionId

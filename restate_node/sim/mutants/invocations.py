@@ -34,7 +34,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceError, fetch
 from restate_node.runtime.simulated.patching import Original
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.sim.mutant import mutant
 from restate_node.types import wal
 from restate_node.types.execution.attempts import SessionStart

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.application.steps.execution import Execution
-from restate_node.application.steps.runner import StepRunner
+from restate_node.client.steps.execution import Execution
+from restate_node.client.steps.runner import StepRunner
 from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.protocol.workers.versions import VersionStatus
@@ -16,11 +16,11 @@ from restate_node.runtime.services import EndpointAddress, ExchangeBroken, Failu
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.workers import WorkerState
-from restate_node.workers import link_exchange
-from restate_node.workers.claims import OnChange, SlotRequest
-from restate_node.workers.leases import LeaseManager
-from restate_node.workers.relay import RemoteWorkers
-from restate_node.workers.worker import Worker
+from restate_node.worker_pool import link_exchange
+from restate_node.worker_pool.claims import OnChange, SlotRequest
+from restate_node.worker_pool.leases import LeaseManager
+from restate_node.worker_pool.relay import RemoteWorkers
+from restate_node.worker_pool.worker import Worker
 
 
 @mutant(RemoteWorkers, "claim")

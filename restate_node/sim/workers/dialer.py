@@ -1,5 +1,5 @@
 """Both ends of the workers' port on the simulated network. They replace the code with sockets:
-`node.serving.workers_port` and `application.connection.cluster_dialer`.
+`node.serving.workers_port` and `client.connection.cluster_dialer`.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from restate_node.application.connection.cluster_dialer import JOIN_S_MAX, ClusterDialer
-from restate_node.application.connection.cluster_sockets import CONNECT_S_MAX
-from restate_node.application.connection.dialer import DialerCallbacks, accepted, encoded
-from restate_node.application.connection.happy_eyeballs import Dials, first_link
-from restate_node.application.errors import TransientConnectError
+from restate_node.client.connection.cluster_dialer import JOIN_S_MAX, ClusterDialer
+from restate_node.client.connection.cluster_sockets import CONNECT_S_MAX
+from restate_node.client.connection.dialer import DialerCallbacks, accepted, encoded
+from restate_node.client.connection.happy_eyeballs import Dials, first_link
+from restate_node.client.errors import TransientConnectError
 from restate_node.node.node import Node
 from restate_node.node.worker_gateway.link_handler import LinkHandler
 from restate_node.node.worker_gateway.port import WorkersPort
@@ -24,7 +24,7 @@ from restate_node.runtime.ports import Unreachable
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.pipes import SimPipe, accept_links, dial
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, JoinRequest
 from restate_node.version import __version__
 

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from restate_node.application.api.client import IngressClient
-from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.errors import EmbeddingError
-from restate_node.application.steps.attempt_runner import HandlerConfig
+from restate_node.client.api.client import IngressClient
+from restate_node.client.connection.reconnecting_client import ReconnectingClient
+from restate_node.client.errors import EmbeddingError
+from restate_node.client.steps.attempt_runner import HandlerConfig
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workers.shop import Shop

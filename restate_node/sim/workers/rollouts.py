@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from restate_node.application.api.client import IngressClient
-from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.steps.attempt_runner import HandlerConfig
+from restate_node.client.api.client import IngressClient
+from restate_node.client.connection.reconnecting_client import ReconnectingClient
+from restate_node.client.steps.attempt_runner import HandlerConfig
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.simulated.hosts import CrashKind, SimClock
 from restate_node.runtime.simulated.services import ServiceCall

@@ -18,8 +18,8 @@ from http import HTTPStatus
 from random import Random
 from typing import Final
 
-from restate_node.application.api.client import IngressClient
-from restate_node.application.errors import EmbeddingError
+from restate_node.client.api.client import IngressClient
+from restate_node.client.errors import EmbeddingError
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.asgi import AsgiApplication

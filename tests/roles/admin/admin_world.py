@@ -13,7 +13,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (

@@ -16,7 +16,7 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.volume import DiskOptions
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import (
     NODES_CONFIGURATION_KEY,

@@ -37,7 +37,7 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.objects import SimBucket
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.simulated.volume import SimVolume
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
 from restate_node.sim.probes.state_hash import state_hash

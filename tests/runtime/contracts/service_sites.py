@@ -29,13 +29,13 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall, SimServices
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import Version
-from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.pool import WorkerPool
-from restate_node.workers.worker import Worker
+from restate_node.worker_pool.link_exchange import LinkedProcess
+from restate_node.worker_pool.pool import WorkerPool
+from restate_node.worker_pool.worker import Worker
 from tests.runtime.function_api import answer, function_api
 from tests.runtime.service_servers import ServerPlan, http1_server, http2_server
 

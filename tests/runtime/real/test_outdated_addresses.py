@@ -12,8 +12,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from restate_node.application.connection.cluster_dialer import ClusterDialer
-from restate_node.application.connection.connect_options import NodeAddress
+from restate_node.client.connection.cluster_dialer import ClusterDialer
+from restate_node.client.connection.connect_options import NodeAddress
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.real import resolver
 from restate_node.runtime.real.objects.s3_client import S3Client

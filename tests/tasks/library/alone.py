@@ -15,7 +15,7 @@ from django.dispatch import Signal
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 import restate_node
-from restate_node.application.steps import threads
+from restate_node.client.steps import threads
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks import JobFailedError
 from tests.waiting import until

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import django
 from django.conf import settings
 
-from restate_node.application.connection.cluster_dialer import ClusterDialer
+from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import NotSentError
 from restate_node.tasks.django.options import BackendOptions
 

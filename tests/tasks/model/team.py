@@ -11,7 +11,7 @@ from typing import Literal
 
 from restate.exceptions import RetryableError
 
-from restate_node.application.api.open_nodes import offered
+from restate_node.client.api.open_nodes import offered
 from restate_node.embedding import ConfigurationError
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.protocol.workers.releases import VERSION_KEY

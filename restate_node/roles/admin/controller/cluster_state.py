@@ -32,7 +32,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.controller.election import rest_s
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.cluster.metadata import MetadataVersions

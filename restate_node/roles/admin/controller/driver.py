@@ -62,7 +62,7 @@ from restate_node.roles.admin.controller.decision_log import (
 from restate_node.roles.admin.controller.epochs import EpochCache, Placement
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.cluster.decision_events import DECISION_EVENTS_MAX, DecisionEvent

@@ -33,7 +33,7 @@ from restate_node.protocol.workers.releases import (
 from restate_node.protocol.workers.versions import Key
 from restate_node.roles.admin.registry import RegistryError
 from restate_node.roles.admin.releases.drain import RETRY_S, ReleaseContext, VersionDrainer, audit
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.execution.schema import Schema
 from restate_node.wire.storage_codec import CodecError
 

@@ -50,7 +50,7 @@ from restate_node.roles.admin.replay.invocation_reader import (
 from restate_node.roles.admin.replay.replayer import HandlerInfoCache, InThread, Replayer
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.runtime.services import ServiceTransport
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import StrandedReason

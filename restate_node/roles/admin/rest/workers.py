@@ -47,7 +47,7 @@ from restate_node.types.workers.worker_models import (
     UseVersion,
     UseVersionResponse,
 )
-from restate_node.workers.pool import WorkerPool
+from restate_node.worker_pool.pool import WorkerPool
 
 NOT_UPGRADED: Final = RegistrationRejection(
     RejectionKind.CONFLICT,

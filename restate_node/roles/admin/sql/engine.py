@@ -27,7 +27,7 @@ from restate_node.roles.admin.sql.rate_limit import QueryRateLimit
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import MissingNode, RowSource
 from restate_node.runtime.memory_budget import MemoryBudget
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.sql_table import SqlTable, by_name
 
 """Large packages that only nodes with the role admin need. An installation may leave them out."""

@@ -25,7 +25,7 @@ from restate_node.roles.admin.sql.query_child import Portion, Query, QueryDone, 
 from restate_node.roles.admin.sql.query_process import QueryProcesses, receive_message, send_message
 from restate_node.roles.admin.sql.sources import MissingNode, RowScan, RowSource, RowsUnavailable
 from restate_node.runtime.processes import Coprocess, ProcessEnded
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.sql_table import SqlTable
 
 CHUNKS_MAX: Final = 4

@@ -33,7 +33,7 @@ from restate_node.roles.worker.backup.verification_scheduler import Verification
 from restate_node.roles.worker.backup.versions import MetadataHistory
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.meters import Readings
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.data_format import Feature

@@ -20,7 +20,7 @@ from restate_node.roles.worker.snapshots.exports import exported
 from restate_node.roles.worker.snapshots.snapshotter import SNAPSHOT_FAILURES
 from restate_node.roles.worker.store_jobs import JobFailure, JobFailureCause, StoreJobPool
 from restate_node.runtime.ports import StoreCorrupted
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.archives.backups import StoreCheckpoint
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN

@@ -24,7 +24,7 @@ from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.roles.worker.backup.verification import verify
 from restate_node.roles.worker.backup.workspace import FAILURES
 from restate_node.roles.worker.progress_reporting import with_progress
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.archives.backups import BackupError, Progress, history_name
 from restate_node.types.messages.backups import (
     BackupListing,

@@ -15,7 +15,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots.exports import Export, export_path
 from restate_node.roles.worker.store_jobs import JobFailure, JobFailureCause
 from restate_node.runtime.ports import StoreCorrupted, StoreError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.log.offsets import Lsn

@@ -16,7 +16,7 @@ from restate_node.protocol.comparison.key_formatting import key_text
 from restate_node.protocol.comparison.verdict import ComparisonResult
 from restate_node.roles.worker.progress_reporting import REPORT_INTERVAL_S, with_progress
 from restate_node.roles.worker.replica.processor import PartitionProcessor
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode

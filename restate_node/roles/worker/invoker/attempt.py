@@ -86,8 +86,8 @@ from restate_node.types.partitions import KeyRange
 from restate_node.types.wal import AttemptProgress
 from restate_node.types.workers.link import JOINS_THREAD_HEADER
 from restate_node.wire.value_splitter import ValueSplitter
-from restate_node.workers.link_exchange import ProcessId
-from restate_node.workers.worker import SlottedExchange
+from restate_node.worker_pool.link_exchange import ProcessId
+from restate_node.worker_pool.worker import SlottedExchange
 
 NEAR_CALLS_MAX: Final = 128
 """Further calls of an attempt are a `FanOut`."""

@@ -32,7 +32,7 @@ from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Exchange, RequestHead, ServiceTransport
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
@@ -50,7 +50,7 @@ from restate_node.types.wal import (
     EndCancelledJob,
     WriteStream,
 )
-from restate_node.workers.pool import WorkerPool
+from restate_node.worker_pool.pool import WorkerPool
 
 RunReport: TypeAlias = (
     AttemptProgress

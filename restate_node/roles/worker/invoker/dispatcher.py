@@ -40,9 +40,9 @@ from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.workers import HolderState
 from restate_node.types.workers.link import MOVED
-from restate_node.workers.link_exchange import ProcessId
-from restate_node.workers.pool import WorkerPool
-from restate_node.workers.wait_queue import Redirect
+from restate_node.worker_pool.link_exchange import ProcessId
+from restate_node.worker_pool.pool import WorkerPool
+from restate_node.worker_pool.wait_queue import Redirect
 
 POLL_S: Final = 1.0
 DECLINED_PAUSE_S: Final = 0.01

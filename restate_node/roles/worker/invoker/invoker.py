@@ -39,7 +39,7 @@ from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.leader.observer import InvocationObserver
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Invocation, RawInvocationId
 from restate_node.types.execution.jobs import NAME_HEADER

@@ -32,8 +32,8 @@ from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import HolderState, LeaseHolder
 from restate_node.types.partitions import Partition
 from restate_node.types.workers.link import CANCELLED
-from restate_node.workers.leases import LeaseManager
-from restate_node.workers.link_exchange import ProcessId
+from restate_node.worker_pool.leases import LeaseManager
+from restate_node.worker_pool.link_exchange import ProcessId
 
 SWEEP_PAUSE_S: Final = 0.1
 SWEEP_S: Final = 1.0

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from restate_node.runtime.timeouts import Timeouts
-from restate_node.workers.worker import PreemptionReason, SlottedExchange
+from restate_node.worker_pool.worker import PreemptionReason, SlottedExchange
 
 POLL_S: Final = 0.05
 """How long a handler must have waited before it loses its slot: a suspension costs a replay."""

@@ -94,8 +94,8 @@ from restate_node.types.wal import (
     DiscardUncommitted,
 )
 from restate_node.types.workers.link import HOOK_HEADER
-from restate_node.workers.link_exchange import ProcessId
-from restate_node.workers.wait_queue import Redirect
+from restate_node.worker_pool.link_exchange import ProcessId
+from restate_node.worker_pool.wait_queue import Redirect
 
 logger = structlog.get_logger(__name__)
 

@@ -18,7 +18,7 @@ from restate_node.protocol.partition.rows.value_table import (
 )
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.services import Exchange
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.execution.large_values import PIECE_BYTES, has_mark
 from restate_node.wire.value_splitter import frames_with_values
 

@@ -2,7 +2,7 @@
 
     invocations ─┬ starts    `slots`: a run waits in its queue
                  └ retries   `back_off`: after a long pause, it waits before its attempt
-    invocations ── backlogs  `workers.wait_queue`: attempts that have piled up wait for a slot
+    invocations ── backlogs  `worker_pool.wait_queue`: attempts that have piled up wait for a slot
     actions ────── actions   `action_gate`: an attempt waits before it acts on a message
 
 Each of the four is a line of waiters. Lines that share a bucket take turns, and so do the members

@@ -35,7 +35,7 @@ from restate_node.roles.worker.leader.services import LeaderServices
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.replay import LogApplier
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types import wal
 from restate_node.types.backoff import jittered
 from restate_node.types.ids import LeaderEpoch

@@ -60,7 +60,7 @@ from restate_node.roles.worker.queries.introspection import PAGE_S_MAX, read_row
 from restate_node.roles.worker.queries.invocation_lists import read_bound
 from restate_node.roles.worker.queries.invocation_rows import PartitionView
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types import wal
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import Incident

@@ -51,7 +51,7 @@ from restate_node.roles.worker.replica.replay import LogApplier
 from restate_node.roles.worker.snapshots.checkpoint_client import CheckpointClient
 from restate_node.roles.worker.snapshots.snapshotter import SNAPSHOT_FAILURES, Snapshotter
 from restate_node.runtime.ports import StoreCorrupted, StoreError, StoreFull
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import Backoff

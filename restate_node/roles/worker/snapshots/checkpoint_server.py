@@ -19,7 +19,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots.exports import Export, export_path
 from restate_node.roles.worker.snapshots.transfer import ContentDigest
 from restate_node.runtime.ports import Disk, Pieces, StoreError
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.messages.checkpoints import (
     CheckpointOpened,
     CheckpointPiece,

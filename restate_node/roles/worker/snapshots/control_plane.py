@@ -25,7 +25,7 @@ from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.snapshots.results import ListedSnapshot
 from restate_node.roles.worker.snapshots.transfer import NullTarget
 from restate_node.runtime.ports import ObjectStoreError
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.archives.snapshots import SnapshotId
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status

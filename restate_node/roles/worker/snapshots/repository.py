@@ -72,7 +72,7 @@ from restate_node.runtime.ports import (
     PutCondition,
     Unconditional,
 )
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.archives.snapshots import (
     LATEST_FILE,
     METADATA_FILE,

@@ -22,7 +22,7 @@ from restate_node.roles.worker.snapshots.results import DownloadedSnapshot, List
 from restate_node.roles.worker.snapshots.snapshotter import ANSWER_S_MAX
 from restate_node.roles.worker.snapshots.transfer import Fill
 from restate_node.runtime.ports import ObjectStoreUnavailable, Piece, Write
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.messages.processors import REPOSITORY, StoreTransfer

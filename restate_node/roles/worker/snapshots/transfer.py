@@ -31,7 +31,7 @@ from restate_node.runtime.ports import (
     Pieces,
     Write,
 )
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.archives.snapshots import METADATA_FILE, SnapshotFile
 
 TRANSFERS_MAX: Final = 8

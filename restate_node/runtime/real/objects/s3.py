@@ -52,7 +52,7 @@ from restate_node.runtime.real.objects import timeouts
 from restate_node.runtime.real.objects.s3_client import Call, Client, S3Client
 from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.runtime.real.threads import finish_in_thread
-from restate_node.runtime.tasks import task_group
+from restate_node.runtime.task_center import task_group
 from restate_node.types.options.object_store import ObjectStoreOptions
 
 logger = structlog.get_logger(__name__)

@@ -16,7 +16,7 @@ from restate_node.roles.admin.controller.cluster_state import (
 )
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn

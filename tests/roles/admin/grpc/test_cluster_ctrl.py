@@ -18,7 +18,7 @@ from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.controller.snapshot_requests import SnapshotRequests
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import VersionedValue

@@ -12,7 +12,7 @@ from restate_node.bifrost.server_repair import ServerRepair
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.server_repair import CopyStep
 from restate_node.roles.admin.grpc.repair_service import RepairService
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId, LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset

@@ -10,7 +10,7 @@ import pytest
 from datafusion import SessionContext
 from msgspec.structs import asdict
 
-from restate_node.application.api import invocations
+from restate_node.client.api import invocations
 from restate_node.protocol.partition.invocations.stages import STAGES
 from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _needed
 from restate_node.types.data_format import Feature

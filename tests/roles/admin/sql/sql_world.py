@@ -27,7 +27,7 @@ from restate_node.roles.admin.sql.sources import (
     RowsUnavailable,
 )
 from restate_node.runtime.real.processes import RealCoprocess
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.introspection import USER_TABLES
 from restate_node.types.messages.invocations import Reading
 from restate_node.types.sql_table import Column, ColumnType, SqlTable

@@ -12,7 +12,7 @@ from restate_node.roles.admin.sql.errors import QueryFailed
 from restate_node.roles.admin.sql.query_process import SPARE_S, QueryProcesses
 from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.simulated.processes import SimCoprocess
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.introspection import USER_TABLES
 from tests.roles.admin.sql.sql_world import CapturedRows, whole
 from tests.worlds import simulated

@@ -22,7 +22,7 @@ from restate_node.runtime.ports import Pieces
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock, current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.objects import SimBucket
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.data_format import Format
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn

@@ -17,7 +17,7 @@ from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.host.huge_pages import SETTINGS, are_allowed, blocks_of
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.options.node import NodeOptions
 
 MEBIBYTE_KB = 1024
@@ -29,7 +29,7 @@ from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
-from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.task_center import TaskCenter
 from restate_node.types.options.node import NodeOptions
 from restate_node.runtime.real.host.huge_pages import collapse
 

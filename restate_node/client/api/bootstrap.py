@@ -1,0 +1,144 @@
+"""Opens a node on the running loop, for both forms of the block."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
+from typing import Final, cast
+
+from restate_node.client.api.client import IngressClient, sdk_client
+from restate_node.client.api.node import EmbeddedNode
+from restate_node.client.api.open_nodes import offered
+from restate_node.client.connection.dialer import Dialer
+from restate_node.client.connection.reconnecting_client import ReconnectingClient
+from restate_node.client.errors import EmbeddingError, NotSentError, OutcomeUnknownError
+from restate_node.client.host.child_processes import is_child_of_step, mark_children
+from restate_node.client.host.graceful_shutdown import GracefulShutdown, known_to_signals
+from restate_node.client.host.log_forwarding import logger
+from restate_node.client.host.recycling import RequestLimit
+from restate_node.client.steps.attempt_runner import END_POLL_S, HandlerConfig
+from restate_node.client.steps.loop_hooks import LoopHooks
+from restate_node.client.versions.code_version import CodeVersion
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.sdk import python_sdk
+
+PROCESS_ID_BYTES: Final = 16
+SET_UP_RETRY_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class ClientConfig:
+    """All that a process needs to join a node."""
+
+    new_dialer: Callable[[], Dialer]
+    application: object
+    """Its codec applies to the calls, too."""
+    handlers: HandlerConfig | None
+    """None: the process only calls."""
+    destination: object
+    """Equal for the openings of one directory, or of one application in one cluster."""
+    liveness: Callable[[str], AbstractContextManager[None]] = field(
+        default=lambda _: nullcontext(), kw_only=True
+    )
+    """Shows nodes that the process with this id is alive. See `liveness`."""
+    version: CodeVersion | None = field(default=None, kw_only=True)
+    """None if the offer of the handlers has it already."""
+    is_lazy: bool = False
+    request_timeout_s: float | None = None
+
+    @property
+    def cluster(self) -> object:
+        """The destination without the name of the application, which a caller may leave out."""
+        to = self.destination
+        return cast("tuple[object, ...]", to)[0] if isinstance(to, tuple) else to
+
+    def new_link(self) -> ReconnectingClient:
+        """Create the link of one opening. To the cluster, each opening is a process of its own,
+        also after a fork.
+        """
+        if is_child_of_step(self.destination):
+            return ReconnectingClient(self.new_dialer(), None, self.request_timeout_s)
+        handlers = self.handlers
+        if handlers is not None and not handlers.offer.process:
+            process = os.urandom(PROCESS_ID_BYTES).hex()
+            handlers = replace(handlers, offer=replace(handlers.offer, process=process))
+        return ReconnectingClient(self.new_dialer(), handlers, self.request_timeout_s, self.version)
+
+    @asynccontextmanager
+    async def opened(
+        self,
+        link: ReconnectingClient,
+        keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
+    ) -> AsyncGenerator[EmbeddedNode]:
+        """Be linked within the block. `keep_threads` runs if `def` steps outlast the stop timeout.
+        Raises EmbeddingError.
+        """
+        try:
+            ingress = IngressClient(link)
+            node = EmbeddedNode(link, ingress, await sdk_client(ingress, self.application))
+            with (
+                offered(link, node, self.cluster),
+                known_to_signals(link),
+                self._serving(link) if link.process else nullcontext(),
+            ):
+                if self.is_lazy:
+                    link.open_lazily()
+                else:
+                    await link.open()
+                try:
+                    is_new = link.process and not (self.handlers and self.handlers.offer.process)
+                    if is_new and self.is_lazy:
+                        link.spawn(self._set_up_lazily(node))
+                    elif is_new:
+                        await python_sdk.set_up_services(self.application, node)
+                    yield node
+                finally:
+                    await self._leave(link, keep_threads)
+        finally:
+            await link.close()
+
+    async def _set_up_lazily(self, node: EmbeddedNode) -> None:
+        while True:
+            try:
+                return await python_sdk.set_up_services(self.application, node)
+            except (NotSentError, OutcomeUnknownError):
+                await asyncio.sleep(SET_UP_RETRY_S)
+            except EmbeddingError as error:
+                return logger.error("%s", error)
+
+    async def _leave(
+        self,
+        link: ReconnectingClient,
+        keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
+    ) -> None:
+        """Leave the node, and wait for the steps that still run in threads.
+
+        The code after a block may close what its steps use, so this waits longer than a signal
+        allows. It does not if the program handles SIGTERM itself, and so may have got that signal.
+        """
+        wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
+        end_s = link.loop.time() + wait_s
+
+        def may_wait() -> bool:
+            is_urgent = link.is_interrupted or RequestLimit.is_reached
+            return link.loop.time() < end_s and not (
+                is_urgent or GracefulShutdown.is_left_to_program()
+            )
+
+        try:
+            await GracefulShutdown.leave(link)
+            link.is_block_waiting = True
+            while link.in_threads and may_wait():
+                await wait_at_most(END_POLL_S, link.outlast_threads())
+        finally:
+            link.is_block_waiting = False
+            await (keep_threads(link) if link.in_threads else link.outlast_threads())
+
+    @contextmanager
+    def _serving(self, link: ReconnectingClient) -> Generator[None]:
+        mark_children(self.destination)
+        with LoopHooks.installed(), self.liveness(link.process):
+            yield

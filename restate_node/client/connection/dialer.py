@@ -1,0 +1,72 @@
+"""How a process reaches a node. `reconnecting_client` uses one of these for all its links."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Coroutine
+from dataclasses import asdict
+from typing import Any, Protocol
+
+from restate_node.client.errors import ConfigurationError, TransientConnectError
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import LinkResponse
+from restate_node.runtime.terminal import visible
+from restate_node.types.workers.link import NOT_NOW
+
+
+class DialerCallbacks(Protocol):
+    """What a dialer needs of the `ReconnectingClient`."""
+
+    def new_link(self) -> LinkConnection: ...
+
+    def spawn(self, activity: Coroutine[Any, Any, None]) -> object: ...
+
+
+class Dialer(Protocol):
+    """The way to one node, or to the nodes of one cluster."""
+
+    connect_timeout_s: float
+    """How long the block tries to join before it raises."""
+    reconnect_timeout_s: float
+    """How long calls wait for a new link before they raise."""
+    takes_attempts_back: bool
+    """Whether its nodes do that when the loop is blocked."""
+
+    @property
+    def pause_s(self) -> float:
+        """Between two tries."""
+        ...
+
+    async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
+        """A link that a node has admitted, and the node's process id. Raises TransientConnectError,
+        EmbeddingError.
+        """
+        ...
+
+    async def watch(self, link: LinkConnection) -> None:
+        """Keep the link usable, and close it when it is not. Cancelled at its end."""
+        ...
+
+    def report_loss(self, reason: str | None) -> None:
+        """Log that a link is lost; with a reason, that there is still no new one."""
+        ...
+
+    def report_return(self) -> None:
+        """Log that a new link has taken the place of a lost one."""
+        ...
+
+
+def encoded(document: Any) -> bytes:
+    """A dataclass of `types.workers.link` as the body of a request."""
+    return json.dumps(asdict(document)).encode()
+
+
+def accepted(answer: LinkResponse) -> dict[str, Any]:
+    """The document in the answer to `JOIN` or `SERVE`. Raises TransientConnectError,
+    EmbeddingError.
+    """
+    if answer.status == 200:
+        return json.loads(answer.body)
+    raise (TransientConnectError if answer.status == NOT_NOW else ConfigurationError)(
+        visible(answer.text)
+    )

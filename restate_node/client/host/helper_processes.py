@@ -1,0 +1,63 @@
+"""Starts the Python programs that help this process: the node, the watchdog and the reaper."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Sequence
+from contextlib import nullcontext
+from contextvars import Context
+from pathlib import Path
+from typing import Any, Final
+
+from restate_node.client.errors import ConfigurationError
+
+_FROM_ARCHIVE: Final = "import sys, zipimport; exec(zipimport.zipimporter({!r}).get_code({!r}))"
+
+
+def start_helper(arguments: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+    """Run Python with these arguments. Raises OSError, ConfigurationError.
+
+    A helper gets a session of its own, so that Ctrl-C and reloaders do not reach it. It is no child
+    of a step. A debugger must leave it alone: it would wait for an editor.
+    """
+    command = [_interpreter(), *arguments]
+    with getattr(sys.modules.get("pydevd"), "skip_subprocess_arg_patch", nullcontext)():
+        start: Any = subprocess.Popen
+        return Context().run(start, command, start_new_session=True, **options)
+
+
+def isolated(file: str) -> list[str]:
+    """The arguments that run this module of ours with only the standard library. It may lie in a
+    zip archive.
+    """
+    path = Path(file)
+    program = [file] if path.exists() else ["-c", _FROM_ARCHIVE.format(str(path.parent), path.stem)]
+    return ["-I", "-S", *program]
+
+
+def library_path() -> str:
+    """This interpreter's path. The application's own directories come last or not at all: a module
+    such as `email.py` there must not hide a library from the node.
+    """
+    program = os.path.dirname(os.path.realpath(sys.argv[0])) if sys.argv else ""
+    own = {os.getcwd(), program}
+    paths = [os.path.abspath(path) for path in sys.path if os.path.realpath(path) not in own]
+    return os.pathsep.join([*paths, str(Path(__file__).parents[3])])
+
+
+def _interpreter() -> str:
+    """A Python of this version. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
+    if os.path.basename(sys.executable).lower().startswith("python"):
+        return sys.executable
+    name = f"python{sysconfig.get_python_version()}"
+    folders = Path(sys.prefix, "bin"), Path(sys.executable).parent, Path(sys.base_prefix, "bin")
+    for folder in () if getattr(sys, "frozen", False) else folders:
+        if os.access(folder / name, os.X_OK):
+            return str(folder / name)
+    raise ConfigurationError(
+        f"a helper process needs {name}, but sys.executable is {sys.executable!r}: set it to that "
+        "Python, as with py-sys-executable of uWSGI"
+    )

@@ -1,0 +1,198 @@
+"""The thread in which a program without asyncio runs its link and its handlers.
+
+Under gevent or eventlet, that thread is a greenlet within the thread of the web server. asyncio
+knows only one running loop for each real thread, and Django refuses queries while one runs. So the
+loop then counts as running only while its own greenlet does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
+
+from restate_node.client.api.bootstrap import ClientConfig
+from restate_node.client.api.node import EmbeddedNode
+from restate_node.client.connection.reconnecting_client import STORED_S_MAX, ReconnectingClient
+from restate_node.client.errors import (
+    ConfigurationError,
+    EmbeddingError,
+)
+from restate_node.client.host.graceful_shutdown import before_last_wait, interruptible
+from restate_node.client.host.log_forwarding import logger
+from restate_node.runtime.waiters import wait_at_most
+
+Result = TypeVar("Result")
+
+
+HAND_OVER_S_MAX: Final = 3.0
+WATCH_S: Final = 0.1
+
+_watchers: Final = set[asyncio.Task[None]]()
+_outlasting: Final = WeakSet[threading.Thread]()
+"""Their blocks have ended, and they still store the results of steps."""
+
+
+class LoopThread:
+    """The thread of one process."""
+
+    def __init__(self, config: ClientConfig) -> None:
+        """Wait until the node is open. Raises EmbeddingError."""
+        self._left = threading.Event()
+        self._opened = Future[tuple[ReconnectingClient, EmbeddedNode]]()
+        self._closing = Future[None]()
+        self.calls: set[Future[Any]] = set()
+        """Those for which a thread waits."""
+        self._thread = threading.Thread(
+            target=self._run_loop, args=[config], name="restate_node", daemon=True
+        )
+        self._thread.start()
+        try:
+            self.link, self.node = self._opened.result()
+        except BaseException:
+            self._closing.cancel()
+            raise
+
+    @property
+    def is_alive(self) -> bool:
+        return self._thread.is_alive()
+
+    def run(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
+        """Make the call in the thread, in the caller's context, and wait. Ctrl-C cancels it."""
+        if threading.current_thread() is self._thread:
+            raise ConfigurationError(
+                "a handler cannot wait for the blocking client: call through ctx"
+            )
+
+        async def make() -> Result:
+            return await call(self.node)
+
+        result = asyncio.run_coroutine_threadsafe(make(), self.link.loop)
+        self.calls.add(result)
+        try:
+            return result.result()
+        finally:
+            self.calls.discard(result)
+            result.cancel()
+
+    def close(self) -> None:
+        """Leave the node, and wait for that. The thread stays while a `def` step runs."""
+        self._closing.cancel()
+        try:
+            with interruptible():
+                self._left.wait()
+        except KeyboardInterrupt:
+            self.link.is_interrupted = True
+            _outlasting.add(self._thread)
+            raise
+        if self._thread not in _outlasting:
+            self._thread.join()
+
+    def _run_loop(self, config: ClientConfig) -> None:
+        """Only `close` ends the loop: no callback of a handler can take it from the others."""
+        with _within_own_greenlet(), asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+            loop = runner.get_loop()
+            serving = loop.create_task(self._serve(config))
+            while not serving.done():
+                try:
+                    loop.run_until_complete(serving)
+                except (SystemExit, KeyboardInterrupt, RuntimeError):
+                    logger.exception("a handler has tried to end the loop of all handlers")
+
+    async def _serve(self, config: ClientConfig) -> None:
+        try:
+            async with config.opened(link := config.new_link(), self._keep_threads) as node:
+                self._opened.set_result((link, node))
+                await asyncio.wait([asyncio.wrap_future(self._closing)])
+        except Exception as error:
+            if self._opened.done():
+                logger.exception("the link has failed")
+            else:
+                self._opened.set_exception(error)
+        finally:
+            self._left.set()
+
+    async def _keep_threads(self, link: ReconnectingClient) -> None:
+        _outlasting.add(self._thread)
+        self._left.set()
+        await link.outlast_threads()
+
+
+async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) -> None:
+    """Give the running `def` steps to a link in a thread: the program may end its loop next."""
+    config = replace(config, handlers=former.successor(), is_lazy=False)
+    adopted, opened = threading.Event(), Future[None]()
+    opened.set_running_or_notify_cancel()
+
+    async def serve() -> None:
+        try:
+            link = config.new_link()
+            link.adopt(former.in_threads)
+            adopted.set()
+            async with config.opened(link, ReconnectingClient.outlast_threads):
+                opened.set_result(None)
+                await link.outlast_threads()
+        except EmbeddingError as error:
+            logger.error("the results of the last steps are not stored: %s", error)
+
+    thread = threading.Thread(target=lambda: asyncio.run(serve()), name="restate_node", daemon=True)
+    _outlasting.add(thread)
+    thread.start()
+    adopted.wait(HAND_OVER_S_MAX)
+    await wait_at_most(HAND_OVER_S_MAX, asyncio.wrap_future(opened))
+    _watchers.add(watcher := asyncio.create_task(_notice_end_of_loop(thread)))
+    watcher.add_done_callback(_watchers.discard)
+    await asyncio.sleep(0)  # A task that has not begun would not see its cancellation.
+
+
+async def _notice_end_of_loop(thread: threading.Thread) -> None:
+    """`asyncio.run` cancels all tasks, and then waits for the handlers of those steps."""
+    try:
+        while thread.is_alive():  # noqa: ASYNC110
+            await asyncio.sleep(WATCH_S)
+    except asyncio.CancelledError:
+        before_last_wait()
+        raise
+
+
+def wait_for_last_steps(timeout_s: float | None = None) -> None:
+    """Wait until the steps that have outlasted their blocks have stored their results."""
+    for thread in list(_outlasting):
+        thread.join(timeout_s)
+
+
+atexit.register(wait_for_last_steps, 2 * STORED_S_MAX)  # Python has waited for the steps by then.
+
+
+@contextmanager
+def _within_own_greenlet() -> Generator[None]:
+    greenlet = sys.modules.get("greenlet")
+    if greenlet is None or (own := greenlet.getcurrent()).parent is None:
+        yield
+        return
+    hidden: asyncio.AbstractEventLoop | None = None
+
+    def switched(event: str, greenlets: tuple[object, object]) -> None:
+        nonlocal hidden
+        origin, target = greenlets
+        if origin is own:
+            hidden = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
+            asyncio._set_running_loop(None)  # pyright: ignore[reportPrivateUsage]
+        if former is not None:
+            former(event, greenlets)
+        if target is own:
+            asyncio._set_running_loop(hidden)  # pyright: ignore[reportPrivateUsage]
+
+    former = greenlet.settrace(switched)
+    try:
+        yield
+    finally:
+        if greenlet.gettrace() is switched:
+            greenlet.settrace(former)

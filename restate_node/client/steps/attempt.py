@@ -1,0 +1,259 @@
+"""One request of a node to the SDK. It starts the steps of its handler, or joins them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, wait
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any, Final, Protocol
+
+from restate_node.client.host.log_forwarding import logger
+from restate_node.client.host.recycling import RequestLimit
+from restate_node.client.steps.admission import Admission
+from restate_node.client.steps.execution import Execution
+from restate_node.client.steps.output import StepOutput
+from restate_node.client.steps.step import CURRENT_STEP, StepTask
+from restate_node.client.steps.threads import Job
+from restate_node.client.streams.transports import StreamTransport
+from restate_node.runtime.link.stream import LinkStream
+from restate_node.sdk import python_sdk
+from restate_node.sdk.step_host import StepCall
+from restate_node.types.execution.step_codes import STEP_ERROR_MESSAGE, StepError
+
+STOP_POLL_S: Final = 0.05
+STOP_WARNING_S: Final = 10.0
+SLOW_STOP: Final = (
+    "the cancellation of %s waits for a step: let it ask restate_node.should_stop(), or bound the "
+    "wait with cancel_timeout_s= or --cancel-timeout"
+)
+ORDERED_MAX: Final = 64
+
+
+class AttemptOwner(Protocol):
+    """What an attempt needs of its process."""
+
+    is_ending: bool
+    cancel_timeout_s: float | None
+    admission: Admission | None
+
+    def abandon_threads(self, execution: Execution) -> None:
+        """Nothing waits for its threads any more."""
+        ...
+
+    def note_step(self, handler: str, took_s: float) -> None: ...
+
+    def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
+        """Whether the stop of the process may have caused the error that the step has now. Any
+        thread may ask.
+        """
+        ...
+
+    def has_time_for(self, handler: str) -> bool:
+        """Whether a further step would end before the process does."""
+        ...
+
+    def leaves_steps_to_successor(self, execution: Execution) -> bool:
+        """Whether a process that gunicorn replaces should begin none of its steps now."""
+        ...
+
+    def submit(self, execution: Execution, job: Job) -> None: ...
+
+
+class Attempt:
+    """The `StepHost` of its handler."""
+
+    has_task = True
+    _is_starting = True
+    _cancellations = 0
+
+    def __init__(self, stream: LinkStream, execution: Execution, owner: AttemptOwner) -> None:
+        self.stream = stream
+        self.execution = execution
+        self._owner = owner
+        self.loop = asyncio.get_running_loop()
+        self._now_s = self.loop.time
+        self._started: dict[StepTask, None] = {}
+        """The steps that this attempt has started. They may use what its handler has opened."""
+
+    @property
+    def is_process_ending(self) -> bool:
+        return self._owner.is_ending
+
+    def run_in_thread(
+        self, executor: Executor | None, work: Callable[[], Any]
+    ) -> asyncio.Future[Any]:
+        """The loop's `run_in_executor`, for the code of this attempt."""
+        execution = self.execution
+        job = Job(work, execution.job_ended)
+        if executor is None:
+            self._owner.submit(execution, job)
+        else:
+            job.run_in(executor)
+            job.result.add_done_callback(job.withdraw)
+        execution.add_job(job, CURRENT_STEP.get())
+        return job.result
+
+    def follow_thread(self, thread: Future[Any]) -> None:
+        """A library runs work of this attempt in a thread of its own."""
+        job = Job(thread.result, self.execution.job_ended)
+        job.follow(thread)
+        self.execution.add_job(job, CURRENT_STEP.get())
+
+    def transport_for_step(self, transport: StreamTransport) -> StreamTransport:
+        """What the calling code writes to the stream with."""
+        step = CURRENT_STEP.get()
+        if step is None or not step.is_running:
+            return transport
+        step.output = step.output or StepOutput(transport, self.execution.stream_address)
+        return step.output
+
+    # ------------------------------------------------------------ `StepHost`
+
+    def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
+        if not self.stream.is_over:
+            self.execution.begin(seed, codec, is_cancellable=is_cancellable)
+            if self._owner.admission:
+                self._owner.admission.note_begin(self.execution)
+
+    async def run_step(self, call: StepCall) -> bytes:
+        execution, stream = self.execution, self.stream
+        while not stream.is_over:
+            if call.position in execution.steps:
+                await self._join(step := execution.steps[call.position], call)
+            elif self._owner.is_ending and not self._owner.has_time_for(execution.handler):
+                await self._hand_back_soon()
+                continue
+            elif RequestLimit.is_reached and self._owner.leaves_steps_to_successor(execution):
+                await (
+                    self._hand_back_soon() if self._owner.is_ending else asyncio.sleep(STOP_POLL_S)
+                )
+                continue
+            else:
+                began_s = self._now_s()
+                self._started[step := execution.start(call, self._cancellations)] = None
+                if call.is_async and self._is_starting and self._owner.admission:
+                    self._owner.admission.note_async_step(execution)
+                self._is_starting = False
+                await step.ended()
+                del self._started[step]
+                if (took_s := self._now_s() - began_s) > STOP_POLL_S:
+                    self._owner.note_step(execution.handler, took_s - step.waited_s)
+            if step.output is not None and not stream.is_over:
+                await step.output.flush(execution.stream_address)
+            if stream.is_over or step.name != call.name:
+                continue
+            if step.result is not None:
+                return step.result
+            if step.is_unwanted:
+                raise python_sdk.terminal_error("cancelled", 409)
+            if step.error is not None:
+                if not self._excuse(step, step.error):
+                    raise step.error
+                execution.forget(step)  # The stop may have caused it, so it uses up no attempt.
+                while not stream.is_over:
+                    await self._hand_back_soon()
+        raise asyncio.CancelledError
+
+    def forget_step(self, position: int) -> None:
+        step = None if self.stream.is_over else self.execution.steps.pop(position, None)
+        if step and step.is_running:  # Another worker has run it after the end of this lease.
+            step.stop()
+
+    async def report_error(self, context: object, error: StepError) -> None:
+        if self.execution.is_leased and not self.stream.is_over:
+            payload = json.dumps(error, ensure_ascii=False).encode(errors="replace")
+            await python_sdk.send_message(context, STEP_ERROR_MESSAGE, payload)
+
+    def cancel_step(self, position: int) -> None:
+        if (step := self.execution.steps.get(position)) is not None and not self.stream.is_over:
+            step.cancel()
+
+    async def stop_steps(self) -> None:
+        self._cancellations += 1
+        steps = [one for one in self.execution.running if one.cancellations < self._cancellations]
+        for step in steps:
+            step.stop()
+        warning = self.loop.call_later(
+            STOP_WARNING_S, logger.warning, SLOW_STOP, self.execution.invocation
+        )
+        try:
+            async with asyncio.timeout(self._owner.cancel_timeout_s):
+                await self._outlast(steps)
+        except TimeoutError:  # The clean-up may need a thread, too.
+            self._owner.abandon_threads(self.execution)
+        finally:
+            warning.cancel()
+
+    async def outlast_steps(self) -> None:
+        await self._outlast(list(self._started))
+
+    async def outlast_threads(self) -> None:
+        for step in list(self._started):
+            if self.stream.is_over and step.has_thread and not step.is_unwanted:
+                await step.ended()
+
+    @property
+    def has_running_steps(self) -> bool:
+        return any(step.is_running for step in self._started)
+
+    def should_stop(self) -> bool:
+        step = CURRENT_STEP.get()
+        return self.execution.is_released if step is None else step.is_unwanted
+
+    def is_excused(self, error: BaseException) -> bool:
+        return (step := CURRENT_STEP.get()) is not None and self._excuse(step, error)
+
+    def yield_to_loop(self) -> None:
+        turn = Future[None]()
+        with suppress(RuntimeError):  # The step has outlasted its loop.
+            self.loop.call_soon_threadsafe(turn.set_result, None)
+            while not wait([turn], STOP_POLL_S).done and self.loop.is_running():
+                pass
+
+    # ------------------------------------------------------------ inside
+
+    def _excuse(self, step: StepTask, error: BaseException) -> bool:
+        """Decide whether the step runs again. An error that says what must follow is the step's
+        own. An excuse is stored, because the step's code may have acted on it.
+        """
+        if python_sdk.is_terminal(error) or python_sdk.names_retry_time(error):
+            return False
+        step.is_excused = step.is_excused or self._owner.may_have_failed(self.execution, step)
+        return step.is_excused
+
+    async def _outlast(self, steps: list[StepTask]) -> None:
+        """Wait until the steps have ended, or the invocation is released. After a kill the handler
+        goes on at once, because its `finally` may be what ends a thread.
+        """
+        released = self.loop.create_future()
+        self.execution.at_release.append(released.cancel)
+        for step in steps:
+            if step.is_running and not self.execution.is_released:
+                await asyncio.wait([step.ended(), released], return_when=asyncio.FIRST_COMPLETED)
+
+    async def _hand_back_soon(self) -> None:
+        """Hand the attempt back, unless other steps still run."""
+        was_working = self.execution.is_working
+        if self.execution.steps or was_working:
+            await asyncio.sleep(STOP_POLL_S)  # The last result leaves meanwhile.
+        if not (was_working or self.stream.is_over):
+            self.execution.hand_back()
+
+    async def _join(self, step: StepTask, call: StepCall) -> None:
+        if step.name != call.name:  # The handler has taken another path this time.
+            step.stop()
+            await step.ended()
+            step.output = None
+            self.execution.forget(step)
+        elif step.output is not None:
+            await step.output.flush(self.execution.stream_address)
+        elif not step.is_running:  # The first that has ended must win a `select`.
+            for _ in range(min(list(self.execution.steps).index(step.position), ORDERED_MAX)):
+                await asyncio.sleep(0)
+        await step.ended()
+
+
+CURRENT: Final = ContextVar[Attempt | None]("attempt", default=None)

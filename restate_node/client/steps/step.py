@@ -1,0 +1,106 @@
+"""One step, from its start until the journal has its result.
+
+running ─┬─▶ has a result, or an error
+         └─ cancelled, and its threads have ended ─▶ has neither
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from typing import Final
+
+from restate_node.client.steps.output import StepOutput
+from restate_node.client.steps.threads import Job
+from restate_node.sdk.step_host import StepCall
+
+
+class StepTask:
+    """It runs in a task of its own, in the context of the attempt that has started it."""
+
+    is_running = True
+    result: bytes | None = None
+    error: BaseException | None = None
+    waited_s = 0.0
+    """For threads."""
+    is_unwanted = False
+    """Its invocation is cancelled, or has ended."""
+    has_child_in_group = False
+    """It has started a process that a signal to the worker's whole group would reach."""
+    is_excused = False
+    """A stop may have caused its error, so it runs again."""
+    output: StepOutput | None = None
+    _is_cancelled = False
+    _waiters: tuple[asyncio.Future[None], ...] = ()
+
+    def __init__(
+        self, call: StepCall, cancellations: int, on_end: Callable[[StepTask], None]
+    ) -> None:
+        """`cancellations`: how many its handler has seen before. Only later ones concern it."""
+        self.position, self.name, work, self.is_async = call
+        self.cancellations = cancellations
+        self.jobs: dict[Job, None] = {}
+        self._on_end = on_end
+        self._task = asyncio.create_task(self._run(work))
+        self._task.add_done_callback(self._task_ended)
+
+    @property
+    def has_thread(self) -> bool:
+        return any(job.thread is not None for job in self.jobs)
+
+    @property
+    def has_begun(self) -> bool:
+        """False while a `def` step waits for its thread."""
+        return self.is_async or not self.jobs or self.has_thread
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.result or b"") + (self.output.size_bytes if self.output else 0)
+
+    def cancel(self) -> None:
+        """Cancel it if that is possible: a thread cannot be stopped. Idempotent."""
+        if not self._is_cancelled and (self.is_async or not self.has_begun):
+            self._is_cancelled = True
+            self._task.cancel()
+
+    def stop(self) -> None:
+        """Its result is no longer needed."""
+        self.is_unwanted = True
+        self.cancel()
+
+    def ended(self) -> asyncio.Future[None]:
+        """Wait for its end. Cancellation-safe."""
+        waiter = self._task.get_loop().create_future()
+        if self.is_running:
+            self._waiters += (waiter,)
+        else:
+            waiter.set_result(None)
+        return waiter
+
+    def job_ended(self, job: Job) -> None:
+        del self.jobs[job]
+        self.waited_s += job.waited_s
+        if self._task.done():
+            self._task_ended(self._task)
+
+    async def _run(self, work: Callable[[], Awaitable[bytes]]) -> None:
+        CURRENT_STEP.set(self)
+        try:
+            self.result = await work()
+        except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as error:
+            self.error = None if self._is_cancelled else error
+        CURRENT_STEP.set(None)  # The task's context would form a reference cycle with this step.
+
+    def _task_ended(self, _: object) -> None:
+        if self.is_running and not (self.jobs and (self._is_cancelled or self._task.cancelled())):
+            self.is_running = False
+            for waiter in self._waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
+            self._on_end(self)
+
+
+CURRENT_STEP: Final = ContextVar[StepTask | None]("step", default=None)

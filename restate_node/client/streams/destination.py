@@ -1,0 +1,50 @@
+"""What the blocks of one attempt share: its address, its broken blocks, and its warnings."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+from typing import Final
+from urllib.parse import urlsplit
+
+from restate_node.client.host.log_forwarding import logger
+from restate_node.types.execution.streams import ADDRESSES, SECRET_PREFIX
+
+WARNINGS_MAX: Final = 5
+
+
+class StreamDestination:
+    """`step` is always as `python_sdk.running_step` returns it."""
+
+    is_unreachable = False
+    """A request has failed for good, so no further block waits for the address."""
+
+    def __init__(self, address: str) -> None:
+        self.path = address[address.rfind(ADDRESSES) :]
+        self.host = urlsplit(address).netloc or address.removesuffix(self.path)
+        self._invocation, _, secret = self.path.removeprefix(ADDRESSES).partition("/")
+        self.takes_message = secret.startswith(SECRET_PREFIX)
+        """Whether the leader understands `INCOMPLETE_MESSAGE`."""
+        self.broken: dict[tuple[str, str | None], list[str]] = {}
+        """The names of the blocks that have raised, by part and step."""
+        self.cancelled_steps: set[str] = set()
+        self._blocks = Counter[tuple[str, str]]()
+        self._warnings: set[str] = set()
+
+    def name_block(self, part: str, step: str | None) -> str:
+        """The field `step` of a new block. Only a known step has the same ones in each attempt."""
+        if not step:
+            return "" if step is None else secrets.token_hex(8)
+        count = self._blocks[part, step]
+        self._blocks[part, step] += 1
+        return f"{step}.{count}" if count else step
+
+    def name_passage(self, part: str, steps: int) -> str:
+        """The same for text outside of steps, after the handler has begun this many."""
+        return self.name_block(part, f"after {steps}")
+
+    def warn_of_loss(self, reason: str) -> None:
+        """Log each reason once."""
+        if reason not in self._warnings and len(self._warnings) < WARNINGS_MAX:
+            self._warnings.add(reason)
+            logger.warning("the stream of %s is incomplete: %s", self._invocation, reason)

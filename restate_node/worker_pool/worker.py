@@ -1,0 +1,202 @@
+"""A worker, as the node with its connection knows it, and the exchanges that hold its slots."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import NamedTuple, Protocol
+
+from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
+from restate_node.runtime.waiters import Waiters
+from restate_node.types.messages.workers import WorkerState
+from restate_node.types.workers.link import TIMED_OUT
+from restate_node.worker_pool.link_exchange import LinkedProcess, LinkExchange, ProcessId
+
+
+class SlotRequest(NamedTuple):
+    """What a request needs."""
+
+    uri: str
+    service: str | None
+    """None: any worker of the deployment can answer."""
+    needs_slot: bool
+    """Only attempts need a slot. Discoveries and the replays of a check run no step."""
+    path: str = ""
+    """The path of an attempt's handler. Cancelled invocations have none, and so their own limit."""
+    holder: str = ""
+    is_isolated: bool = False
+    """See `DispatchInfo` for both."""
+
+
+class PreemptionReason(StrEnum):
+    """Asks an attempt to suspend, which frees its slot. The values are notes of a relay."""
+
+    IF_WAITING = "wanted"
+    """Other attempts wait for the slot. Callers must not keep it from their callees."""
+    SOON = "finishing"
+    """The worker stops, and its step runner finishes what it can in the time that is left."""
+    UNLESS_JOB = "replaced"
+    """An embedded application continues on its next worker. This is `SOON` for a job, which has no
+    further step, and must still hear of its cancellation. For any other attempt, it is `NOW`.
+    """
+    NOW = "leaving"
+    """The worker or its node stops. Running steps still end."""
+
+
+_URGENCY = (None, *PreemptionReason)
+
+
+class WorkerConnection(Protocol):
+    """A link, or the tunnel of an SDK."""
+
+    def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
+        """Begin a signed exchange. If the connection is lost, the exchange says so."""
+        ...
+
+    @property
+    def owes_answer(self) -> bool:
+        """Whether the newest request has no answer yet."""
+        ...
+
+
+class SlottedExchange:
+    """An `Exchange` that holds a slot until it is released or aborted."""
+
+    def __init__(self, inner: Exchange, process: ProcessId | None = None) -> None:
+        self._inner = inner
+        self.process = process
+        """The worker, if its steps outlive this exchange."""
+        self.send, self.drained, self.finish = inner.send, inner.drained, inner.finish
+        self.response, self.receive = inner.response, inner.receive
+        self.preemption: PreemptionReason | None = None
+        self.on_preemption: Callable[[], None] | None = None
+        self.at_end: list[Callable[[], None]] = []
+
+    @property
+    def unsent_bytes(self) -> int:
+        return self._inner.unsent_bytes
+
+    def ask(self, preemption: PreemptionReason) -> None:
+        """Pass the request to the attempt, unless it has got this one or a stronger one."""
+        if _URGENCY.index(preemption) > _URGENCY.index(self.preemption):
+            self.preemption = preemption
+            if self.on_preemption is not None:
+                self.on_preemption()
+
+    def release(self) -> None:
+        self._inner.release()
+        self._end()
+
+    def abort(self) -> None:
+        self._inner.abort()
+        self._end()
+
+    def time_out(self) -> None:
+        """Abort it, and let the worker cancel its steps."""
+        if isinstance(self._inner, LinkExchange):
+            self._inner.abort(TIMED_OUT)
+        self.abort()
+
+    def _end(self) -> None:
+        self.on_preemption = None
+        while self.at_end:
+            self.at_end.pop()()
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerInfo:
+    """What operators want to know of a worker."""
+
+    kind: str = "link"
+    """`link` or `tunnel`."""
+    name: str = ""
+    """What it calls itself, such as its host and process id."""
+    address: str = ""
+    token: str | None = None
+    """The name of its token."""
+    since_ms: int = 0
+
+
+@dataclass(eq=False, slots=True)
+class Worker:
+    """One connection. After a change of `slots` or `is_stalled`, call `LocalWorkers.offer`."""
+
+    connection: WorkerConnection
+    uri: str
+    services: frozenset[str]
+    slots: int | None
+    """None: any number."""
+    origin: WorkerInfo = WorkerInfo()
+    taken: int = 0
+    is_stalled: bool = False
+    """It has left a request unanswered for a while, and gets no further ones until it answers."""
+    is_in_pool: bool = False
+    exchanges: dict[SlottedExchange, SlotRequest] = field(
+        default_factory=dict[SlottedExchange, SlotRequest]
+    )
+    ends: Waiters = field(default_factory=Waiters)
+    process: LinkedProcess | None = field(init=False)
+    """Its connection, if that is the link of a process with a step runner."""
+    preemption: PreemptionReason = PreemptionReason.NOW
+    """What its attempts are asked for once it has left the pool."""
+    departure: WorkerState = WorkerState.CRASHED
+    """Why it has left the pool. Whoever knows better sets this before the removal."""
+    _by_handler: Counter[str] = field(default_factory=Counter[str])
+    _has_isolated: bool = False
+
+    def __post_init__(self) -> None:
+        link = self.connection
+        self.process = link if isinstance(link, LinkedProcess) and link.id else None
+
+    def accepts(self, wanted: SlotRequest) -> bool:
+        """See `protocol.workers.slots.WorkerLoad`."""
+        if wanted.service not in self.services or (wanted.is_isolated and self._has_isolated):
+            return False
+        if self.process is None:
+            return True
+        return self._by_handler[wanted.path] < self.process.limit(wanted.path)
+
+    def competes(self, running: SlotRequest, waiting: SlotRequest) -> bool:
+        """Whether an attempt here holds what a waiting claim needs."""
+        is_limited = self.slots is not None or (running.is_isolated and waiting.is_isolated)
+        return is_limited and waiting.service in self.services
+
+    def occupy(self, wanted: SlotRequest) -> None:
+        self.taken += 1
+        self._by_handler[wanted.path] += 1
+        if wanted.is_isolated:
+            self._has_isolated = True
+
+    def vacate(self, wanted: SlotRequest) -> None:
+        self.taken -= 1
+        self._by_handler[wanted.path] -= 1
+        if wanted.is_isolated:
+            self._has_isolated = False
+
+    @property
+    def has_room(self) -> bool:
+        if self.is_stalled or (self.process is not None and not self.process.is_stored):
+            return False
+        return self.slots is None or self.taken < self.slots
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether it is stalled, or attempts that this node no longer has hold all its slots."""
+        return self.is_stalled or (self.slots is not None and self.slots <= 0)
+
+    @property
+    def owes_answer(self) -> bool:
+        return self.connection.owes_answer
+
+    def ask_all(self, preemption: PreemptionReason) -> None:
+        for exchange in list(self.exchanges):
+            exchange.ask(preemption)
+
+    async def drain(self, preemption: PreemptionReason = PreemptionReason.NOW) -> None:
+        """Ask all attempts to suspend, and wait for their ends. Remove it from the pool first."""
+        self.preemption = preemption
+        self.ask_all(preemption)
+        while self.exchanges:
+            await self.ends.wait()
