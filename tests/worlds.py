@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from functools import wraps
 from typing import Any
 
-from restate_node.cluster.metadata_client import AsyncEdit
-from restate_node.cluster.metadata_errors import MetadataUnavailable, PreconditionNotMet
+from restate_node.cluster.metadata.client import AsyncEdit
+from restate_node.cluster.metadata.errors import MetadataUnavailable, PreconditionNotMet
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.volume import DiskOptions, SimVolume

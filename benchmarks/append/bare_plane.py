@@ -22,7 +22,7 @@ from benchmarks.append.load import Submit
 from restate_node.bifrost.appender import Appender, OpenSegment
 from restate_node.bifrost.loglet import Loglet
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.log_store import LogStore

@@ -28,8 +28,8 @@ from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.ctl.client.tls_tunnel import client_context
 from restate_node.ctl.settings import Credentials
 from restate_node.fabric.fabric import Fabric

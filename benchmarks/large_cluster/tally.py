@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.runtime.simulated.connection import SimConnection
 from restate_node.runtime.simulated.patching import Original, Patch, around

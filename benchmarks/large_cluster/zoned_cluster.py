@@ -17,7 +17,7 @@ from typing import Final
 from benchmarks.large_cluster.tally import Counts, Tally
 from restate_node.bifrost import auto_reconfiguration
 from restate_node.bifrost.log import SegmentRequest
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs

@@ -364,6 +364,16 @@ _TO_OTHER_PACKAGE: Final = {
     "runtime.tasks": "runtime.task_center",
     "application": "client",
     "workers": "worker_pool",
+    "cluster.metadata_cache": "cluster.metadata.cache",
+    "cluster.metadata_client": "cluster.metadata.client",
+    "cluster.metadata_errors": "cluster.metadata.errors",
+    "cluster.metadata_failover": "cluster.metadata.failover",
+    "cluster.metadata_request": "cluster.metadata.request",
+    "cluster.metadata_sync": "cluster.metadata.sync",
+    "roles.metadata_server.replica": "roles.metadata_server.metadata_store",
+    "ctl.edits.metadata_store": "ctl.edits.compare_and_swap",
+    "roles.worker.replica.replay": "roles.worker.replica.applier",
+    "roles.worker.leader.services": "roles.worker.leader.duties",
 }  # fmt: skip
 _WITHIN_PACKAGE: Final = {
     "access": "gate=auth_middleware",

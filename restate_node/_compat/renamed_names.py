@@ -47,12 +47,12 @@ RENAMED: Final = {
     "cluster.formation": "Starter=StartingNode Origin=RestoreOrigin FoundingOrder=ProvisionCommand "
         "Forming=ClusterFormation",
     "cluster.isolation_monitor": "Contact=IsolationMonitor",
-    "cluster.metadata_cache": "MetadataCache.is_member_address=is_node_address "
+    "cluster.metadata.cache": "MetadataCache.is_member_address=is_node_address "
         "ForeignCluster=ClusterMismatchError Newer=VersionAnnouncement",
-    "cluster.metadata_errors": "AllRefused=AllServersRejected",
-    "cluster.metadata_failover": "Finding=ResponseKind Answered=ServerResponse Round=FailoverRound "
+    "cluster.metadata.errors": "AllRefused=AllServersRejected",
+    "cluster.metadata.failover": "Finding=ResponseKind Answered=ServerResponse Round=FailoverRound "
         "Inquiry=RequestState Candidates=CandidateServers",
-    "cluster.metadata_sync": "Superseded=NodeSupersededError",
+    "cluster.metadata.sync": "Superseded=NodeSupersededError",
     "cluster.partition_client": "PartitionCalls=PartitionClient CallPatience=CallTimeouts "
         "Unanswered=LeaderTimeout",
     "cluster.peer_discovery": "AddressRound=PeerDiscovery",
@@ -289,7 +289,7 @@ RENAMED: Final = {
     "roles.metadata_server.reconciler": "MembershipKeeper=VoterReconciler "
         "VoteKeeper=VoterReconciler",
     "roles.metadata_server.recovery_precheck": "RecoveryStanding=RecoveryPrecheck",
-    "roles.metadata_server.replica": "Replica.change_members=change_voters "
+    "roles.metadata_server.metadata_store": "Replica.change_members=change_voters "
         "Replica.is_member=is_voter Replica.members=voters Unserved=ReplicaUnavailable "
         "NotLeading=NotLeaderError",
     "roles.metadata_server.storage": "StorageMark=StorageIdentity Stored=PersistedState",
@@ -332,7 +332,7 @@ RENAMED: Final = {
     "roles.worker.leader.pending_work": "WaitingWork=PendingWorkCollector",
     "roles.worker.leader.rule_sync": "RuleFeed=RuleSync",
     "roles.worker.leader.schedules": "Schedules=ScheduleRunner",
-    "roles.worker.leader.services": "LeaderWork=LeaderServices",
+    "roles.worker.leader.duties": "LeaderWork=LeaderServices",
     "roles.worker.leader.submissions": "Submissions=SubmissionTracker",
     "roles.worker.leader.timers": "Timers=TimerService",
     "roles.worker.leader.unknown_invocations": "UnknownInvocations=DeferredLookups",
@@ -349,7 +349,7 @@ RENAMED: Final = {
     "roles.worker.replica.partition_store": "Summaries=SummaryReader",
     "roles.worker.replica.prefix_cache": "SmallRange=CachedPrefix SmallRanges=PrefixCache",
     "roles.worker.replica.processor": "ProcessorLife=ProcessorIncarnation",
-    "roles.worker.replica.replay": "Replay=LogApplier",
+    "roles.worker.replica.applier": "Replay=LogApplier",
     "roles.worker.snapshots.checkpoint_client": "PeerStores=CheckpointClient",
     "roles.worker.snapshots.checkpoint_server": "Offer=ServedCheckpoint Offers=CheckpointServer",
     "roles.worker.snapshots.snapshotter": "PartitionSnapshots=Snapshotter",

@@ -22,7 +22,7 @@ import structlog
 
 from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError, UnknownLog
 from restate_node.bifrost.log import Bifrost, SegmentRequest
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.log.balance import next_move, writer_count
 from restate_node.protocol.log.placement import ReconfigureLog, judge_log
 from restate_node.protocol.log.placement_reasons import log_alternatives, log_inputs

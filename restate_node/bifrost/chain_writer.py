@@ -19,9 +19,9 @@ from typing import Final, TypeAlias
 import structlog
 
 from restate_node.bifrost.errors import LogUnavailable
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError, PreconditionNotMet
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError, PreconditionNotMet
 from restate_node.protocol.log.chain import Edit, EditedLogs, EditOutcome, apply_edits
 from restate_node.types.backoff import pause_after_lost_race_s
 from restate_node.types.cluster.metadata import MetadataKind

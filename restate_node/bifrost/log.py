@@ -33,7 +33,7 @@ from restate_node.bifrost.loglet import Loglet, LogletUnavailable
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.bifrost.reader import LogReader
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.log.chain import (
     AddLog,
     BaseMismatch,

@@ -29,7 +29,7 @@ from typing import Any, Final, TypeAlias, assert_never
 import structlog
 
 from restate_node.bifrost.loglet import Loglet, LogletUnavailable
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.log.read_cursor import (
     AwaitChain,
     AwaitTail,

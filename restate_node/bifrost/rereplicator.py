@@ -28,7 +28,7 @@ from restate_node.bifrost.replicated.loglet_repair import (
     TargetFailed,
 )
 from restate_node.cluster.membership import Membership
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.log.chain import ChainEdited, MoveSegment, TrimLog

@@ -34,7 +34,7 @@ from restate_node.bifrost.replicated.loglet_repair import (
     LogletRepair,
     TargetFailed,
 )
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.server_repair import (

@@ -7,7 +7,7 @@ The sender may have skipped versions, and a newer release may have written field
 know. So the changes come with the checksum of the whole object. A receiver that computes another
 one fetches the whole object.
 
-Part of `cluster.metadata_cache`; `cluster.metadata_sync` sends and receives the changes.
+Part of `cluster.metadata.cache`; `cluster.metadata.sync` sends and receives the changes.
 """
 
 from __future__ import annotations

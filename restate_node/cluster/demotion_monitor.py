@@ -8,7 +8,7 @@ import asyncio
 from typing import Final
 
 from restate_node.cluster.membership import Membership
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.cluster_format import cluster_format
 from restate_node.protocol.gossip.demotion import (
     DemotionTimer,

@@ -17,8 +17,8 @@ from typing import Final
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.cluster.peer_discovery import PeerDiscovery
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply

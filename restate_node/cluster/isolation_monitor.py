@@ -13,7 +13,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.membership import Membership
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.gossip.isolation import is_cut_off
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types.ids import PlainNodeId, plain_text

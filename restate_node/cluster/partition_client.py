@@ -24,7 +24,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.disk_space import disks_blocking_partition
 from restate_node.protocol.sticky_keys import Locality

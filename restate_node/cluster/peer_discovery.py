@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from restate_node.cluster.metadata_failover import authority
+from restate_node.cluster.metadata.failover import authority
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.formation import ProbedAddress

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.rules import RuleBook
 from restate_node.wire.metadata_keys import RULE_BOOK_KEY

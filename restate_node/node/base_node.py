@@ -8,9 +8,9 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 
 from restate_node.cluster.formation import ClusterFormation, StartingNode
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient, MetadataRejected
-from restate_node.cluster.metadata_sync import MetadataSync
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient, MetadataRejected
+from restate_node.cluster.metadata.sync import MetadataSync
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.fabric import Fabric
 from restate_node.node import boot

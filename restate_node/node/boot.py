@@ -20,9 +20,9 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.formation import ClusterFormation, RestoreOrigin
-from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import (
     AllServersRejected,
     MetadataUnavailable,
     NotProvisioned,

@@ -7,8 +7,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.roles.log_server import log_store
 from restate_node.roles.log_server.start import StartupError, update_me_with_retries

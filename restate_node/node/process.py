@@ -26,8 +26,8 @@ from typing import Any, Final
 import structlog
 
 from restate_node.access.audit import DenialLog
-from restate_node.cluster.metadata_cache import ClusterMismatchError
-from restate_node.cluster.metadata_sync import NodeSupersededError
+from restate_node.cluster.metadata.cache import ClusterMismatchError
+from restate_node.cluster.metadata.sync import NodeSupersededError
 from restate_node.installation import Extra
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError

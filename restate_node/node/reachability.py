@@ -21,9 +21,9 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.formation import ClusterFormation
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.node.advertised_addresses import AdvertisedAddresses

@@ -22,7 +22,7 @@ import msgspec
 import structlog
 
 from restate_node.cluster.formation import RestoreOrigin
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.base_node import BaseNode
 from restate_node.node.boot import BootError, default_configuration, write_first
 from restate_node.protocol.backup.initial_metadata import (

@@ -18,7 +18,7 @@ from random import Random
 from typing import Final
 
 from restate_node.roles.worker.leader import log_trimmer
-from restate_node.roles.worker.replica import buffered_rows, replay, store_cleanup
+from restate_node.roles.worker.replica import applier, buffered_rows, store_cleanup
 from restate_node.roles.worker.snapshots import exports
 from restate_node.roles.worker.snapshots import snapshotter as snapshots
 from restate_node.runtime.simulated.patching import Patch, replaced
@@ -70,8 +70,8 @@ class PollIntervals:
         buffers and turns are small, too.
         """
         return [
-            replaced(replay, "FLUSH_INTERVAL_S", self.flush),
-            replaced(replay, "FULL_SLICES_PER_TURN_MAX", 1),
+            replaced(applier, "FLUSH_INTERVAL_S", self.flush),
+            replaced(applier, "FULL_SLICES_PER_TURN_MAX", 1),
             replaced(buffered_rows, "UNWRITTEN_ROWS_MAX", 192),
             replaced(buffered_rows, "UNWRITTEN_BYTES_MAX", 128 * 1024),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from restate_node.cluster.metadata_client import MetadataUnavailable
+from restate_node.cluster.metadata.client import MetadataUnavailable
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.cluster.stream_reader import next_events

@@ -20,10 +20,10 @@ from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataUnavailable
-from restate_node.cluster.metadata_sync import MetadataSync
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataUnavailable
+from restate_node.cluster.metadata.sync import MetadataSync
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.log_store import LogStore

@@ -12,7 +12,7 @@ import pytest
 from restate_node.bifrost import auto_reconfiguration
 from restate_node.bifrost.auto_reconfiguration import AutoReconfigurer
 from restate_node.bifrost.errors import LogUnavailable
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (
     GenerationalNodeId,

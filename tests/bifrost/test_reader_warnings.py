@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from restate_node.bifrost.loglet import LogletUnavailable
 from restate_node.bifrost.reader import COMPLAIN_AFTER_FAILURES, LogReader
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.cluster.metadata_cache import ClusterMismatchError, MetadataCache
+from restate_node.cluster.metadata.cache import ClusterMismatchError, MetadataCache
 from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
 from restate_node.types.execution.schema import Deployment, HttpVersion, ProtocolMode, Schema
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version

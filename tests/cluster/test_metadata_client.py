@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import (
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import (
     MetadataClient,
     MetadataRejected,
     MetadataUnavailable,

@@ -9,8 +9,8 @@ import asyncio
 
 import pytest
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_sync import MetadataSync, NodeSupersededError
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.sync import MetadataSync, NodeSupersededError
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.task_center import TaskCenter

@@ -11,7 +11,7 @@ import restate
 from structlog.testing import capture_logs
 
 from restate_node.client.errors import EmbeddingError
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.embedded.links import NodeComponents, _LocalRegistrar
 from restate_node.node.embedded.version_manager import CODE_FILE, VersionManager, read_code_file
 from restate_node.node.worker_gateway.session import LinkSession

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork

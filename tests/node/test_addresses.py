@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
-from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import InferredOptions
 from restate_node.types.messages.fabric import Peer

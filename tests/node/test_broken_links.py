@@ -13,7 +13,7 @@ from restate_node.ctl.commands.status import status_report
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Locality, available_key
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
-from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica import applier
 from restate_node.runtime.ports import CertificateRefused, Swimlane
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.links import FirewallRule
@@ -304,14 +304,14 @@ def test_restarts_and_overload_raise_no_alarm(seed: int) -> None:
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: all nodes learn that it has no leader. How: a record raises, and later not."""
-    sound, is_fixed = replay.apply, False
+    sound, is_fixed = applier.apply, False
 
     def apply(*arguments):
         if not is_fixed and "poison" in repr(arguments[3]):
             raise KeyError("a defect")
         return sound(*arguments)
 
-    monkeypatch.setattr(replay, "apply", apply)
+    monkeypatch.setattr(applier, "apply", apply)
 
     async def story(cluster: Cluster) -> None:
         nonlocal is_fixed

@@ -14,7 +14,7 @@ from restate_node.roles.admin.controller.configuration_change import change_conf
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.worker.leader import log_trimmer
-from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica import applier
 from restate_node.roles.worker.snapshots import checkpoint_server
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated import disk
@@ -37,7 +37,7 @@ SOON = WorkerOptions(trim_delay_interval_ms=0)
 @pytest.fixture(autouse=True)
 def quick_and_small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Logs are trimmed within seconds, and a store has many pieces."""
-    monkeypatch.setattr(replay, "FLUSH_INTERVAL_S", 0.5)
+    monkeypatch.setattr(applier, "FLUSH_INTERVAL_S", 0.5)
     monkeypatch.setattr(log_trimmer, "PROPOSE_INTERVAL_S", 0.2)
     monkeypatch.setattr(disk, "FILE_PIECE_BYTES_MAX", 16)
 
@@ -297,7 +297,7 @@ def test_the_only_replica_is_rebuilt_from_its_log_or_stays(is_trimmed: bool) -> 
 
 def test_a_record_that_cannot_be_applied_is_named(monkeypatch) -> None:
     """Goal: an operator learns LSN and command. How: applying each state patch raises."""
-    sound = replay.apply
+    sound = applier.apply
 
     def broken(*arguments: Any) -> Any:
         if "StatePatch" in repr(arguments[3]):
@@ -307,7 +307,7 @@ def test_a_record_that_cannot_be_applied_is_named(monkeypatch) -> None:
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)
         await until(lambda: world.leads("node-1") == 1)
-        monkeypatch.setattr(replay, "apply", broken)
+        monkeypatch.setattr(applier, "apply", broken)
         lsn = await write_key(world, "k")
         await asyncio.sleep(5)
         expected = f"LSN {lsn}, PatchStateInTurn, cannot be applied (KeyError: 'planted')"

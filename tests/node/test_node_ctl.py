@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.node.compaction import Compactor, Databases
 from restate_node.node.serving.node_ctl import (
     Addresses,

@@ -9,7 +9,7 @@ import pytest
 
 from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.protocol.diagnosis.evaluation import judge
-from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica import applier
 from restate_node.runtime.task_center import TaskKind
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
@@ -189,14 +189,14 @@ def test_a_node_keeps_the_roles_that_it_owes(copies: int) -> None:
 @pytest.mark.medium
 def test_a_replica_also_catches_up_with_what_was_written_meanwhile(monkeypatch) -> None:
     """Goal: a ready node can lead at once. How: it reads three times as fast as a client writes."""
-    apply_run = replay.LogApplier._apply_run
+    apply_run = applier.LogApplier._apply_run
 
     async def slowly(applier, records) -> None:
         await asyncio.sleep(0 if applier.has_caught_up.is_set() else 0.033 * records.batch.count)
         await apply_run(applier, records)
 
-    monkeypatch.setattr(replay.LogApplier, "_apply_run", slowly)
-    monkeypatch.setattr(replay, "READ_BYTES_MAX", 1)
+    monkeypatch.setattr(applier.LogApplier, "_apply_run", slowly)
+    monkeypatch.setattr(applier, "READ_BYTES_MAX", 1)
 
     async def scenario(world: NodeWorld) -> None:
         await cluster(world, default_num_partitions=1)

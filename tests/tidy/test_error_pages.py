@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from restate_node.cluster.metadata_cache import ClusterMismatchError
-from restate_node.cluster.metadata_sync import NodeSupersededError
+from restate_node.cluster.metadata.cache import ClusterMismatchError
+from restate_node.cluster.metadata.sync import NodeSupersededError
 from restate_node.node.boot import BootError
 from restate_node.node.marker import MarkerError
 from restate_node.protocol.joining import JoinRefused

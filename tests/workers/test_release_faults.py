@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.releases.drain import RETRY_S
 from restate_node.roles.admin.replay.checks import ReplayChecker

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import ProviderKind, ReplicatedParams

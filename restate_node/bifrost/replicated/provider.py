@@ -19,7 +19,7 @@ from restate_node.bifrost.replicated.local_sequencer import LocalSequencer
 from restate_node.bifrost.replicated.loglet import IsAlive, ReplicatedLoglet
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
 from restate_node.bifrost.replicated.record_cache import RecordCache
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log.sequencer import SequencerOptions

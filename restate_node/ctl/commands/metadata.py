@@ -14,8 +14,8 @@ import typer
 
 from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.edits.compare_and_swap import put_blob, read_blob
 from restate_node.ctl.edits.json_patch import PatchError, apply_patch, parse_patch
-from restate_node.ctl.edits.metadata_store import put_blob, read_blob
 from restate_node.ctl.errors import CtlError, parsing
 from restate_node.ctl.output.header_redaction import hides_headers, without_headers
 from restate_node.ctl.output.render import Json, Report, render_json

@@ -12,7 +12,7 @@ import typer
 
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.edits.metadata_store import EDIT_ATTEMPTS_MAX
+from restate_node.ctl.edits.compare_and_swap import EDIT_ATTEMPTS_MAX
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Report

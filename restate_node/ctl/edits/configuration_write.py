@@ -12,13 +12,13 @@ there, only the second read protects a change that was made during the question.
 from __future__ import annotations
 
 from restate_node.ctl.client.connection import CallsFailed, ClusterClient
+from restate_node.ctl.edits.compare_and_swap import EDIT_ATTEMPTS_MAX, MAYBE_WRITTEN
 from restate_node.ctl.edits.configuration import (
     ConfigurationPatch,
     edited,
     undo_command,
     unseen_changes,
 )
-from restate_node.ctl.edits.metadata_store import EDIT_ATTEMPTS_MAX, MAYBE_WRITTEN
 from restate_node.ctl.edits.replication_check import (
     conflict_after_write,
     log_shortage,

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from restate_node.ctl.command import Session
-from restate_node.ctl.edits.metadata_store import edit, epoch_metadata, read
+from restate_node.ctl.edits.compare_and_swap import edit, epoch_metadata, read
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.id_ranges import checked_ids, known_ids
 from restate_node.ctl.output.columns import Columns, ResultRow

@@ -11,7 +11,7 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.command import Session
-from restate_node.ctl.edits.metadata_store import NODES, edit
+from restate_node.ctl.edits.compare_and_swap import NODES, edit
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.render import Json, Report
 from restate_node.ctl.output.times import iso8601

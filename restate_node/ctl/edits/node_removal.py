@@ -16,8 +16,8 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.command import Session
+from restate_node.ctl.edits.compare_and_swap import LOGS, NODES, edit, edit_async, provisioned, read
 from restate_node.ctl.edits.epochs import read_epochs
-from restate_node.ctl.edits.metadata_store import LOGS, NODES, edit, edit_async, provisioned, read
 from restate_node.ctl.edits.replication_check import (
     LIVENESS_TIMEOUT_MS,
     commands_text,

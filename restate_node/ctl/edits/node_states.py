@@ -18,7 +18,7 @@ from dataclasses import replace
 from operator import attrgetter
 
 from restate_node.ctl.command import Session
-from restate_node.ctl.edits.metadata_store import NODES, edit_async, provisioned
+from restate_node.ctl.edits.compare_and_swap import NODES, edit_async, provisioned
 from restate_node.ctl.edits.replication_check import (
     conflict_after_write,
     log_shortage,

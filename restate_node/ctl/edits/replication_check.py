@@ -18,7 +18,7 @@ from typing import Final
 
 from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.command import emit
-from restate_node.ctl.edits.metadata_store import LOGS, NODES, PARTITION_TABLE, read
+from restate_node.ctl.edits.compare_and_swap import LOGS, NODES, PARTITION_TABLE, read
 from restate_node.ctl.errors import CtlError, one_line
 from restate_node.types.log.chains import ProviderKind
 from restate_node.types.log.replication import ReplicationProperty

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from restate_node.ctl.command import Session, emit
-from restate_node.ctl.edits.metadata_store import epoch_metadata, read
+from restate_node.ctl.edits.compare_and_swap import epoch_metadata, read
 from restate_node.ctl.errors import CtlError
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.partitions import EpochMetadata

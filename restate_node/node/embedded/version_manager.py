@@ -25,7 +25,7 @@ import msgspec
 import structlog
 from xxhash import xxh3_64_hexdigest
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
 from restate_node.node.worker_gateway.direct_transport import discover_worker

@@ -13,8 +13,8 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.metadata_cache import KEY_OF
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import KEY_OF
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.base_node import BaseNode
 from restate_node.node.marker import MARKER_FILE
 from restate_node.node.running_node import RunningNode

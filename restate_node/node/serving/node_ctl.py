@@ -19,8 +19,8 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.boot import default_configuration
 from restate_node.node.compaction import Compactable as Compactable
 from restate_node.node.compaction import Compactor

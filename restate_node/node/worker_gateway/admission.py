@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from restate_node.access.audit import AuditRecord, audited
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.node.worker_gateway.direct_transport import discover_worker
 from restate_node.node.worker_gateway.session import AdmissionError, Credentials

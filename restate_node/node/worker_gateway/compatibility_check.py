@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.node.worker_gateway.direct_transport import DirectTransport
 from restate_node.protocol.schema_registration import deployment_at

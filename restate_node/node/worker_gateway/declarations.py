@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.workers.declarations import declarations_of, is_fallback, rule_changes
 from restate_node.runtime.link.requests import respond

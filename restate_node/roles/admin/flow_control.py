@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import structlog
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.cluster_format import CachedClusterFormat

@@ -19,8 +19,8 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.protocol import schema_registration as registration
 from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.invocation.hooks import hook_problems

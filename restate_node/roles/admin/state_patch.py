@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.partition_client import (
     CallTimeouts,
     LeaderTimeout,

@@ -23,7 +23,7 @@ from typing import Final
 import structlog
 
 from restate_node.access.auth_middleware import AccessDenied, Authenticator
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.ingestion.calls import SHOWN_CHARACTERS_MAX, CallFactory

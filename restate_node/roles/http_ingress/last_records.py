@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.ingestion.stream import producer_named
 from restate_node.roles.http_ingress.grpc_call import GrpcCall

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.runtime.ports import Clock
 from restate_node.types.execution.invocations import RawInvocationId, id_text

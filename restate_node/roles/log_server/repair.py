@@ -16,9 +16,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.service import LogServer, LogServerState
 from restate_node.roles.log_server.start import StartupError, update_me, write_own_marker

@@ -24,7 +24,7 @@ from restate_node.bifrost.errors import LogError
 from restate_node.bifrost.log import ANY_SEGMENT, Bifrost
 from restate_node.bifrost.replicated.quorum_operations import contiguous
 from restate_node.bifrost.replicated.transfer_timeouts import LARGEST_TRANSFER_S
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log import loglet_runs
 from restate_node.protocol.log.loglet_runs import OffsetRange

@@ -11,9 +11,9 @@ from enum import Enum
 
 import structlog
 
-from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.metadata.cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.protocol.log.startup_check import (
     AwaitRepair,

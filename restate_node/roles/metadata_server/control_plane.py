@@ -15,8 +15,8 @@ from typing import Final, assert_never
 
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import (
     MetadataError,
     MetadataRejected,
     MetadataUnavailable,

@@ -33,13 +33,14 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from restate_node.cluster.metadata_cache import KEY_OF, ClusterMismatchError, MetadataCache
+from restate_node.cluster.metadata.cache import KEY_OF, ClusterMismatchError, MetadataCache
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.metadata_kv import encode_command
 from restate_node.protocol.raft.ready import RestoredState
 from restate_node.protocol.raft.recovery import stored_voters
+from restate_node.roles.metadata_server.metadata_store import Replica
 from restate_node.roles.metadata_server.raft_transport import RaftTransport
 from restate_node.roles.metadata_server.recovery import (
     RecoveryPlan,
@@ -52,7 +53,6 @@ from restate_node.roles.metadata_server.recovery_precheck import RecoveryPrechec
 from restate_node.roles.metadata_server.registry import (
     left_behind_text,
 )
-from restate_node.roles.metadata_server.replica import Replica
 from restate_node.roles.metadata_server.storage import (
     DIRECTORY,
     EMPTY_ADVICE,

@@ -32,7 +32,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.addresses import is_provisional

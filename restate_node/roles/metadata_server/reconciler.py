@@ -20,9 +20,9 @@ from typing import Final
 
 import structlog
 
+from restate_node.roles.metadata_server.metadata_store import Replica, ReplicaUnavailable
 from restate_node.roles.metadata_server.participant import Participant
 from restate_node.roles.metadata_server.registry import reconciled, wants_to_join
-from restate_node.roles.metadata_server.replica import Replica, ReplicaUnavailable
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata_kv import (

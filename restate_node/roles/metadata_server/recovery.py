@@ -22,7 +22,7 @@ from typing import Final, assert_never
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import KEY_OF, ClusterMismatchError, MetadataCache
+from restate_node.cluster.metadata.cache import KEY_OF, ClusterMismatchError, MetadataCache
 from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode_command
 from restate_node.protocol.raft import recovery
 from restate_node.protocol.raft.ready import RestoredState

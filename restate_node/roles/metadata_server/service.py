@@ -12,18 +12,18 @@ from functools import cached_property
 from typing import assert_never
 
 from restate_node.protocol.raft.ready import AddVoter, RemoveVoter
+from restate_node.roles.metadata_server.metadata_store import (
+    ChangeRefused,
+    NotLeaderError,
+    Replica,
+    ReplicaUnavailable,
+)
 from restate_node.roles.metadata_server.operation_metrics import measured
 from restate_node.roles.metadata_server.participant import Participant
 from restate_node.roles.metadata_server.reconciler import VoterReconciler
 from restate_node.roles.metadata_server.registry import (
     objection_to_join,
     objection_to_removal,
-)
-from restate_node.roles.metadata_server.replica import (
-    ChangeRefused,
-    NotLeaderError,
-    Replica,
-    ReplicaUnavailable,
 )
 from restate_node.runtime.task_center import TaskKind
 from restate_node.types.cluster.metadata_kv import (

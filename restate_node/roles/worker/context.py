@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat

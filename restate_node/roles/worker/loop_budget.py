@@ -7,7 +7,7 @@ Records that are applied in one turn stay together afterwards: their calls share
 appends and syncs. So long turns save CPU time. But all partitions have one budget, so that
 many of them do not keep the loop from its heartbeats.
 
-Driven by `replay` for records, and by `manager` for the pages of queries. The invoker has a second
+Driven by `applier` for records, and by `manager` for the pages of queries. The invoker has a second
 budget, for the state and the journals that its attempts begin with. A thread would not help with
 those: the binding of RocksDB holds the interpreter lock while a scan waits for the disk.
 """

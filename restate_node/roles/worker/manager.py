@@ -28,7 +28,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import BackupGuard, WorkerContext
 from restate_node.roles.worker.facts import WorkerFacts

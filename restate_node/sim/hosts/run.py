@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.runtime.simulated.hosts import CrashKind

@@ -23,13 +23,12 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.tables import Mutation
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.leader import outbox
-from restate_node.roles.worker.leader import services as leader_work
+from restate_node.roles.worker.leader import duties, outbox
 from restate_node.roles.worker.leader.outbox import Outbox
 from restate_node.roles.worker.leader.requests import LeaderRequests
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.leader.timers import TimerService
-from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica import applier
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceError, fetch
@@ -49,7 +48,7 @@ from restate_node.wire import service_commands
 EARLY_MS: Final = 900
 
 
-@mutant(replay, "apply")
+@mutant(applier, "apply")
 def effect_applied_twice(inner: Original, *arguments: Any) -> list[Effect]:
     """Reports of attempts count as new, however often and from whichever leader they come: the
     journal has their commands twice (P4, P10).
@@ -73,7 +72,7 @@ class FastClock:
         return self._clock.monotonic()
 
 
-@mutant(leader_work, "TimerService")
+@mutant(duties, "TimerService")
 def timer_early(
     inner: Original, store: PartitionStore, term: Term, clock: Clock, *others: object
 ) -> TimerService:

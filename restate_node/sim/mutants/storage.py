@@ -14,8 +14,8 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.roles.log_server import log_store
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.worker.replica import store_cleanup
+from restate_node.roles.worker.replica.applier import READ_BYTES_MAX, LogApplier
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
-from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, LogApplier
 from restate_node.roles.worker.snapshots import transfer as snapshot_transfer
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.runtime.ports import Unconditional

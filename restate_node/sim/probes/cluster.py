@@ -28,7 +28,7 @@ from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.protocol.partition.rows.value_table import VALUE, read_value
 from restate_node.protocol.raft.core import RaftCore
 from restate_node.protocol.raft.ready import Ready
-from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica import applier
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
@@ -93,7 +93,7 @@ class Probes:
     def patches(self) -> list[Patch]:
         return [
             around(RaftCore, "take_ready", self._take_ready),
-            around(replay, "apply", self._apply),
+            around(applier, "apply", self._apply),
             around(Transaction, "put", self._put),
             around(Transaction, "clear", self._clear),
             around(PartitionStore, "commit", self._commit),

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.replica.partition_store import PartitionStore

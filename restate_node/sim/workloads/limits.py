@@ -7,7 +7,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import DeleteRule, LimitsUpdate, PutRule
 from restate_node.roles.admin.flow_control import FlowControl

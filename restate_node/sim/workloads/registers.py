@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Final
 
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.errors import (
     MetadataRejected,
     MetadataUnavailable,
     PreconditionNotMet,

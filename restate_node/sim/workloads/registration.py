@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.sim.history.invocations import JOURNAL_KEPT_SECONDS
 from restate_node.sim.load import WorkloadSpec
 from restate_node.sim.workloads.workload import WorkloadContext, pause

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from unittest.mock import patch
 
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.cluster.partition_client import PartitionClient
 from restate_node.ctl import command as ctl_command
 from restate_node.ctl.app import build_app

@@ -8,8 +8,8 @@ from collections.abc import Coroutine
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient, MetadataUnavailable
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient, MetadataUnavailable
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.simulated.disk import SimDisk

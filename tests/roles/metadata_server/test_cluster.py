@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
+from restate_node.cluster.metadata.client import MetadataUnavailable, NotProvisioned
 from restate_node.protocol.raft.ready import RemoveVoter
+from restate_node.roles.metadata_server.metadata_store import LOG_BYTES_MAX, ReplicaUnavailable
 from restate_node.roles.metadata_server.reconciler import VoterReconciler
-from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX, ReplicaUnavailable
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from restate_node.cluster.metadata_client import MetadataUnavailable, PreconditionNotMet
+from restate_node.cluster.metadata.client import MetadataUnavailable, PreconditionNotMet
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.volume import DiskFaults

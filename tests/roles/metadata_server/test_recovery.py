@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import pytest
 import structlog
 
-from restate_node.cluster.metadata_client import MetadataUnavailable
+from restate_node.cluster.metadata.client import MetadataUnavailable
 from restate_node.roles.metadata_server.recovery import (
     VERSION_STRIDE,
     RecoveryPlan,

@@ -11,7 +11,7 @@ from typing import Any, Self
 import msgspec
 
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable, UnknownLog
-from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.fabric.router import Router
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap

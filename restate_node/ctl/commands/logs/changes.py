@@ -16,8 +16,8 @@ from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ra
 from restate_node.ctl.bounds import bounds
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, part
+from restate_node.ctl.edits.compare_and_swap import EDIT_ATTEMPTS_MAX, LOGS, read
 from restate_node.ctl.edits.configuration import parse_replication
-from restate_node.ctl.edits.metadata_store import EDIT_ATTEMPTS_MAX, LOGS, read
 from restate_node.ctl.edits.trim_safety import confirm_trim
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.id_ranges import checked_ids, known_ids

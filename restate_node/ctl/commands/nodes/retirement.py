@@ -19,7 +19,7 @@ import typer
 from restate_node.ctl.arguments import DryRun
 from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
-from restate_node.ctl.edits.metadata_store import NODES, provisioned, read
+from restate_node.ctl.edits.compare_and_swap import NODES, provisioned, read
 from restate_node.ctl.edits.node_removal import check_unused
 from restate_node.ctl.edits.node_states import undo_commands
 from restate_node.ctl.edits.replication_check import commands_text

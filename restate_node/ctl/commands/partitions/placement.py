@@ -9,6 +9,7 @@ import typer
 
 from restate_node.ctl.arguments import FreezeReason, OnePartition, Ranges, RangesOrAll
 from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.edits.compare_and_swap import edit, epoch_metadata
 from restate_node.ctl.edits.epochs import (
     UNPLACED,
     Epoch,
@@ -19,7 +20,6 @@ from restate_node.ctl.edits.epochs import (
     read_epochs,
     tell_controller,
 )
-from restate_node.ctl.edits.metadata_store import edit, epoch_metadata
 from restate_node.ctl.edits.node_removal import placement_command, removed_among
 from restate_node.ctl.edits.replication_check import conflict_after_write
 from restate_node.ctl.errors import CtlError

@@ -27,7 +27,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.controller.election import rest_s
 from restate_node.roles.admin.controller.liveness import Liveness

@@ -24,9 +24,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import (
     MetadataError,
     MetadataRejected,
     MetadataUnavailable,

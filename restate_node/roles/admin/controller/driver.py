@@ -34,9 +34,9 @@ from typing import Final
 import msgspec
 import structlog
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.controller import cluster_view
 from restate_node.protocol.controller.absences import GRACE_S, Absences

@@ -20,8 +20,8 @@ from typing import Final, TypeVar, assert_never
 import msgspec
 import structlog
 
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import (
     MetadataRejected,
     MetadataUnavailable,
     PreconditionNotMet,

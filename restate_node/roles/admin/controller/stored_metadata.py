@@ -5,8 +5,8 @@ The cache may lack a change that another operator has just made through another 
 
 from __future__ import annotations
 
-from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata.cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.types.cluster.metadata import MetadataKind
 
 _CHECKED = (MetadataKind.NODES_CONFIGURATION, MetadataKind.LOGS, MetadataKind.PARTITION_TABLE)

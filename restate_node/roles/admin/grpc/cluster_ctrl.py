@@ -23,9 +23,9 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError, UnknownLog
 from restate_node.bifrost.log import Bifrost, SegmentRequest
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.configuration_change import (
     NodeStates,

@@ -14,7 +14,7 @@ from typing import Final
 from restate_node.bifrost.errors import LogUnavailable, UnknownLog
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.reader import Delivery
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.log.read_cursor import TrimGap
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn

@@ -14,7 +14,7 @@ import structlog
 
 from restate_node.bifrost.repair_progress import PlannedCopy, RepairProgress
 from restate_node.bifrost.server_repair import ServerRepair
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import operator_pb2 as messages

@@ -17,9 +17,9 @@ import structlog
 
 from restate_node.bifrost.errors import LogError
 from restate_node.bifrost.log import Bifrost, SegmentRequest
-from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.controller.retirement import Retirement, RetirementStep, joint_steps

@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 import structlog
 
 from restate_node.access.audit import AuditRecord, audited
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.workers.draining import (
     ROUND_S,
     DrainState,

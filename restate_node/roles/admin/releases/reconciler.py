@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import structlog
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.schema_registration import (
     Decision,
     RegistrationRejection,

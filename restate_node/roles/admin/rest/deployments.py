@@ -20,7 +20,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import (

@@ -10,7 +10,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
+from restate_node.cluster.metadata.errors import MetadataError, MetadataRejected
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
 from restate_node.protocol.rule_validation import allows_nothing, mistake_in

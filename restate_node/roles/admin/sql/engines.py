@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.cluster_catalog import ClusterContext, ClusterRows

@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.roles.admin.controller.liveness import Liveness

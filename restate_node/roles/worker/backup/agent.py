@@ -22,7 +22,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.backup.clock_steps import is_in_future
 from restate_node.roles.worker.backup.checkpoints import CheckpointService
 from restate_node.roles.worker.backup.context import BackupContext

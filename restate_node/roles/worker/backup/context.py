@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
 from restate_node.bifrost.log import Bifrost
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.worker.backup.archive import Archive, ClusterArchive

@@ -21,8 +21,8 @@ from typing import Final, NamedTuple
 import structlog
 
 from restate_node.bifrost.errors import LogError, UnknownLog
-from restate_node.cluster.metadata_cache import KEY_OF
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.cache import KEY_OF
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.backup.clock_steps import STEPS_MAX, IncrementTimes, stamp, steps_to_keep
 from restate_node.protocol.backup.log_continuity import LogDiverged, position_after
 from restate_node.protocol.backup.recovery_windows import Catalog

@@ -15,7 +15,7 @@ from typing import Final, Literal, TypeAlias, get_args
 import structlog
 from msgspec.structs import replace
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.backup.clock_steps import TOLERANCE_MS
 from restate_node.protocol.backup.ownership import SILENT_MS_MIN
 from restate_node.protocol.backup.recovery_windows import Catalog

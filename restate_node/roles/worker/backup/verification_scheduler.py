@@ -15,7 +15,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.backup.scheduling import damage_of, is_verification_due
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.context import BackupContext

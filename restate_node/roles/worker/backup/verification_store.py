@@ -11,8 +11,8 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.client import MetadataClient
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.runtime.watch import Watch
 from restate_node.types.messages.backups import (
     BackupCorruption,

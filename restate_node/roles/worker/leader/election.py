@@ -22,7 +22,7 @@ from typing import Final
 import structlog
 
 from restate_node.bifrost.errors import LogError
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.leadership import ElectionOutcome, Leadership, PartitionLeader
 from restate_node.protocol.partition.effects import (
     Effect,
@@ -31,10 +31,10 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.leader.services import LeaderServices
+from restate_node.roles.worker.leader.duties import LeaderServices
 from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.replica.applier import LogApplier
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.replica.replay import LogApplier
 from restate_node.runtime.task_center import TaskKind
 from restate_node.types import wal
 from restate_node.types.backoff import jittered

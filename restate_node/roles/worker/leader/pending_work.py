@@ -26,7 +26,7 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock
 from restate_node.protocol.partition.rows.schedule_table import read_schedule, schedules_from
 from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
-from restate_node.roles.worker.leader.services import LeaderServices
+from restate_node.roles.worker.leader.duties import LeaderServices
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import (
     FailureGroup,

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 import structlog
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.partition.flow.rule_table import all_rules
 from restate_node.protocol.partition.flow.tree import read_rules_version

@@ -30,9 +30,10 @@ from restate_node.protocol.store_sources import is_sound
 from restate_node.roles.worker.comparison.checkpoints import RowCheckpoints
 from restate_node.roles.worker.comparison.consistency_checker import ConsistencyChecker
 from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.leader.duties import LeaderServices
 from restate_node.roles.worker.leader.election import LeaderElector
 from restate_node.roles.worker.leader.log_trimmer import LeaderPartition
-from restate_node.roles.worker.leader.services import LeaderServices
+from restate_node.roles.worker.replica.applier import LogApplier
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.errors import (
     CorruptPartitionStore,
@@ -47,7 +48,6 @@ from restate_node.roles.worker.replica.errors import (
 from restate_node.roles.worker.replica.index_backfill import complete_index
 from restate_node.roles.worker.replica.opening_order import turn_to_open
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.replica.replay import LogApplier
 from restate_node.roles.worker.snapshots.checkpoint_client import CheckpointClient
 from restate_node.roles.worker.snapshots.snapshotter import SNAPSHOT_FAILURES, Snapshotter
 from restate_node.runtime.ports import StoreCorrupted, StoreError, StoreFull

@@ -17,7 +17,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.protocol.store_cleanup import has_moved_away, is_redundant
 from restate_node.roles.worker.context import PeerClient, WorkerContext

@@ -12,7 +12,7 @@ import pytest
 
 from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.log import Bifrost
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.controller.snapshot_requests import SnapshotRequests

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.controller.cluster_view import (
     ClusterView,
     ProcessorMode,

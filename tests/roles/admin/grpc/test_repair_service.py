@@ -9,7 +9,7 @@ import pytest
 
 from restate_node.bifrost.repair_progress import PlannedCopy, RepairPhase, RepairProgress
 from restate_node.bifrost.server_repair import ServerRepair
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.protocol.log.server_repair import CopyStep
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.runtime.task_center import TaskCenter

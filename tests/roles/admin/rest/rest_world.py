@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from restate_node.access.auth_middleware import Authenticator
-from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.partition_client import PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.roles.admin.flow_control import FlowControl

@@ -22,7 +22,7 @@ from restate_node.roles.worker.burst_throttle import CALL_UNITS, SMALL_UNITS, Bu
 from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, SlotPool
-from restate_node.roles.worker.leader.services import UNAPPLIED_RECORDS_MAX
+from restate_node.roles.worker.leader.duties import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.leader.timers import ROWS_MAX, TimerService
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreBusy

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.roles.worker.replica.replay import FIND_TAIL_PAUSE_S
+from restate_node.roles.worker.replica.applier import FIND_TAIL_PAUSE_S
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import (

@@ -8,9 +8,9 @@ import pytest
 import structlog
 
 from restate_node.protocol.partition.rows import tables
-from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica import applier
+from restate_node.roles.worker.replica.applier import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
-from restate_node.roles.worker.replica.replay import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.data_format import Format, UnsupportedFormat
@@ -308,7 +308,7 @@ def test_a_full_buffer_is_flushed_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
         (one,) = await world.add_workers(1)
         await world.elect(one)
-        monkeypatch.setattr(replay, "FLUSH_BYTES", 3000)
+        monkeypatch.setattr(applier, "FLUSH_BYTES", 3000)
         monkeypatch.setattr(PartitionStore, "flush", flush_under_load)
         world.log.append(pack([record("large", 10**3000)]))
         await asyncio.sleep(FLUSH_INTERVAL_S / 3)

@@ -1,11 +1,11 @@
-"""One request to the metadata store, on its way through the servers of `metadata_failover`.
+"""One request to the metadata store, on its way through the servers of `failover`.
 
 The request is hedged: if a server is silent, the next one is asked too, and the first result
 counts. So a hung server costs a second, and the late answer of a slow leader is not lost.
 
 Invariant: each server has at most one open call, so retries add no work to a slow one.
 
-Driven by `metadata_client`.
+Driven by `client`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.cluster.metadata_failover import (
+from restate_node.cluster.metadata.failover import (
     CandidateServers,
     FailoverRound,
     RequestState,

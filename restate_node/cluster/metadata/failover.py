@@ -22,8 +22,8 @@ from typing import Final, assert_never
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.errors import (
     AllServersRejected,
     MetadataUnavailable,
     NotProvisioned,

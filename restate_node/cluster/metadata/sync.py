@@ -19,7 +19,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.chain_changes import checksum
-from restate_node.cluster.metadata_cache import (
+from restate_node.cluster.metadata.cache import (
     KEY_OF,
     ClusterMismatchError,
     MetadataCache,

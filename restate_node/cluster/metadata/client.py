@@ -1,7 +1,7 @@
 """The client of the metadata store: linearizable reads, and writes with preconditions. Each node
 has one.
 
-    get, put, delete, update --> `metadata_request` --> fabric --> the leader among the servers
+    get, put, delete, update --> `request` --> fabric --> the leader among the servers
 
 A write carries a `RequestId`. If the client gets no answer, it sends the same request to the next
 server. If the store has already applied it, it answers from memory. So a write is applied once,
@@ -23,8 +23,8 @@ from math import inf
 from random import Random
 from typing import Final
 
-from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_errors import (
+from restate_node.cluster.metadata.cache import MetadataCache
+from restate_node.cluster.metadata.errors import (
     AllServersRejected,
     MetadataError,
     MetadataRejected,
@@ -32,11 +32,11 @@ from restate_node.cluster.metadata_errors import (
     NotProvisioned,
     PreconditionNotMet,
 )
-from restate_node.cluster.metadata_failover import (
+from restate_node.cluster.metadata.failover import (
     CandidateServers,
     ServerResponse,
 )
-from restate_node.cluster.metadata_request import HEDGE_AFTER_S, HedgedRequest
+from restate_node.cluster.metadata.request import HEDGE_AFTER_S, HedgedRequest
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.ports import Clock
 from restate_node.types.cluster.metadata_kv import (
