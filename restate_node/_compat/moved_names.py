@@ -5,7 +5,9 @@ A row names the former module by the path that it has today.
 
 from typing import Final
 
-MOVED_NAMES: Final[dict[str, str]] = {}
+MOVED_NAMES: Final = {
+    "roles.worker.leader.duties.LeaderServices": "roles.worker.leader.duties.LeaderDuties",
+}
 """For each `module.FormerName`, its `module.CurrentName`."""
 
 SPLIT: Final = {

@@ -81,7 +81,7 @@ log server does not slow attempts down.
 """
 
 
-class LeaderServices:
+class LeaderDuties:
     """The work of one term. Call `start` when this node begins to lead, and `stop` at the end."""
 
     def __init__(

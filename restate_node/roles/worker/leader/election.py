@@ -31,7 +31,7 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.leader.duties import LeaderServices
+from restate_node.roles.worker.leader.duties import LeaderDuties
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.applier import LogApplier
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -67,7 +67,7 @@ class LeaderElector:
         self._asked = asked
         self._store = store
         self._term: Term | None = None
-        self._work: LeaderServices | None = None
+        self._work: LeaderDuties | None = None
         record = tables.read_leader(store, partition.id)
         observed = None if record is None else PartitionLeader(record.node, record.epoch)
         self.leadership = Leadership(context.me, observed)
@@ -104,7 +104,7 @@ class LeaderElector:
                 )
 
     @property
-    def work(self) -> LeaderServices:
+    def work(self) -> LeaderDuties:
         """The leader's work. Raises RpcFailure while this node does not lead."""
         if self._work is None or not self.leadership.is_leader:
             raise RpcFailure(RpcCode.NOT_READY, self._who_leads())
@@ -202,7 +202,7 @@ class LeaderElector:
         listeners.on_leader(self._partition.log_id, self._partition.id)
         self.leadership.started()
         assert self._term is not None, "the announcement belongs to a term"
-        self._work = LeaderServices(self._partition, self._store, self._term, self._context)
+        self._work = LeaderDuties(self._partition, self._store, self._term, self._context)
         self._work.start()
         listeners.announce(self._partition.id, leader.epoch)
         logger.debug("leadership won", partition=self._partition.id, epoch=leader.epoch)

@@ -26,7 +26,7 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock
 from restate_node.protocol.partition.rows.schedule_table import read_schedule, schedules_from
 from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
-from restate_node.roles.worker.leader.duties import LeaderServices
+from restate_node.roles.worker.leader.duties import LeaderDuties
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import (
     FailureGroup,
@@ -87,7 +87,7 @@ class PendingWorkCollector:
             paused_queues=dict(islice(self._paused_queues.items(), FACTS_MAX)),
         )
 
-    def read(self, store: PartitionStore, work: LeaderServices) -> None:
+    def read(self, store: PartitionStore, work: LeaderDuties) -> None:
         """Add one partition. Raises StoreError, CorruptTable."""
         self._backlog += waiting_calls(store) + sum(size for _, size, _ in work.invoker.queued())
         if (made_ms := work.outbox.oldest_ms()) is not None:

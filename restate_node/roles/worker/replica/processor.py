@@ -30,7 +30,7 @@ from restate_node.protocol.store_sources import is_sound
 from restate_node.roles.worker.comparison.checkpoints import RowCheckpoints
 from restate_node.roles.worker.comparison.consistency_checker import ConsistencyChecker
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.leader.duties import LeaderServices
+from restate_node.roles.worker.leader.duties import LeaderDuties
 from restate_node.roles.worker.leader.election import LeaderElector
 from restate_node.roles.worker.leader.log_trimmer import LeaderPartition
 from restate_node.roles.worker.replica.applier import LogApplier
@@ -272,7 +272,7 @@ class PartitionProcessor:
             self._asked_to_lead.set()
 
     @property
-    def work(self) -> LeaderServices:
+    def work(self) -> LeaderDuties:
         """The leader's work. Raises RpcFailure while this processor does not lead."""
         if self._life is None:
             text = f"partition {self._partition.id} does not run here now"
