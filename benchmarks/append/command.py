@@ -35,7 +35,7 @@ from benchmarks.common.measurement import Figures
 from benchmarks.common.other_load import OtherLoad, percent
 from benchmarks.common.workplace import workplace
 from restate_node.bifrost.errors import LogError
-from restate_node.node.process_setup import prepare_process
+from restate_node.node.process.setup import prepare_process
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.loop import run

@@ -27,11 +27,11 @@ from benchmarks.common.processes import free_ports
 from benchmarks.work.counter import WorkCounter
 from benchmarks.work.machine import Machine
 from restate_node.client.connection import local_dialer
-from restate_node.node import process
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.sources import read_text
 from restate_node.node.embedded.process import run_embedded
-from restate_node.node.log_setup import configure_log
+from restate_node.node.process import main as process
+from restate_node.node.process.log_setup import configure_log
 from restate_node.node.serving import admin_api as admin_api  # once for all cases
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.simulated.patching import patched, replaced

@@ -100,23 +100,23 @@ RENAMED: Final = {
     "ingest.producer_epochs": "Verdict=LogContinuity Series=ProducerEpoch Delivered=LastDelivered "
         "Found=FetchedRecord Relation=LogContinuity",
     "ingest.resume_points": "Opening=ResumePoint Opener=ResumePointResolver",
-    "node.base_node": "BareNode=BaseNode",
-    "node.boot": "become_member=enter_cluster",
+    "node.core": "BareNode=BaseNode",
+    "node.start.join": "become_member=enter_cluster",
     "node.config.restate_keys": "Refusal=UnsupportedKey",
     "node.diagnostics.local_facts": "OwnFacts=LocalFactCollector",
-    "node.disk_space_monitor": "DiskWatch=DiskSpaceMonitor",
+    "node.health.disk_space_monitor": "DiskWatch=DiskSpaceMonitor",
     "node.embedded.links": "Serving=NodeComponents Links=LinkServer",
     "node.embedded.shutdown": "Ending=ShutdownMonitor",
     "node.embedded.version_manager": "RunningCode=VersionManager",
     "node.local_cluster": "Member=LocalNode members=local_nodes NodeProcess.member=node "
         "Child=NodeProcess",
-    "node.marker": "MarkerOfMember=NodeMarker MarkerOfNode=NodeMarker",
+    "node.identity.marker": "MarkerOfMember=NodeMarker MarkerOfNode=NodeMarker",
     "node.members.retirement": "Leaving=MemberRetirement MemberRetirement.fate=action",
     "node.ports": "Ports.loop_processor_s=loop_cpu_s",
-    "node.process": "Hosting=ProcessHooks",
+    "node.process.main": "Hosting=ProcessHooks",
     "node.reloading.jwks_refresher": "ProviderKeys=JwksRefresher",
-    "node.restore": "HasCluster=AlreadyProvisioned Founding=PendingRestore",
-    "node.running_node": "LogParts=LogComponents LogServerParts=LogServerComponents "
+    "node.start.restore": "HasCluster=AlreadyProvisioned Founding=PendingRestore",
+    "node.parts": "LogParts=LogComponents LogServerParts=LogServerComponents "
         "WorkerParts=WorkerComponents AdminParts=AdminComponents "
         "LogComponents.improvement=reconfigurer RunningNode.contact=isolation",
     "node.serving.node_rows": "OwnRows=LocalRowReader",

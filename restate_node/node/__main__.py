@@ -10,7 +10,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from restate_node.installation import Extra
-from restate_node.node.imports import prepare_imports
+from restate_node.node.interpreter.imports import prepare_imports
 from restate_node.node.reloading.sighup import hold_hangups
 from restate_node.version import RESTATE_VERSION, __version__
 
@@ -43,7 +43,7 @@ def _load_and_run(argv: Sequence[str], ends_with_terminal: bool) -> int:
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
     from restate_node.node.config.sources import read_text
-    from restate_node.node.stored_name import stored_name
+    from restate_node.node.identity.stored_name import stored_name
     from restate_node.runtime.real.sockets.listen_address import free_port, loopback_host
     from restate_node.runtime.terminal import print_any_text, save_documents_as_utf8
 
@@ -99,8 +99,8 @@ def _discard_output() -> None:
 def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_terminal: bool) -> int:
     """Run the node, and return the exit code. `text` is that of the configuration file."""
     logger = _begin_log(loaded)
-    from restate_node.node.log_setup import print_failure
-    from restate_node.node.process import StartError, run_process
+    from restate_node.node.process.log_setup import print_failure
+    from restate_node.node.process.main import StartError, run_process
     from restate_node.node.reloading.reloader import ConfigFile
     from restate_node.runtime.real.loop import run
     from restate_node.types.options.choices import LogFormat
@@ -130,7 +130,7 @@ def _begin_log(loaded: LoadedConfig) -> FilteringBoundLogger:
     """Log what starts. Call it before the long imports, which can warn and take time."""
     import structlog
 
-    from restate_node.node.log_setup import configure_log
+    from restate_node.node.process.log_setup import configure_log
 
     options = loaded.options
     complaints = configure_log(options)

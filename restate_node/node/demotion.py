@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.node.running_node import RunningNode
+from restate_node.node.parts import RunningNode
 from restate_node.roles.metadata_server.service import MetadataServer
 
 REPEAT_S: Final = 1.0

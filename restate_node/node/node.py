@@ -1,8 +1,8 @@
 """One node: it starts, runs until an operator or a failure stops it, and then stops in order.
 
-    BaseNode ─▶ `node.start.boot` ─▶ RunningNode ─▶ ready ─▶ stop
+    BaseNode ─▶ `node.start.order.boot` ─▶ RunningNode ─▶ ready ─▶ stop
 
-This module opens no socket and serves no HTTP or gRPC: `node.process` adds these, and the simulator
+This module opens no socket and serves no HTTP or gRPC: `node.process.main` adds these, and the simulator
 runs a node without them.
 """
 
@@ -12,12 +12,12 @@ from functools import cached_property
 
 import structlog
 
-from restate_node.node.composed_node import ComposedNode
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
+from restate_node.node.context import ComposedNode
 from restate_node.node.diagnostics.doctor import Doctor
 from restate_node.node.ports import Ports
-from restate_node.node.restore import Restorer
-from restate_node.node.start import boot
+from restate_node.node.start.order import boot
+from restate_node.node.start.restore import Restorer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.task_center import ShutdownCause, TaskKind
@@ -62,7 +62,9 @@ class Node(ComposedNode):
         self.ready.set(True)
 
     def _reconcile_releases(self) -> None:
-        from restate_node.node.releases import start_reconciler  # Most clusters never need it.
+        from restate_node.node.admin_services.releases import (
+            start_reconciler,  # Most clusters never need it.
+        )
 
         start_reconciler(self)
 

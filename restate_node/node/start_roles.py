@@ -1,4 +1,4 @@
-"""Starts each role that a node has. `node.start` calls these functions, in its order.
+"""Starts each role that a node has. `node.start.order` calls these functions, in its order.
 
 Roles do not import each other. They exchange messages through the fabric, even inside one process.
 """
@@ -16,10 +16,10 @@ from restate_node.bifrost.server_repair import ServerRepair
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.router import Reply
-from restate_node.node.base_node import BaseNode
-from restate_node.node.disk_monitor import DiskMonitor
-from restate_node.node.generations import record_generation, stop_if_outdated
-from restate_node.node.running_node import (
+from restate_node.node.core import BaseNode
+from restate_node.node.health.disk_monitor import DiskMonitor
+from restate_node.node.identity.generations import record_generation, stop_if_outdated
+from restate_node.node.parts import (
     AdminComponents,
     LogComponents,
     LogServerComponents,

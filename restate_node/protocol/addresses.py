@@ -7,7 +7,7 @@ address of the route to the other nodes.
 A node enters the nodes configuration only after a node of another host has reached it. Votes, logs
 and partitions go only to nodes in that configuration, so an unreachable node gets none.
 
-Driven by `node.advertised_addresses` and `node.reachability`.
+Driven by `node.identity.advertised_addresses` and `node.identity.reachability`.
 """
 
 from __future__ import annotations

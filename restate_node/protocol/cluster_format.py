@@ -27,7 +27,7 @@ These contain their format, so that a release that does not know it stops and ch
     rows of a partition the store itself (`tables.read_format`)
     snapshot            the version in its manifest, taken from the store
     log store           its marker (`types.log.storage_marker`)
-    data directory      the marker, see `node.marker`
+    data directory      the marker, see `node.identity.marker`
     cluster             the versions of its nodes, see `protocol.joining`
 
 The first three have the lowest format that can express them. So a cluster can go back to release

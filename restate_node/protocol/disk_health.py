@@ -14,7 +14,7 @@ Invariant: a disk without living peers is never failing.
 A log server whose write has *failed* needs a restart. Its node exits, unless `can_do_without` says
 that the others keep all logs going: it then stays, for its vote and its records.
 
-Driven by `node.disk_monitor` and `node.disk_failover`.
+Driven by `node.health.disk_monitor` and `node.health.step_down`.
 """
 
 from __future__ import annotations

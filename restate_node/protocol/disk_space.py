@@ -13,7 +13,7 @@ Before that, a node frees what it can. If its log store is larger than the rest 
 leaders trim at once. It asks all other leaders to do so too, unless its disk would be full even
 without the log. If its disk is nearly full, it compacts its stores.
 
-Driven by `node.disk_space_monitor`. Each node reports its state by gossip
+Driven by `node.health.disk_space_monitor`. Each node reports its state by gossip
 (`protocol.gossip.detector`). So `cluster.partition_client` can check on every ingress which
 partitions accept no new work.
 """

@@ -6,7 +6,7 @@ A node waits only for what the living nodes can bring about. Otherwise a cluster
 or has one stuck partition, would get no traffic at all. So dead peers do not count, and a partition
 without a leader counts only while an election is likely.
 
-Driven by `node.readiness_monitor`, which asks no more once the node is ready.
+Driven by `node.health.readiness_monitor`, which asks no more once the node is ready.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The cluster would go on counting on its vote or its copies, and so not survive the next failure.
 Replicas are different: the controller replaces them, if another worker node has the partition.
 
-Driven by `node.boot`, before the node joins.
+Driven by `node.start.join`, before the node joins.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from restate_node.cluster.metadata.errors import MetadataUnavailable
-from restate_node.node.boot import default_configuration
+from restate_node.node.start.join import default_configuration
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.sim.formation import EarlyCrash, Formation
 from restate_node.sim.world import World

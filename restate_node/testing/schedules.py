@@ -9,8 +9,8 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
+from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.node.node import Node
-from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.testing.errors import NotFound, NotPossible
 from restate_node.types.execution.schedule_models import (

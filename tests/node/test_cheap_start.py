@@ -24,7 +24,7 @@ from restate_node.__main__ import main
 packages = set()
 
 def stop_at_first_late_import(event, arguments):
-    if event == "exec" and arguments[0].co_filename.endswith("/node/replays.py"):
+    if event == "exec" and arguments[0].co_filename.endswith("/node/admin_services/replays.py"):
         packages.update(name.partition(".")[0] for name in list(sys.modules))
         os.kill(os.getpid(), signal.SIGTERM)
 
@@ -46,7 +46,7 @@ def test_hiding_rich_is_needed_and_harmless() -> None:
     """
     assert holds("import structlog; assert 'rich' in sys.modules")
     assert holds(
-        "from restate_node.node.imports import prepare_imports; prepare_imports(); "
+        "from restate_node.node.interpreter.imports import prepare_imports; prepare_imports(); "
         "import structlog; structlog.get_logger().info('a'); assert 'rich' not in sys.modules; "
         "import rich.table"
     )
@@ -112,7 +112,7 @@ def test_lazy_methods_behave_like_compiled_ones() -> None:
     """
     assert holds("""
 import copy, dataclasses, inspect, pprint
-from restate_node.node.lazy_dataclasses import compile_methods_lazily
+from restate_node.node.interpreter.lazy_dataclasses import compile_methods_lazily
 compile_methods_lazily()
 sys.modules["restate_node.example"] = sys.modules[__name__]
 __name__ = "restate_node.example"
@@ -146,7 +146,7 @@ def test_only_current_bytecode_is_loaded_directly(tmp_path: Path) -> None:
     """
     assert holds(f"""
 import importlib, os, pathlib, py_compile
-from restate_node.node.bytecode_finder import find_bytecode_directly
+from restate_node.node.interpreter.bytecode_finder import find_bytecode_directly
 sys.pycache_prefix = None
 sys.path.append({str(tmp_path)!r})
 find_bytecode_directly("example")

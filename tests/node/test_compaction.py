@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from restate_node.node.compaction import Compactor
-from restate_node.node.disk_space_monitor import DiskSpaceMonitor
+from restate_node.node.health.compaction import Compactor
+from restate_node.node.health.disk_space_monitor import DiskSpaceMonitor
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock

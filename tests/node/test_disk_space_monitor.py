@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.node.disk_space_monitor import POLL_S, RESERVED_FILE, DiskSpaceMonitor
+from restate_node.node.health.disk_space_monitor import POLL_S, RESERVED_FILE, DiskSpaceMonitor
 from restate_node.protocol.disk_space import reserve_bytes
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock

@@ -9,8 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from restate_node.node import boot
-from restate_node.node.marker import MARKER_FILE, MarkerError, binary_version
+from restate_node.node.identity.marker import MARKER_FILE, MarkerError, binary_version
 from restate_node.node.start_roles import services_of
 from restate_node.roles.log_server.log_store import DIRECTORY as LOG_STORE
 from restate_node.roles.log_server.log_store import METADATA
@@ -128,7 +127,7 @@ def test_the_data_directory_tells_the_format_of_the_cluster(
     """Goal: an older release can see that it must not open the directory. How: upgrade a node
     that announces format 1 while the node runs; read the marker before and after.
     """
-    monkeypatch.setattr(boot, "binary_version", lambda: "0.1.0")
+    monkeypatch.setattr(join, "binary_version", lambda: "0.1.0")
 
     async def scenario(world: NodeWorld) -> None:
         def marked() -> int:

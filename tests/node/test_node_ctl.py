@@ -10,7 +10,7 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.metadata.errors import MetadataUnavailable
-from restate_node.node.compaction import Compactor, Databases
+from restate_node.node.health.compaction import Compactor, Databases
 from restate_node.node.serving.node_ctl import (
     Addresses,
     AddressKind,

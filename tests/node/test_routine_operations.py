@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.node.readiness_monitor import ReadinessMonitor
+from restate_node.node.health.readiness_monitor import ReadinessMonitor
 from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.roles.worker.replica import applier
 from restate_node.runtime.task_center import TaskKind

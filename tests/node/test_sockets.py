@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.process import StartError, unix_sockets
+from restate_node.node.process.main import StartError, unix_sockets
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from restate_node.node.config.loading import ConfigError, LoadedConfig, load_config
-from restate_node.node.marker import MARKER_FILE
-from restate_node.node.stored_name import stored_name
+from restate_node.node.identity.marker import MARKER_FILE
+from restate_node.node.identity.stored_name import stored_name
 from restate_node.runtime.ports import LOCK_FILE
 
 OURS = json.dumps({"cluster_name": "localcluster"})

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.log_setup import UNWRITTEN_FILE
+from restate_node.node.process.log_setup import UNWRITTEN_FILE
 from tests.process.node_processes import HOST, NodeProcess, end, eventually, guarded, http
 from tests.runtime.full_pipe import full_pipe
 

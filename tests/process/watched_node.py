@@ -13,7 +13,7 @@ import time
 from functools import partial
 
 from restate_node.__main__ import main
-from restate_node.node import process_setup
+from restate_node.node.process import setup as process_setup
 from restate_node.runtime.real.loop import LoopWatchdog, LoopWatchdogOptions
 
 STALL = signal.SIGURG

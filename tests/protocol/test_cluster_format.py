@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.node.marker import binary_version
+from restate_node.node.identity.marker import binary_version
 from restate_node.protocol.cluster_format import (
     binary_version_of,
     cluster_format,

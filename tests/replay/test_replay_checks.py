@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 import pytest
 from msgspec.structs import replace
 
+from restate_node.node.admin_services.replays import fits, pause_misfits, replay_checks
 from restate_node.node.node import Node
-from restate_node.node.replays import fits, pause_misfits, replay_checks
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.admin.discovery import DeploymentAddress
 from restate_node.roles.admin.replay import checks as pages

@@ -12,7 +12,7 @@ import pytest
 import restate as sdk
 from pydantic import BaseModel
 
-from restate_node.node.replays import fits, pause_misfits, replay_checks
+from restate_node.node.admin_services.replays import fits, pause_misfits, replay_checks
 from restate_node.roles.admin.replay.checks import ReplayCheckError
 from restate_node.testing import Cluster, DoesNotFit, Invocation
 from restate_node.types.execution.replay_models import CheckPage, MoveInvocations

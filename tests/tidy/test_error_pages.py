@@ -12,8 +12,8 @@ import pytest
 
 from restate_node.cluster.metadata.cache import ClusterMismatchError
 from restate_node.cluster.metadata.sync import NodeSupersededError
-from restate_node.node.boot import BootError
-from restate_node.node.marker import MarkerError
+from restate_node.node.identity.marker import MarkerError
+from restate_node.node.start.join import BootError
 from restate_node.protocol.joining import JoinRefused
 from restate_node.protocol.log.startup_check import RefuseStart
 from restate_node.protocol.schema_registration import RegistrationRejection

@@ -25,7 +25,7 @@ RESOLUTION = "restate_node/node/config/resolution.py"
 LIVE_READERS = {
     # They get the options from `LiveSettings.follow` or `part`.
     "node/serving/ingress_api.py": ("ingress.", "worker.invoker.concurrent-invocations-limit"),
-    "node/log_setup.py": ("log-filter",),
+    "node/process/log_setup.py": ("log-filter",),
     "node/embedded/process.py": ("log-filter",),
     "node/serving/http_ports.py": ("admin.concurrent-api-requests-limit",),
     "node/start_roles.py": ("worker.invoker.concurrent-invocations-limit",),
@@ -34,9 +34,9 @@ LIVE_READERS = {
     "types/execution/handler_caps.py": ("max-", "default-retry-policy."),
     "types/execution/schema.py": ("default-", "worker.invoker.inactivity", "worker.invoker.abort"),
     # They read the live value at each use, and their waits end when it changes, or within seconds.
-    "node/base_node.py": ("workers.overflow",),
+    "node/core.py": ("workers.overflow",),
     "node/worker_gateway/apis.py": ("ingress.concurrent-api-requests-limit",),
-    "node/releases.py": ("workers.move-after",),
+    "node/admin_services/releases.py": ("workers.move-after",),
     "roles/admin/rest/views.py": ("default-retry-policy.",),
     "roles/http_ingress/ingestion.py": ("ingress.ingestion-api.",),
     "roles/worker/invoker/": ("default-retry-policy.",),  # Resolved for each attempt.

@@ -7,7 +7,7 @@
                         with https if the port prefers TLS. Admin and ingress take the host of
                         the node's address, if they listen wherever the node does. A port
                         that is only a unix socket advertises that socket
-    node-name           given, else the host's name, or that of `node.stored_name`
+    node-name           given, else the host's name, or that of `node.identity.stored_name`
     metadata-client     given, else this node itself
     limits of messages  given, else networking.message-size-limit, which none of them exceeds
     retry policies      their type decides the other keys
@@ -50,7 +50,7 @@ class InferredOptions:
 
     automatic_addresses: frozenset[str] = frozenset()
     """The ports that advertise loopback only until another machine joins
-    (`node.advertised_addresses`).
+    (`node.identity.advertised_addresses`).
     """
     is_name_stored: bool = False
     """The name is that of the data, and the host has another."""

@@ -10,9 +10,9 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.fact_collection import ask_nodes
-from restate_node.node.base_node import BaseNode
+from restate_node.node.core import BaseNode
 from restate_node.node.diagnostics.local_facts import LocalFactCollector
-from restate_node.node.running_node import RunningNode
+from restate_node.node.parts import RunningNode
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.documents import layout_of
 from restate_node.runtime.meters import Readings

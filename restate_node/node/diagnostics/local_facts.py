@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.fabric import Fabric
-from restate_node.node.base_node import BaseNode
 from restate_node.node.config.values import render
-from restate_node.node.running_node import RunningNode
+from restate_node.node.core import BaseNode
+from restate_node.node.parts import RunningNode
 from restate_node.protocol.diagnosis.documents import vote_of
 from restate_node.protocol.diagnosis.shared_options import shared_option
 from restate_node.protocol.diagnosis.trends import DISK_SPANS_S, Trend, full_in_ms, is_filling

@@ -22,7 +22,7 @@ def main() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGHUP])
     os.environ.pop("NOTIFY_SOCKET", None)  # A service manager listens to the application.
     from restate_node._compat.former_paths import omit_former_names
-    from restate_node.node.imports import prepare_imports
+    from restate_node.node.interpreter.imports import prepare_imports
 
     omit_former_names()
     prepare_imports()

@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from restate_node.node.marker import MARKER_FILE
+from restate_node.node.identity.marker import MARKER_FILE
 from restate_node.runtime.real.file_writes import sync_directory
 from restate_node.runtime.real.sockets.unix_socket import is_listening, remove_socket
 from restate_node.types.workers.embedding import FABRIC_SOCKET, LINK_SOCKET, START_LOCK

@@ -16,7 +16,6 @@ from typing import Final
 import structlog
 
 from restate_node.access.auth_middleware import Authenticator
-from restate_node.node.boot import BootError
 from restate_node.node.embedded.directory import (
     make_durable,
     publish_sockets,
@@ -36,7 +35,7 @@ from restate_node.node.embedded.options import (
 from restate_node.node.embedded.shutdown import ShutdownMonitor
 from restate_node.node.embedded.version_manager import VersionManager
 from restate_node.node.node import Node
-from restate_node.node.process import (
+from restate_node.node.process.main import (
     CANNOT_BUILD,
     EXPECTED,
     ProcessHooks,
@@ -45,9 +44,10 @@ from restate_node.node.process import (
     host_node,
     socket_directory,
 )
-from restate_node.node.process_setup import prepare_process
+from restate_node.node.process.setup import prepare_process
 from restate_node.node.reloading.reloader import first_settings
 from restate_node.node.serving.port_security import PortSecurity
+from restate_node.node.start.join import BootError
 from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes

@@ -3,7 +3,7 @@
 import signal
 import sys
 
-from restate_node.node.imports import prepare_imports
+from restate_node.node.interpreter.imports import prepare_imports
 from restate_node.runtime.fatal_signals import enable_faulthandler
 
 if __name__ == "__main__":

@@ -16,10 +16,11 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node.node.config.resolution import InferredOptions
-from restate_node.node.log_setup import configure_log
+from restate_node.node.health.readiness_monitor import ReadinessMonitor
 from restate_node.node.members.setup import MemberSettings
 from restate_node.node.node import Node
-from restate_node.node.process import (
+from restate_node.node.process.log_setup import configure_log
+from restate_node.node.process.main import (
     CANNOT_BUILD,
     EXIT_FAILED,
     StartError,
@@ -30,8 +31,7 @@ from restate_node.node.process import (
     serve_fabric_port,
     unix_sockets,
 )
-from restate_node.node.process_setup import open_data_plane, prepare_process, watch_process
-from restate_node.node.readiness_monitor import ReadinessMonitor
+from restate_node.node.process.setup import open_data_plane, prepare_process, watch_process
 from restate_node.node.reloading.config_diff import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.node.serving.ingress_api import ingress_server

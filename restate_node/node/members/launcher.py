@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from restate_node.node.base_node import BaseNode
+from restate_node.node.core import BaseNode
 from restate_node.node.members.setup import (
     MemberSettings,
     as_member,

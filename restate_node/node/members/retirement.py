@@ -15,9 +15,9 @@ import structlog
 
 from restate_node.cluster.metadata.cache import KEY_OF
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.base_node import BaseNode
-from restate_node.node.marker import MARKER_FILE
-from restate_node.node.running_node import RunningNode
+from restate_node.node.core import BaseNode
+from restate_node.node.identity.marker import MARKER_FILE
+from restate_node.node.parts import RunningNode
 from restate_node.protocol.controller.retirement import RetirementStep
 from restate_node.protocol.member_plan import MemberAction, action_for
 from restate_node.roles.admin.grpc.retirement_service import RetirementService

@@ -16,9 +16,9 @@ import msgspec
 import structlog
 from structlog.typing import FilteringBoundLogger
 
-from restate_node.node.base_node import BaseNode
+from restate_node.node.core import BaseNode
 from restate_node.node.members.retirement import FAILURES, MemberRetirement
-from restate_node.node.running_node import RunningNode
+from restate_node.node.parts import RunningNode
 from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.protocol.joining import why_no_members
 from restate_node.protocol.member_plan import MemberAction, MemberPlan

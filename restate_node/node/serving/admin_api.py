@@ -7,9 +7,9 @@ from urllib.parse import urlsplit
 
 from restate_node.access.auth_middleware import Authenticator
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.node.admin_services.replays import replay_checks
+from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.node.node import Node
-from restate_node.node.replays import replay_checks
-from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.control_audit import SENDER_NAME, claims_of
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.access.principals import ANONYMOUS, Principal, with_included

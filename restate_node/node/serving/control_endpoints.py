@@ -10,12 +10,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from restate_node.node.compaction import Compactor
+from restate_node.node.health.compaction import Compactor
+from restate_node.node.health.statuses import statuses_of
 from restate_node.node.node import Node
 from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
-from restate_node.node.statuses import statuses_of
 from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.control_plane.application import TEXT

@@ -12,10 +12,10 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mappi
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
+from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.node.diagnostics.service import DiagnosisService
 from restate_node.node.node import Node
-from restate_node.node.running_node import AdminComponents, LogServerComponents, RunningNode
-from restate_node.node.schedules import schedule_control
+from restate_node.node.parts import AdminComponents, LogServerComponents, RunningNode
 from restate_node.node.serving.node_ctl import NodeCtl
 from restate_node.roles.admin.grpc.admin_proxy import AdminProxy
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl

@@ -1,4 +1,4 @@
-"""Where a node listens, by its roles and its `listen-mode`. Used by `node.process`."""
+"""Where a node listens, by its roles and its `listen-mode`. Used by `node.process.main`."""
 
 from __future__ import annotations
 

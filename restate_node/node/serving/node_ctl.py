@@ -21,9 +21,9 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.boot import default_configuration
-from restate_node.node.compaction import Compactable as Compactable
-from restate_node.node.compaction import Compactor
+from restate_node.node.health.compaction import Compactable as Compactable
+from restate_node.node.health.compaction import Compactor
+from restate_node.node.start.join import default_configuration
 from restate_node.protocol.log.nodesets import NODESET_SIZE_MAX
 from restate_node.roles.admin.grpc.configuration_message import (
     configuration_message,

@@ -82,7 +82,7 @@ class CompatibilityChecker:
         self._node.workers.local.add(worker)
 
     async def _check(self, worker: Worker) -> None:
-        from restate_node.node.replays import pause_misfits, replay_checks
+        from restate_node.node.admin_services.replays import pause_misfits, replay_checks
         from restate_node.roles.admin.invocation_control import InvocationControl
         from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
         from restate_node.roles.admin.replay.checks import refusing

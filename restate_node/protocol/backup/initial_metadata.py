@@ -1,4 +1,4 @@
-"""The first metadata of a restored cluster. Driven by `node.restore`."""
+"""The first metadata of a restored cluster. Driven by `node.start.restore`."""
 
 from __future__ import annotations
 

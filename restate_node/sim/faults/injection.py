@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, assert_never
 
-from restate_node.node.disk_space_monitor import RESERVED_FILE
+from restate_node.node.health.disk_space_monitor import RESERVED_FILE
 from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.network import SimNetwork

@@ -8,7 +8,7 @@ from typing import Final
 
 from restate_node.cluster import isolation_monitor
 from restate_node.fabric.pool import Destination, LanePool
-from restate_node.node.disk_monitor import DiskMonitor
+from restate_node.node.health.disk_monitor import DiskMonitor
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.disk_health import DiskFailureDetector
 from restate_node.protocol.gossip.peer import PeerRecord

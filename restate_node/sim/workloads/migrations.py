@@ -17,7 +17,7 @@ from random import Random
 from typing import Final
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.node.replays import replay_checks
+from restate_node.node.admin_services.replays import replay_checks
 from restate_node.roles.admin.replay.checks import ReplayCheckError
 from restate_node.runtime.simulated.services import ServiceCall, SimServices
 from restate_node.sim.history.invocations import HandlerReturned

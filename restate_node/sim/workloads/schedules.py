@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.node.schedules import schedule_control
+from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import ScheduleConfirmed

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import msgspec
 import restate
 
-from restate_node.node.schedules import schedule_control
+from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.node.serving.admin_api import _registry
 from restate_node.protocol.workers import releases
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES

@@ -15,8 +15,8 @@ from types import SimpleNamespace
 import pytest
 
 from restate_node.ctl.edits.token_file import edited_tokens
-from restate_node.node import log_setup
 from restate_node.node.embedded.directory import make_durable
+from restate_node.node.process import log_setup
 from restate_node.runtime.log_queue import LogLine
 from restate_node.runtime.ports import Unconditional
 from restate_node.runtime.real import disk as real_disk

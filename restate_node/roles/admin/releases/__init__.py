@@ -4,5 +4,5 @@
     drain              moves or pauses the invocations of versions without workers
     blocked_schedules  lets schedules run again that a paused run of earlier code blocks
 
-`node.releases` starts the reconciler at the first worker that a node hears of.
+`node.admin_services.releases` starts the reconciler at the first worker that a node hears of.
 """

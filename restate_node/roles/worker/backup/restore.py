@@ -1,5 +1,5 @@
 """Makes the stores and the metadata of a new cluster from a backup. It changes nothing but its own
-directory; `node.restore` founds the cluster.
+directory; `node.start.restore` founds the cluster.
 
     catalog ─▶ full backup ─▶ cut ─▶ stores at the cut ─▶ [split] ─▶ schema and rules of that time
                     ▲           │ a store is corrupted

@@ -9,7 +9,7 @@ touched, and may compact memory while the program waits. Neither happens here. O
 resident anyway are moved, and a thread waits for the kernel. That needs `MADV_COLLAPSE` of Linux
 6.1. Elsewhere, or where the operator has switched huge pages off, nothing changes.
 
-Called by `node.process_setup`.
+Called by `node.process.setup`.
 """
 
 from __future__ import annotations

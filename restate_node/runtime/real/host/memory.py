@@ -9,7 +9,7 @@ It also makes a heap for each thread, up to eight for each CPU. Each heap reserv
 addresses, which count against `ulimit -v`, and keeps what its thread has freed. Threads of queries
 and databases come and go, and usually wait for each other, so two heaps do.
 
-Called by `node.process_setup`.
+Called by `node.process.setup`.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node import process_setup
+from restate_node.node.process import setup as process_setup
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.meters import Meters
@@ -24,7 +24,7 @@ MEBIBYTE_KB = 1024
 COLLAPSE = """
 import mmap, re
 from pathlib import Path
-from restate_node.node import process_setup
+from restate_node.node.process import setup as process_setup
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.meters import Meters

@@ -151,5 +151,5 @@ def test_keys_that_do_not_serve(tmp_path: Path, content: bytes | None, says: str
 @pytest.mark.medium
 def test_a_node_without_a_key_does_not_load_the_library() -> None:
     """Goal: less memory. How: import a node, and inspect the loaded modules."""
-    program = "import sys, restate_node.node.process; sys.exit('cryptography' in sys.modules)"
+    program = "import sys, restate_node.node.process.main; sys.exit('cryptography' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0

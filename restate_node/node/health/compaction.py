@@ -19,7 +19,7 @@ from typing import Final, Protocol, TypeAlias
 
 import structlog
 
-from restate_node.node.disk_space_monitor import MIB, DiskSpaceMonitor
+from restate_node.node.health.disk_space_monitor import MIB, DiskSpaceMonitor
 from restate_node.runtime.ports import Clock, StoreError, StoreFull
 
 logger = structlog.get_logger(__name__)

@@ -29,13 +29,12 @@ from restate_node.access.audit import DenialLog
 from restate_node.cluster.metadata.cache import ClusterMismatchError
 from restate_node.cluster.metadata.sync import NodeSupersededError
 from restate_node.installation import Extra
-from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
 from restate_node.node.diagnostics.bundle_details import read_details
+from restate_node.node.health.readiness_monitor import ReadinessMonitor
+from restate_node.node.identity.marker import MarkerError
 from restate_node.node.job_child import start_job_process
-from restate_node.node.log_setup import print_failure, print_on_terminal
-from restate_node.node.marker import MarkerError
 from restate_node.node.members.launcher import (
     member_processes,
     plan_host,
@@ -44,13 +43,13 @@ from restate_node.node.members.launcher import (
 )
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
-from restate_node.node.process_setup import (
+from restate_node.node.process.log_setup import print_failure, print_on_terminal
+from restate_node.node.process.setup import (
     open_data_plane,
     open_tracer,
     prepare_process,
     watch_process,
 )
-from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.node.reloading.jwks_refresher import JwksRefresher
 from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
 from restate_node.node.reloading.sighup import follow_hangups
@@ -67,7 +66,8 @@ from restate_node.node.serving.listeners import tcp_addresses, why_no_socket
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
-from restate_node.node.start_summary import start_summary
+from restate_node.node.start.join import BootError
+from restate_node.node.start.summary import start_summary
 from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
@@ -120,7 +120,7 @@ POLLS_MAX: Final = 240
 """The polls for active partitions, a minute in all. Other log lines report slower partitions."""
 LATE_IMPORTS_AFTER_S: Final = 0.5
 LATE_MODULES: Final = (
-    "restate_node.node.replays",
+    "restate_node.node.admin_services.replays",
     "restate_node.roles.admin.releases.blocked_schedules",
     "restate_node.protocol.diagnosis.evaluation",
 )
@@ -401,7 +401,7 @@ async def import_late_parts(node: Node, *, has_ports: bool = True) -> None:
     if has_ports:  # A node without ports rarely needs these, and they take memory.
         modules += (HTTP2_MODULE, METHODS_MODULE, GRPC_MODULE, METRICS_MODULE)
         if node.has_role(Role.ADMIN):
-            modules += (ADMIN_MODULE, "restate_node.node.releases")
+            modules += (ADMIN_MODULE, "restate_node.node.admin_services.releases")
     for module in modules:
         await import_in_thread(module)
 

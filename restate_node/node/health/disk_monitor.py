@@ -18,7 +18,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.membership import Membership
-from restate_node.node.base_node import BaseNode
+from restate_node.node.core import BaseNode
 from restate_node.protocol.disk_health import STALLED_S, DiskFailureDetector, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
 from restate_node.runtime.task_center import TaskKind

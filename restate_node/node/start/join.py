@@ -28,8 +28,8 @@ from restate_node.cluster.metadata.errors import (
     NotProvisioned,
     PreconditionNotMet,
 )
-from restate_node.node.marker import binary_version
-from restate_node.node.reachability import ReachabilityChecker
+from restate_node.node.identity.marker import binary_version
+from restate_node.node.identity.reachability import ReachabilityChecker
 from restate_node.protocol import role_changes
 from restate_node.protocol.formation import BootstrapCluster, JoinCluster, Wait, WrongCluster
 from restate_node.protocol.joining import (
@@ -114,7 +114,7 @@ async def provision(
 ) -> None:
     """Provision the cluster on this node's own metadata server. Raises BootError, StoreError. If
     the node crashes before it is done, `complete` writes the missing objects after the next start.
-    With an `origin`, `node.restore` writes them.
+    With an `origin`, `node.start.restore` writes them.
     """
     assert context.server is not None, "only a metadata server founds a cluster"
     fingerprint = context.rng.getrandbits(63) | 1 if origin is None else origin.fingerprint

@@ -15,7 +15,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.composed_node import ComposedNode
+from restate_node.node.context import ComposedNode
 from restate_node.protocol.readiness import StartProgress, obstacles
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import dead_in

@@ -1,6 +1,6 @@
 """What a node has once it has started. Only a role that the node does not have is None.
 
-`node.start` and `node.start_roles` build these values.
+`node.start.order` and `node.start_roles` build these values.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
-from restate_node.node.disk_monitor import DiskMonitor
+from restate_node.node.health.disk_monitor import DiskMonitor
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService

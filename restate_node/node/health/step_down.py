@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from restate_node.cluster.membership import Membership
-from restate_node.node.base_node import BaseNode
+from restate_node.node.core import BaseNode
 from restate_node.protocol.disk_health import can_do_without
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.metadata_server.service import MetadataServer

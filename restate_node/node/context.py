@@ -4,9 +4,9 @@ need. `node.node` starts and stops it.
 
 from __future__ import annotations
 
-from restate_node.node.base_node import BaseNode
+from restate_node.node.core import BaseNode
 from restate_node.node.members.supervisor import MemberSupervisor
-from restate_node.node.running_node import RunningNode
+from restate_node.node.parts import RunningNode
 from restate_node.protocol.readiness import awaits_repair_text
 from restate_node.roles.log_server.service import LogServerState
 from restate_node.roles.worker.manager import PartitionManager

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from restate_node.node.composed_node import ComposedNode
-from restate_node.node.schedules import schedule_control
+from restate_node.node.admin_services.schedules import schedule_control
+from restate_node.node.context import ComposedNode
 from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.replay import mismatches

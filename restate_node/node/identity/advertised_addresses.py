@@ -1,6 +1,6 @@
 """The addresses that this node advertises now. Automatic ones may change while it runs.
 
-`protocol.addresses` says what an automatic address is, and `node.reachability` changes it.
+`protocol.addresses` says what an automatic address is, and `node.identity.reachability` changes it.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""Stops a node that has taken its name from its data (`node.stored_name`), if it may be a clone.
+"""Stops a node that has taken its name from its data (`node.identity.stored_name`), if it may be a clone.
 
 A copy of a machine has another host name, too. In a cluster with other hosts it would replace the
-original, and vote a second time. So `node.start` calls this before the metadata server runs.
+original, and vote a second time. So `node.start.order` calls this before the metadata server runs.
 """
 
 from __future__ import annotations
 
-from restate_node.node.base_node import BaseNode
-from restate_node.node.boot import BootError
+from restate_node.node.core import BaseNode
+from restate_node.node.start.join import BootError
 from restate_node.protocol.addresses import of_other_hosts
 from restate_node.roles.metadata_server.recovery import replayed
 from restate_node.roles.metadata_server.storage import DIRECTORY, RaftStorage

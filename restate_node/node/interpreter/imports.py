@@ -9,8 +9,8 @@ from functools import cache
 from importlib import import_module
 from typing import Any
 
-from restate_node.node.bytecode_finder import find_bytecode_directly
-from restate_node.node.lazy_dataclasses import compile_methods_lazily
+from restate_node.node.interpreter.bytecode_finder import find_bytecode_directly
+from restate_node.node.interpreter.lazy_dataclasses import compile_methods_lazily
 
 
 @cache

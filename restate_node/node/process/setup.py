@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from restate_node.installation import Extra
-from restate_node.node.log_setup import change_log_filter
+from restate_node.node.process.log_setup import change_log_filter
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.memory_quotas import MemoryQuotas
@@ -30,8 +30,7 @@ from restate_node.runtime.tracing import Tracer
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
 
-logger = structlog.get_logger("restate_node.node.process")
-"""Operators name this module in `log-filter` to see short stalls."""
+logger = structlog.get_logger(__name__)
 
 STALL_FRAMES_MAX: Final = 4
 STALL_WARNED_MS: Final = 1000

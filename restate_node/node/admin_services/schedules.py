@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from restate_node.node.composed_node import ComposedNode
+from restate_node.node.context import ComposedNode
 from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.protocol.schedules.runs import CONTENT_TYPE
 from restate_node.roles.admin.schedules import ScheduleControl

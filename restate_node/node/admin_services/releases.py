@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from restate_node.node.composed_node import ComposedNode
-from restate_node.node.replays import replay_checks
+from restate_node.node.admin_services.replays import replay_checks
+from restate_node.node.context import ComposedNode
 from restate_node.protocol.workers.releases import Application
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.roles.admin.invocation_control import InvocationControl

@@ -4,7 +4,7 @@ when the host's name changes, as in each recreated container.
     the base directory has                       the name is
     data under the host's name                   the host's
     no data of this cluster that is not in use   the host's
-    such data of one node                        that node's, if `node.clone_check` agrees
+    such data of one node                        that node's, if `node.identity.clone_check` agrees
     such data of several nodes                   unknown: the node does not start
 
 Called by the process's entry point, before the long imports.
@@ -18,7 +18,7 @@ import os
 from pathlib import Path
 
 from restate_node.node.config.errors import ConfigError
-from restate_node.node.marker import MARKER_FILE, OWN_LOG_STORE
+from restate_node.node.identity.marker import MARKER_FILE, OWN_LOG_STORE
 from restate_node.runtime.ports import LOCK_FILE
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.workers.embedding import NODE_NAME, START_LOCK

@@ -23,8 +23,8 @@ import structlog
 
 from restate_node.cluster.formation import RestoreOrigin
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.base_node import BaseNode
-from restate_node.node.boot import BootError, default_configuration, write_first
+from restate_node.node.core import BaseNode
+from restate_node.node.start.join import BootError, default_configuration, write_first
 from restate_node.protocol.backup.initial_metadata import (
     first_epoch,
     first_logs_after,

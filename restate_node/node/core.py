@@ -1,6 +1,6 @@
 """What a node has before it joins a cluster: its ports, the fabric, and the way to the metadata.
 
-`node.start` builds everything else on it, and `node.node` runs it.
+`node.start.order` builds everything else on it, and `node.node` runs it.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from restate_node.cluster.metadata.client import MetadataClient, MetadataRejecte
 from restate_node.cluster.metadata.sync import MetadataSync
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.fabric import Fabric
-from restate_node.node import boot
-from restate_node.node.advertised_addresses import AdvertisedAddresses
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
-from restate_node.node.disk_space_monitor import DiskSpaceMonitor
-from restate_node.node.marker import read_marker
+from restate_node.node.health.disk_space_monitor import DiskSpaceMonitor
+from restate_node.node.identity.advertised_addresses import AdvertisedAddresses
+from restate_node.node.identity.marker import read_marker
+from restate_node.node.identity.reachability import ReachabilityChecker
 from restate_node.node.ports import Ports
-from restate_node.node.reachability import ReachabilityChecker
 from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.node.start import join
 from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.memory_quotas import MemoryQuotas
@@ -63,7 +63,7 @@ class BaseNode:
         self.ready = Watch(False)
         """Its roles run."""
         self.host_not_ready: Watch[str | None] = Watch(NOT_STARTED)
-        """What probes get until `node.readiness_monitor` finds all members of the host ready."""
+        """What probes get until `node.health.readiness_monitor` finds all members of the host ready."""
         self.started_at = ports.clock.monotonic()
         ports.disk.lock()
         name = str(options.node_name)
@@ -189,7 +189,7 @@ class BaseNode:
             name,
             self.address.pinned,
             configured,
-            boot.goal(self.options),
+            join.goal(self.options),
             self.belongs_to_cluster,
             defers=not is_admin and self.inferred.provisions_by_default,
             awaits_operator=is_admin and not self.options.auto_provision,

@@ -7,7 +7,7 @@ A cluster on one machine advertises loopback addresses. So a node of another mac
 request to the address in its options. The node there changes its automatic address, and the other
 nodes of its machine follow when they see that in the nodes configuration.
 
-Drives `protocol.addresses`. `node.boot` calls it before it writes anything.
+Drives `protocol.addresses`. `node.start.join` calls it before it writes anything.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
-from restate_node.node.advertised_addresses import AdvertisedAddresses
+from restate_node.node.identity.advertised_addresses import AdvertisedAddresses
 from restate_node.protocol.addresses import (
     AddressCheck,
     address_check,

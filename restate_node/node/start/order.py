@@ -24,15 +24,16 @@ from restate_node.cluster.demotion_monitor import follow_links
 from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
-from restate_node.node import demotion, disk_failover, start_roles
-from restate_node.node.base_node import BaseNode
-from restate_node.node.boot import BootContext, complete, default_configuration, enter_cluster
-from restate_node.node.clone_check import refuse_clone
-from restate_node.node.disk_monitor import DiskMonitor
-from restate_node.node.marker import NodeMarker
-from restate_node.node.restore import Restorer
-from restate_node.node.running_node import LogComponents, RunningNode
+from restate_node.node import demotion, start_roles
+from restate_node.node.core import BaseNode
+from restate_node.node.health import step_down as disk_failover
+from restate_node.node.health.disk_monitor import DiskMonitor
+from restate_node.node.identity.clone_check import refuse_clone
+from restate_node.node.identity.marker import NodeMarker
+from restate_node.node.parts import LogComponents, RunningNode
 from restate_node.node.serving.node_rows import LocalRowReader
+from restate_node.node.start.join import BootContext, complete, default_configuration, enter_cluster
+from restate_node.node.start.restore import Restorer
 from restate_node.protocol.disk_health import hung_disks
 from restate_node.protocol.joining import JoinResult
 from restate_node.protocol.log.sequencer import SequencerOptions

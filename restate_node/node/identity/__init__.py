@@ -1,0 +1,1 @@
+"""Who a node is: its name, its cluster, its generation, and the addresses that reach it."""

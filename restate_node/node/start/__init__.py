@@ -1,0 +1,1 @@
+"""The start of a node. Begin at `order`."""
