@@ -15,8 +15,8 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.calls.grown_stores import add_history
+from restate_node.node.hosted_roles.worker import services_of
 from restate_node.node.node import Node
-from restate_node.node.start_roles import services_of
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.context import LeadershipListeners, WorkerContext
 from restate_node.roles.worker.replica.bootstrap import Bootstrap

@@ -400,6 +400,9 @@ _TO_OTHER_PACKAGE: Final = {
     "node.start_summary": "node.start.summary",
     "node.process_setup": "node.process.setup",
     "node.log_setup": "node.process.log_setup",
+    "node.demotion": "node.health.step_down",
+    "node.start_roles": "node.hosted_roles",
+    "node.serving.http_ports": "node.serving.lazy_admin_api",
 }  # fmt: skip
 _WITHIN_PACKAGE: Final = {
     "access": "gate=auth_middleware",

@@ -6,6 +6,15 @@ A row names the former module by the path that it has today.
 from typing import Final
 
 MOVED_NAMES: Final = {
+    "node.context.ComposedNode": "node.context.NodeContext",
+    "node.core.BaseNode": "node.core.NodeCore",
+    "node.hosted_roles.OpenLogServer": "node.hosted_roles.log_server.LogServerRole",
+    "node.hosted_roles.services_of": "node.hosted_roles.worker.services_of",
+    "node.parts.AdminComponents": "node.hosted_roles.admin.AdminRole",
+    "node.parts.LogComponents": "node.cluster_access.LogClient",
+    "node.parts.LogServerComponents": "node.hosted_roles.log_server.LogServerRole",
+    "node.parts.RunningNode": "node.parts.NodeParts",
+    "node.parts.WorkerComponents": "node.hosted_roles.worker.WorkerRole",
     "roles.worker.leader.duties.LeaderServices": "roles.worker.leader.duties.LeaderDuties",
 }
 """For each `module.FormerName`, its `module.CurrentName`."""

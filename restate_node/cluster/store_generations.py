@@ -18,8 +18,8 @@ A copy whose later generations are known only to nodes that are down looks like 
 
 Partition stores need no number of their own: they read what they lack from the log.
 
-`node.identity.generations` writes the numbers. The log server and the metadata server each ask before they
-serve, and the metadata server also before each message of another voter.
+`node.identity.generations` writes the numbers. The log server and the metadata server each ask
+before they serve, and the metadata server also before each message of another voter.
 """
 
 from __future__ import annotations

@@ -99,8 +99,9 @@ def _discard_output() -> None:
 def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_terminal: bool) -> int:
     """Run the node, and return the exit code. `text` is that of the configuration file."""
     logger = _begin_log(loaded)
+    from restate_node.node.process.errors import StartError
     from restate_node.node.process.log_setup import print_failure
-    from restate_node.node.process.main import StartError, run_process
+    from restate_node.node.process.main import run_process
     from restate_node.node.reloading.reloader import ConfigFile
     from restate_node.runtime.real.loop import run
     from restate_node.types.options.choices import LogFormat

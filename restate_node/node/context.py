@@ -1,28 +1,57 @@
-"""A node with the parts that its start adds: all that the release reconciler, checks and schedules
-need. `node.node` starts and stops it.
+"""A node as its services see it: the core, the means to join a cluster, and the parts that its
+start adds. `node.node` starts and stops it.
 """
 
 from __future__ import annotations
 
-from restate_node.node.core import BaseNode
+from restate_node.cluster.formation import ClusterFormation, StartingNode
+from restate_node.cluster.metadata.client import MetadataRejected
+from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
+from restate_node.node.core import NodeCore
+from restate_node.node.hosted_roles.metadata_server import MetadataServerRole
+from restate_node.node.identity.reachability import ReachabilityChecker
 from restate_node.node.members.supervisor import MemberSupervisor
-from restate_node.node.parts import RunningNode
+from restate_node.node.parts import NodeParts
+from restate_node.node.ports import Ports
+from restate_node.node.start import join
 from restate_node.protocol.readiness import awaits_repair_text
 from restate_node.roles.log_server.service import LogServerState
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.runtime.ports import Clock
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.messages.metadata import MetadataServerPhase
+from restate_node.types.nodes import Role
+from restate_node.types.options.node import NodeOptions
 
 
-class ComposedNode(BaseNode):
-    """A bare node and its parts."""
+class NodeContext(NodeCore):
+    """The state of one node, at any moment between its start and its stop."""
 
-    running: RunningNode | None = None
+    running: NodeParts | None = None
     """None while the node starts. Code that runs only after `ready` reads `parts`."""
     members: MemberSupervisor | None = None
     """Only the first of several members on a host has one."""
 
+    def __init__(
+        self,
+        options: NodeOptions,
+        ports: Ports,
+        directory: str,
+        inferred: InferredOptions = NOTHING_INFERRED,
+    ) -> None:
+        super().__init__(options, ports, directory, inferred)
+        self.metadata_role = (
+            MetadataServerRole(self) if self.has_role(Role.METADATA_SERVER) else None
+        )
+        """The only role that exists before the join: operators provision the cluster on it."""
+        self.metadata_server = self.metadata_role and self.metadata_role.server
+        self.forming = self._build_forming()
+        self.reachability = ReachabilityChecker(
+            options, self.address, self.fabric, self.cache, self.client, self.forming
+        )
+
     @property
-    def parts(self) -> RunningNode:
+    def parts(self) -> NodeParts:
         """The parts of a node that is ready, or was."""
         assert self.running is not None, "the node has started"
         return self.running
@@ -44,6 +73,28 @@ class ComposedNode(BaseNode):
         """The clock of the cluster. While this node starts, its own clock."""
         return self.ports.clock if self.running is None else self.running.membership.clock
 
+    async def provision(self, wanted: ClusterConfiguration) -> bool:
+        """Create the cluster for an operator. Returns False if it exists already. Raises
+        MetadataError.
+        """
+        if self.metadata_server is None:
+            text = (
+                "this node has no metadata-server role: run `restatectl provision` at one that has"
+            )
+            raise MetadataRejected(text)
+        return await self.forming.found(wanted)
+
+    def belongs_to_cluster(self) -> bool | None:
+        """Whether this node or its data belongs to a cluster. None until the data is read."""
+        if self.has_joined_before or self.cache.me is not None:
+            return True
+        if self.metadata_server is None:
+            return False
+        phase = self.metadata_server.phase
+        if phase is MetadataServerPhase.STARTING_UP:
+            return None
+        return phase is not MetadataServerPhase.AWAITING_PROVISIONING
+
     def cannot_write(self) -> str | None:
         """Why all health routes answer 503: the disk is full, or a store has failed or is lost."""
         log_server = self.running and self.running.log_server
@@ -61,3 +112,20 @@ class ComposedNode(BaseNode):
         """Give the newest services and settings to the further members of the host."""
         if self.members is not None:
             await self.members.synchronize()
+
+    def _build_forming(self) -> ClusterFormation:
+        name = self.options.node_name
+        configured = self.options.metadata_client.addresses
+        is_admin = Role.ADMIN in self.options.roles
+        starter = StartingNode(
+            name,
+            self.address.pinned,
+            configured,
+            join.goal(self.options),
+            self.belongs_to_cluster,
+            defers=not is_admin and self.inferred.provisions_by_default,
+            awaits_operator=is_admin and not self.options.auto_provision,
+        )
+        return ClusterFormation(
+            starter, self.fabric, self.cache, self.ports.clock, self.ports.stream()
+        )

@@ -1,9 +1,11 @@
 """One node: it starts, runs until an operator or a failure stops it, and then stops in order.
 
-    BaseNode ─▶ `node.start.order.boot` ─▶ RunningNode ─▶ ready ─▶ stop
+    Node          runs the start (`node.start.order`) and the stop
+    └ NodeContext   the state that services read; after the start, it has the `NodeParts`
+      └ NodeCore      ports, task center and fabric: what the roles are built on
 
-This module opens no socket and serves no HTTP or gRPC: `node.process.main` adds these, and the simulator
-runs a node without them.
+This module opens no socket itself. `node.process` gives it real ports, and the simulator runs it
+with simulated ones.
 """
 
 from __future__ import annotations
@@ -13,10 +15,11 @@ from functools import cached_property
 import structlog
 
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
-from restate_node.node.context import ComposedNode
+from restate_node.node.context import NodeContext
 from restate_node.node.diagnostics.doctor import Doctor
 from restate_node.node.ports import Ports
-from restate_node.node.start.order import boot
+from restate_node.node.serving.listeners import ClientPorts
+from restate_node.node.start.order import start_node
 from restate_node.node.start.restore import Restorer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.real.control_plane.handlers import PageHandler
@@ -26,8 +29,8 @@ from restate_node.types.options.node import NodeOptions
 logger = structlog.get_logger(__name__)
 
 
-class Node(ComposedNode):
-    """One node; `run` is its life."""
+class Node(NodeContext):
+    """One node of a cluster. Call `run` once."""
 
     metrics_page: PageHandler | None = None
     """Only a real process has one."""
@@ -40,13 +43,13 @@ class Node(ComposedNode):
         inferred: InferredOptions = NOTHING_INFERRED,
     ) -> None:
         super().__init__(options, ports, directory, inferred)
-        self.doctor = Doctor(self, lambda: self.running)
+        self.doctor = Doctor(self)
 
-    async def run(self) -> ShutdownCause:
+    async def run(self, clients: ClientPorts | None = None) -> ShutdownCause:
         """Start, serve until a shutdown is requested or an essential task fails, and stop. Returns
         the cause.
         """
-        self.tasks.spawn(TaskKind.BOOT, "boot", self._boot())
+        self.tasks.spawn(TaskKind.BOOT, "boot", self._boot(clients))
         cause = await self.tasks.shutdown_requested()
         await self._stop(cause)
         return cause
@@ -55,18 +58,8 @@ class Node(ComposedNode):
     def restorer(self) -> Restorer:
         return Restorer(self)
 
-    async def _boot(self) -> None:
-        self.running = await boot(self, self.restorer)
-        if self.running.admin is not None:
-            self.workers.at_first_worker(self._reconcile_releases)
-        self.ready.set(True)
-
-    def _reconcile_releases(self) -> None:
-        from restate_node.node.admin_services.releases import (
-            start_reconciler,  # Most clusters never need it.
-        )
-
-        start_reconciler(self)
+    async def _boot(self, clients: ClientPorts | None) -> None:
+        await start_node(self, self.restorer, clients)
 
     async def _stop(self, cause: ShutdownCause) -> None:
         """Let open requests end while all roles still work. Then tell the other nodes to take over,

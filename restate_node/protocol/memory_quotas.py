@@ -14,7 +14,7 @@
 Invariant: the shares never exceed the whole. Snapshots need none: they move in pieces of 2 MiB, of
 few files at a time.
 
-`node.process.main` measures the memory, and `node.core` hands out the shares.
+`node.process` measures the memory, and `node.core` hands out the shares.
 """
 
 from __future__ import annotations

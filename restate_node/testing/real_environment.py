@@ -6,14 +6,15 @@ import.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from restate_node.node.hosted_roles.http_ingress import HttpIngressRole
 from restate_node.node.node import Node
-from restate_node.node.serving.http_ports import admin_server, main_ingress_server
+from restate_node.node.serving.lazy_admin_api import lazy_admin_api
+from restate_node.node.serving.listeners import Listener
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.processes import Coprocess
@@ -24,7 +25,6 @@ from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.runtime.task_center import TaskKind
 from restate_node.testing.cluster_handle import NodeUrls
 from restate_node.types.options.node import NodeOptions
 
@@ -33,12 +33,13 @@ LOOPBACK: Final = "127.0.0.1"
 
 async def open_ports(node: Node) -> NodeUrls:
     """Open the ingress and the admin port of a ready node. They close together with the node."""
-    admin = admin_server(node, ListenAddress(LOOPBACK, 0))
-    ingress = main_ingress_server(node, ListenAddress(LOOPBACK, 0))
-    node.tasks.spawn(TaskKind.INGRESS, "admin port", admin.run())
-    node.tasks.spawn(TaskKind.INGRESS, "ingress port", ingress.run())
-    await asyncio.gather(admin.started.wait(), ingress.started.wait())
-    return NodeUrls(f"http://{ingress.bound}", f"http://{admin.bound}")
+    assert node.parts.admin is not None, "each node of a test has all roles"
+    listener = Listener(ListenAddress(LOOPBACK, 0))
+    admin = node.parts.admin.open_port(listener, lazy_admin_api(node))
+    ingress = HttpIngressRole(node, listener)
+    await ingress.start()
+    await admin.started.wait()
+    return NodeUrls(f"http://{ingress.server.bound}", f"http://{admin.bound}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ import pytest
 import restate as sdk
 
 from restate_node.node.config.loading import load_config
-from restate_node.node.process.main import build_node
+from restate_node.node.process.build import build_node
 from restate_node.node.reloading.config_diff import restart_keys, with_reloaded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.runtime.real.sockets.data_plane import DataPlane

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from restate_node.node.config.loading import ConfigError, load_config
-from restate_node.node.process.main import unix_sockets
+from restate_node.node.process.addresses import unix_sockets
 from restate_node.node.serving.listeners import tcp_addresses, why_no_socket
 from restate_node.node.start.summary import start_summary
 from tests.node.test_restate_keys import load

@@ -9,8 +9,9 @@ from dataclasses import replace
 
 import pytest
 
+from restate_node.node.hosted_roles.worker import services_of
 from restate_node.node.identity.marker import MARKER_FILE, MarkerError, binary_version
-from restate_node.node.start_roles import services_of
+from restate_node.node.start import join
 from restate_node.roles.log_server.log_store import DIRECTORY as LOG_STORE
 from restate_node.roles.log_server.log_store import METADATA
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE

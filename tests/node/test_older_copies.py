@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from restate_node.cluster.store_generations import FILE, StoreGenerations
+from restate_node.node.hosted_roles import log_server
 from restate_node.roles.log_server.log_store import DIRECTORY as LOG_STORE
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
 from restate_node.runtime.ports import StoreError
@@ -209,7 +210,7 @@ def test_starts_of_an_earlier_release_are_no_rollback(monkeypatch) -> None:
             with monkeypatch.context() as patch:
                 if is_earlier:
                     patch.setattr(StoreGenerations, "record", nothing)
-                    patch.setattr("restate_node.node.start_roles.record_generation", nothing)
+                    patch.setattr(log_server, "record_generation", nothing)
                 await start(world, *ALL)
                 for name in ALL:
                     world.kill(name)

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.process.main import StartError, unix_sockets
+from restate_node.node.process.addresses import unix_sockets
+from restate_node.node.process.errors import StartError
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 

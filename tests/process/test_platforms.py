@@ -62,7 +62,7 @@ def test_the_path_of_a_socket_fits_macos() -> None:
     """Goal: a node in the directory of `mktemp -d` starts there. How: paths at the limit."""
     program = f"""{AS_ON_MACOS}
 import contextlib, pathlib
-from restate_node.node.process.main import socket_directory
+from restate_node.node.process.addresses import socket_directory
 with contextlib.ExitStack() as resources:
     for path_bytes in (103, 104):
         directory = pathlib.Path("/".ljust(path_bytes - len("/ingress.sock"), "d"))

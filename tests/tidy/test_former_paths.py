@@ -9,15 +9,18 @@ import sys
 import zlib
 from collections.abc import Callable
 from importlib import import_module
+from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 
 from restate_node._compat.former_paths import PACKAGE, current_path
 from restate_node._compat.moved_modules import MOVED
+from restate_node._compat.moved_names import MOVED_NAMES
 from restate_node._compat.renamed_names import RENAMED
 from restate_node.runtime.log_filter import parse_log_filter
 from tests.process.released import RELEASES, classes_of, modules_of
-from tests.tidy.sources import ROOT, everything, imported
+from tests.tidy.sources import ROOT, everything, imported, of_package
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use:DeprecationWarning")
 
@@ -74,6 +77,49 @@ def test_former_paths_lead_to_the_modules(former: str) -> None:
     is_moved_package = hasattr(current, "__path__")
     # In an older checkout, a leftover `__pycache__` makes the former folder a namespace package.
     assert found.__file__ in (current.__file__, None) if is_moved_package else found is current
+
+
+def test_no_row_hides_a_module() -> None:
+    """Goal: no former path is used again for another module. How: look up each module's path."""
+    paths = (source.path.removesuffix(".py").removesuffix("/__init__") for source in of_package())
+    modules = [path.replace("/", ".") for path in paths]
+    assert [module for module in modules if current_path(module) != module] == []
+
+
+def test_one_row_covers_a_package() -> None:
+    """Goal: each module of a moved package is loaded once. How: import one by both paths."""
+    assert "application" in MOVED and "application.api.client" not in MOVED
+    former = import_module(PACKAGE + "application.api.client")
+    assert former is import_module(PACKAGE + "client.api.client")
+    assert (
+        import_module(PACKAGE + "application").connect is import_module(PACKAGE + "client").connect
+    )
+    assert not hasattr(import_module(PACKAGE + "application"), "unknown")
+
+
+def test_a_leftover_folder_does_not_hide_a_moved_package(tmp_path: Path) -> None:
+    """Goal: a checkout works after `git pull`. How: add the empty folder to the package's path."""
+    (tmp_path / "application" / "__pycache__").mkdir(parents=True)
+    code = (
+        f"import restate_node; restate_node.__path__.append({str(tmp_path)!r});"
+        "from restate_node.application import connect"
+    )
+    subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True, timeout=60)
+
+
+def test_a_program_runs_by_its_former_path() -> None:
+    """Goal: `python -m` works with a former path. How: ask such a program for its help."""
+    command = [sys.executable, "-m", PACKAGE + "application.api.worker_cli", "--help"]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    assert ended.returncode == 0 and "usage:" in ended.stdout, ended.stderr
+
+
+@pytest.mark.parametrize(("former", "current"), MOVED_NAMES.items())
+def test_a_moved_name_leads_to_the_current_one(former: str, current: str) -> None:
+    """Goal: no row is stale. How: look up both names, of which only the former one warns."""
+    with pytest.warns(DeprecationWarning, match=f"use {PACKAGE}{current}$"):
+        found = resolve_name(PACKAGE + ":".join(former.rsplit(".", 1)))
+    assert found is resolve_name(PACKAGE + ":".join(current.rsplit(".", 1)))
 
 
 def test_former_modules_that_are_packages_now_have_their_names() -> None:
@@ -184,10 +230,25 @@ def test_an_application_pays_nothing() -> None:
     assert pickle.loads(pickle.dumps(package)) is package
 
 
-def test_a_log_filter_may_name_a_former_path() -> None:
+@pytest.mark.parametrize(
+    ("former", "logger"),
+    [
+        ("roles.worker.outbox", "roles.worker.leader.outbox"),
+        ("workers", "worker_pool.leases"),
+        ("workers.leases", "worker_pool.leases"),
+        ("runtime.tasks", "runtime.task_center"),
+        ("cluster.metadata_sync", "cluster.metadata.sync"),
+        ("node.process", "node.process.setup"),
+        ("node.process", "node.process.ready_lines"),
+        ("node.start_roles", "node.hosted_roles.worker"),
+        ("node.disk", "node.health.disk_space_monitor"),
+    ],
+)
+def test_a_log_filter_may_name_a_former_path(former: str, logger: str) -> None:
     """Goal: configuration files keep their meaning. How: select a logger by its former name."""
-    selected, _ = parse_log_filter("warn,restate_node.roles.worker.outbox=debug")
-    assert selected.admits("restate_node.roles.worker.leader.outbox", logging.DEBUG)
+    selected, _ = parse_log_filter(f"warn,{PACKAGE}{former}=debug")
+    assert selected.admits(PACKAGE + logger, logging.DEBUG)
+    assert not selected.admits(PACKAGE + "bifrost.log", logging.DEBUG)
 
 
 def test_the_project_uses_no_former_path() -> None:

@@ -28,7 +28,7 @@ LIVE_READERS = {
     "node/process/log_setup.py": ("log-filter",),
     "node/embedded/process.py": ("log-filter",),
     "node/serving/http_ports.py": ("admin.concurrent-api-requests-limit",),
-    "node/start_roles.py": ("worker.invoker.concurrent-invocations-limit",),
+    "node/hosted_roles/worker.py": ("worker.invoker.concurrent-invocations-limit",),
     "runtime/real/services/transport.py": ("worker.invoker.concurrent-invocations-limit",),
     "runtime/real/sockets/certificates.py": ("tls.",),
     "types/execution/handler_caps.py": ("max-", "default-retry-policy."),
@@ -75,7 +75,8 @@ def fields_of(options: Any, path: str = "") -> Iterator[tuple[str, tuple[str, st
 @cache
 def reads() -> dict[str, set[tuple[str, str]]]:
     """For each file, class and field of each read that has an effect."""
-    sources = [one for one in of_package() if "ptions" in one.text or "BaseNode" in one.text]
+    words = ("ptions", "NodeCore", "NodeContext")
+    sources = [one for one in of_package() if any(word in one.text for word in words)]
     found = typed_reads(sources)
     return {
         path: places

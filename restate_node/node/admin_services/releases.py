@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.node.admin_services.replays import replay_checks
-from restate_node.node.context import ComposedNode
+from restate_node.node.context import NodeContext
 from restate_node.protocol.workers.releases import Application
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.roles.admin.invocation_control import InvocationControl
@@ -13,7 +13,7 @@ from restate_node.roles.admin.releases.reconciler import Reconciler
 from restate_node.runtime.task_center import TaskKind
 
 
-def start_reconciler(node: ComposedNode) -> None:
+def start_reconciler(node: NodeContext) -> None:
     """Start it on an admin node that has joined its cluster."""
     parts, rng = node.parts, node.ports.stream()
     assert parts.admin is not None, "only an admin node has a reconciler"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from restate_node.node.admin_services.schedules import schedule_control
-from restate_node.node.context import ComposedNode
+from restate_node.node.context import NodeContext
 from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.replay import mismatches
@@ -17,7 +17,7 @@ from restate_node.types.execution.replay_models import CheckDeployment
 from restate_node.types.execution.replays import Compatibility, Journal, Verdict
 
 
-def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None) -> ReplayChecker:
+def replay_checks(node: NodeContext, transport: ServiceTransport | None = None) -> ReplayChecker:
     """The checks of a node that is ready. By default, it reaches code as it does for calls."""
     assert node.ports.services is not None, "an admin node can call services"
     return ReplayChecker(
@@ -33,7 +33,7 @@ def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None)
 
 
 async def fits(
-    node: ComposedNode, deployment: str, transport: ServiceTransport | None = None
+    node: NodeContext, deployment: str, transport: ServiceTransport | None = None
 ) -> dict[str, Compatibility]:
     """The answer for each open invocation of a deployment, by its id, against the code that is at
     its address now. Changes nothing. Raises ReplayCheckError.
@@ -53,7 +53,7 @@ async def fits(
 
 
 async def pause_misfits(
-    node: ComposedNode,
+    node: NodeContext,
     deployment: str,
     transport: ServiceTransport | None = None,
     program: str = "restatectl",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from restate_node.node.context import ComposedNode
+from restate_node.node.context import NodeContext
 from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.protocol.schedules.runs import CONTENT_TYPE
 from restate_node.roles.admin.schedules import ScheduleControl
@@ -13,7 +13,7 @@ from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.types.execution.schema import ResolvedHandler
 
 
-def schedule_control(node: ComposedNode, rng: random.Random) -> ScheduleControl:
+def schedule_control(node: NodeContext, rng: random.Random) -> ScheduleControl:
     """Create the schedule control of a node that is ready."""
 
     def handler(service: str, name: str, argument: bytes) -> ResolvedHandler:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
 from typing import Final
 
 import structlog
 
 from restate_node.cluster.fact_collection import ask_nodes
-from restate_node.node.core import BaseNode
+from restate_node.node.context import NodeContext
 from restate_node.node.diagnostics.local_facts import LocalFactCollector
-from restate_node.node.parts import RunningNode
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.documents import layout_of
 from restate_node.runtime.meters import Readings
@@ -31,10 +29,9 @@ FACTS_ONLY: Final = GetFacts()
 class Doctor:
     """Collects the facts of the cluster, on any node. An admin node also runs `watch`."""
 
-    def __init__(self, node: BaseNode, running: Callable[[], RunningNode | None]) -> None:
-        self.own = LocalFactCollector(node, running)
+    def __init__(self, node: NodeContext) -> None:
+        self.own = LocalFactCollector(node)
         self._node = node
-        self._running = running
         self._collecting = asyncio.Lock()
         self._recent: tuple[float, ClusterFacts] | None = None
         self._counts = Counter[tuple[str, Severity]]()
@@ -44,7 +41,7 @@ class Doctor:
         self, request: GetFacts = FACTS_ONLY, *, only_own: bool = False
     ) -> ClusterFacts:
         """The facts of this node and of all other nodes. Cancellation-safe."""
-        node, cache, running = self._node, self._node.cache, self._running()
+        node, cache, running = self._node, self._node.cache, self._node.running
         others = [
             one for one in cache.nodes.value.all_nodes() if one.name != node.options.node_name
         ]

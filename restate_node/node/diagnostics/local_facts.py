@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.fabric import Fabric
 from restate_node.node.config.values import render
-from restate_node.node.core import BaseNode
-from restate_node.node.parts import RunningNode
+from restate_node.node.context import NodeContext
+from restate_node.node.parts import NodeParts
 from restate_node.protocol.diagnosis.documents import vote_of
 from restate_node.protocol.diagnosis.shared_options import shared_option
 from restate_node.protocol.diagnosis.trends import DISK_SPANS_S, Trend, full_in_ms, is_filling
@@ -46,9 +46,9 @@ STALLED_WORKERS_MAX: Final = 32
 
 
 class LocalFactCollector:
-    """Collects this node's facts for a diagnosis. `running` returns None while the node starts."""
+    """Collects this node's facts for a diagnosis."""
 
-    def __init__(self, node: BaseNode, running: Callable[[], RunningNode | None]) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self.security: Callable[[], SecurityFacts] = SecurityFacts
         self.mounted: Callable[[], Mapping[str, bool]] = dict
         self.rejected: Callable[[], tuple[str, ...]] = tuple
@@ -58,13 +58,12 @@ class LocalFactCollector:
         self.details: Callable[[], Awaitable[BundleDetails]] | None = None
         """Reads the details for a bundle. Only a real process sets this function."""
         self._node = node
-        self._running = running
         self._free = Trend[int](max(DISK_SPANS_S), DISK_STEP_S)
         self._shared: tuple[NodeOptions, dict[str, str]] | None = None
 
     async def read(self, request: GetFacts) -> NodeFacts:
         """The facts of this node. Cancellation-safe."""
-        node, running = self._node, self._running()
+        node, running = self._node, self._node.running
         me, server = node.cache.me, node.metadata_server
         facts = NodeFacts(
             str(node.options.node_name),
@@ -172,7 +171,7 @@ def _peers(me: PlainNodeId, membership: Membership, fabric: Fabric) -> PeerFacts
     )
 
 
-async def _usage(running: RunningNode) -> DiskUsage:
+async def _usage(running: NodeParts) -> DiskUsage:
     usage = await running.worker.partitions.space.read() if running.worker else DiskUsage()
     log_bytes = running.log_server.server.size_bytes if running.log_server else 0
     return replace(usage, log_bytes=log_bytes)

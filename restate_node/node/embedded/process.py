@@ -35,15 +35,10 @@ from restate_node.node.embedded.options import (
 from restate_node.node.embedded.shutdown import ShutdownMonitor
 from restate_node.node.embedded.version_manager import VersionManager
 from restate_node.node.node import Node
-from restate_node.node.process.main import (
-    CANNOT_BUILD,
-    EXPECTED,
-    ProcessHooks,
-    StartError,
-    build_node,
-    host_node,
-    socket_directory,
-)
+from restate_node.node.process.addresses import socket_directory
+from restate_node.node.process.build import build_node
+from restate_node.node.process.errors import CANNOT_BUILD, EXPECTED, StartError
+from restate_node.node.process.main import ProcessHooks, host_node
 from restate_node.node.process.setup import prepare_process
 from restate_node.node.reloading.reloader import first_settings
 from restate_node.node.serving.port_security import PortSecurity

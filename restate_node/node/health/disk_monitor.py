@@ -18,7 +18,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.membership import Membership
-from restate_node.node.core import BaseNode
+from restate_node.node.core import NodeCore
 from restate_node.protocol.disk_health import STALLED_S, DiskFailureDetector, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
 from restate_node.runtime.task_center import TaskKind
@@ -38,7 +38,7 @@ overloaded does not blame its disk."""
 class DiskMonitor:
     """Probes the disk of this node, and reports its state to the others."""
 
-    def __init__(self, node: BaseNode, membership: Membership) -> None:
+    def __init__(self, node: NodeCore, membership: Membership) -> None:
         self._node = node
         self._membership = membership
         self._judge = DiskFailureDetector()

@@ -2,7 +2,7 @@
 
     every `POLL_S` ─▶ free space ─▶ protocol.disk_space ─┬▶ `no_room`: ingress, health, controller
                                                          ├▶ `needs_trim`: gossip, all leaders
-                                                         ├▶ `needs_compaction`: `node.health.compaction`
+                                                         ├▶ `needs_compaction`: `compaction`
                                                          └▶ reserved file is made or deleted
 
 The reserved file of the former process is deleted first, because databases need space to open.

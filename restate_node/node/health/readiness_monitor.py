@@ -15,7 +15,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.context import ComposedNode
+from restate_node.node.context import NodeContext
 from restate_node.protocol.readiness import StartProgress, obstacles
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import dead_in
@@ -36,7 +36,7 @@ LOG_INTERVAL_S: Final = 30.0
 class ReadinessMonitor:
     """Sets `obstacle` to why the node is not ready, and to None once it is."""
 
-    def __init__(self, node: ComposedNode, obstacle: Watch[str | None]) -> None:
+    def __init__(self, node: NodeContext, obstacle: Watch[str | None]) -> None:
         self._obstacle = obstacle
         self._node = node
 

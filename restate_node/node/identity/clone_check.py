@@ -1,4 +1,4 @@
-"""Stops a node that has taken its name from its data (`node.identity.stored_name`), if it may be a clone.
+"""Stops a node that has taken its name from its data (`stored_name`), if it may be a clone.
 
 A copy of a machine has another host name, too. In a cluster with other hosts it would replace the
 original, and vote a second time. So `node.start.order` calls this before the metadata server runs.
@@ -6,7 +6,7 @@ original, and vote a second time. So `node.start.order` calls this before the me
 
 from __future__ import annotations
 
-from restate_node.node.core import BaseNode
+from restate_node.node.context import NodeContext
 from restate_node.node.start.join import BootError
 from restate_node.protocol.addresses import of_other_hosts
 from restate_node.roles.metadata_server.recovery import replayed
@@ -18,7 +18,7 @@ from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration
 
 
-async def refuse_clone(node: BaseNode) -> None:
+async def refuse_clone(node: NodeContext) -> None:
     """Raises BootError, StoreError, CorruptMetadata."""
     if await _has_other_hosts(node):
         name = node.options.node_name
@@ -29,7 +29,7 @@ async def refuse_clone(node: BaseNode) -> None:
         )
 
 
-async def _has_other_hosts(node: BaseNode) -> bool:
+async def _has_other_hosts(node: NodeContext) -> bool:
     stored = await _stored_nodes(node.ports.disk)
     if stored is None or of_other_hosts(stored, node.options.node_name):
         return True
@@ -40,7 +40,7 @@ async def _has_other_hosts(node: BaseNode) -> bool:
     return bool(node.forming.contact) or any([await _is_other_host(node, seed) for seed in seeds])
 
 
-async def _is_other_host(node: BaseNode, address: str) -> bool:
+async def _is_other_host(node: NodeContext, address: str) -> bool:
     """Behind NAT, as with a container's published port, a remote address can lead to this node."""
     if not await node.reachability.remote_routes([address]):
         return False

@@ -17,25 +17,20 @@ from msgspec.structs import replace
 
 from restate_node.node.config.resolution import InferredOptions
 from restate_node.node.health.readiness_monitor import ReadinessMonitor
+from restate_node.node.hosted_roles.http_ingress import HttpIngressRole
 from restate_node.node.members.setup import MemberSettings
 from restate_node.node.node import Node
+from restate_node.node.process.addresses import unix_sockets
+from restate_node.node.process.build import build_node
+from restate_node.node.process.errors import CANNOT_BUILD, EXIT_FAILED, StartError, exit_code
+from restate_node.node.process.fabric_port import serve_fabric_port
+from restate_node.node.process.late_imports import import_late_parts
 from restate_node.node.process.log_setup import configure_log
-from restate_node.node.process.main import (
-    CANNOT_BUILD,
-    EXIT_FAILED,
-    StartError,
-    build_node,
-    exit_code,
-    import_late_parts,
-    keep_diagnosing,
-    serve_fabric_port,
-    unix_sockets,
-)
+from restate_node.node.process.main import keep_diagnosing
 from restate_node.node.process.setup import open_data_plane, prepare_process, watch_process
 from restate_node.node.reloading.config_diff import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
-from restate_node.node.serving.ingress_api import ingress_server
-from restate_node.node.serving.listeners import tcp_addresses
+from restate_node.node.serving.listeners import Listener, tcp_addresses
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.readiness import NOT_STARTED
 from restate_node.runtime.cooperative import run_steps
@@ -111,8 +106,7 @@ class _ChildMember:
         self.serving = asyncio.Event()
         self._node = node
         self._not_ready: Watch[str | None] = Watch(NOT_STARTED)
-        self._server: HttpServer | None = None
-        self._ingress: asyncio.Task[None] | None = None
+        self._ingress: HttpIngressRole | None = None
 
     def answer_first(self, metrics: PageHandler) -> None:
         async def read_metrics(_: Peer, __: ReadMemberMetrics) -> MemberMetrics:
@@ -127,10 +121,9 @@ class _ChildMember:
         node = self._node
         await node.ready.until(bool)
         if node.has_role(Role.HTTP_INGRESS):
-            tls, sharing = security.clients_port("ingress"), PortSharing(inherited.requests)
-            self._server = ingress_server(node, None, tls=tls, sharing=sharing)
-            self._ingress = node.tasks.spawn(TaskKind.INGRESS, "ingress", self._server.run())
-            await self._server.started.wait()
+            listener = Listener(None, tls=security.clients_port("ingress"))
+            self._ingress = HttpIngressRole(node, listener, PortSharing(inherited.requests))
+            await self._ingress.start()
         self.serving.set()
         node.tasks.spawn(TaskKind.BOOT, "readiness", ReadinessMonitor(node, self._not_ready).run())
         logger.info("member serves", pid=os.getpid(), fabric=node.address.fabric())
@@ -138,8 +131,8 @@ class _ChildMember:
 
     @property
     def server(self) -> HttpServer:
-        assert self._server is not None, "the first member passes clients only after a check"
-        return self._server
+        assert self._ingress is not None, "the first member passes clients only after a check"
+        return self._ingress.server
 
     async def _check(self, _: Peer, check: CheckMember) -> MemberChecked:
         node, live = self._node, self._node.live
@@ -153,13 +146,12 @@ class _ChildMember:
         return MemberChecked(
             is_serving=self.serving.is_set() and not node.tasks.is_stopping,
             schema=node.cache.schema.value.version,
-            connections=0 if self._server is None else self._server.connection_count,
+            connections=0 if self._ingress is None else self.server.connection_count,
             lacks_key=lacks_key,
             why_not_ready=self._not_ready.value,
         )
 
     async def _end_requests(self, _: Peer, __: DrainRequests) -> RequestsDrained:
         if self._ingress is not None:
-            self._ingress.cancel()
-            await asyncio.wait([self._ingress])
+            await self._ingress.drain()
         return RequestsDrained()

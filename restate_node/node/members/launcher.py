@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from restate_node.node.core import BaseNode
+from restate_node.node.core import NodeCore
 from restate_node.node.members.setup import (
     MemberSettings,
     as_member,
@@ -65,7 +65,7 @@ def member_processes(
     return RealProcesses("restate_node.node.members", None, count, data_plane, stop_s)
 
 
-def supervise(first: BaseNode, processes: RealProcesses, plan: MemberPlan) -> MemberSupervisor:
+def supervise(first: NodeCore, processes: RealProcesses, plan: MemberPlan) -> MemberSupervisor:
     """The supervisor, which starts each member with the options that are in force then."""
 
     def start_member(number: int) -> ChildProcess:

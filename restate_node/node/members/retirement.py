@@ -15,9 +15,9 @@ import structlog
 
 from restate_node.cluster.metadata.cache import KEY_OF
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.core import BaseNode
+from restate_node.node.core import NodeCore
 from restate_node.node.identity.marker import MARKER_FILE
-from restate_node.node.parts import RunningNode
+from restate_node.node.parts import NodeParts
 from restate_node.protocol.controller.retirement import RetirementStep
 from restate_node.protocol.member_plan import MemberAction, action_for
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
@@ -38,7 +38,7 @@ FAILURES: Final = (GrpcError, MetadataError, StoreError)
 class MemberRetirement:
     """Retires one further member. It runs in the first."""
 
-    def __init__(self, first: BaseNode, running: RunningNode, number: int) -> None:
+    def __init__(self, first: NodeCore, running: NodeParts, number: int) -> None:
         self._first = first
         self._alive = running.membership.alive
         self._name = member_name(first.options.node_name, number)

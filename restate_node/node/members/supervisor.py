@@ -16,9 +16,9 @@ import msgspec
 import structlog
 from structlog.typing import FilteringBoundLogger
 
-from restate_node.node.core import BaseNode
+from restate_node.node.core import NodeCore
 from restate_node.node.members.retirement import FAILURES, MemberRetirement
-from restate_node.node.parts import RunningNode
+from restate_node.node.parts import NodeParts
 from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.protocol.joining import why_no_members
 from restate_node.protocol.member_plan import MemberAction, MemberPlan
@@ -62,7 +62,7 @@ class _SupervisedMember:
 
     def __init__(
         self,
-        first: BaseNode,
+        first: NodeCore,
         process: ChildProcess,
         leaving: MemberRetirement | None,
         on_serving: Callable[[], None],
@@ -163,7 +163,7 @@ class MemberSupervisor:
     """The further members of a host. `start_member` takes a number, and may raise OSError."""
 
     def __init__(
-        self, first: BaseNode, plan: MemberPlan, start_member: Callable[[int], ChildProcess]
+        self, first: NodeCore, plan: MemberPlan, start_member: Callable[[int], ChildProcess]
     ) -> None:
         self._first = first
         self._plan = plan
@@ -174,7 +174,7 @@ class MemberSupervisor:
         self._turn = 0
         self._demoted = Watch(frozenset[PlainNodeId]())
 
-    async def start(self, running: RunningNode) -> None:
+    async def start(self, running: NodeParts) -> None:
         """Keep all members running until the stop. Returns when each serves or has failed."""
         tasks, self._demoted = self._first.tasks, running.membership.demoted
         tasks.spawn(TaskKind.INGRESS, "requests of members", self._end_requests_at_stop())

@@ -3,7 +3,7 @@
     Settings ─▶ LiveSettings of the first member ─┬▶ authenticators, watches, followers
                                                   └▶ those of further members
 
-`BaseNode.options` keeps the values of the start. An option that is marked `reloaded` MUST be read
+`NodeCore.options` keeps the values of the start. An option that is marked `reloaded` MUST be read
 from here: through `part`, or in a function that was given to `follow`.
 
 Nothing here waits or starts a task. So a node whose settings never change pays nothing for it.

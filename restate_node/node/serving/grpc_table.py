@@ -14,8 +14,10 @@ from typing import Any, Final, TypeVar
 
 from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.node.diagnostics.service import DiagnosisService
+from restate_node.node.hosted_roles.admin import AdminRole
+from restate_node.node.hosted_roles.log_server import LogServerRole
 from restate_node.node.node import Node
-from restate_node.node.parts import AdminComponents, LogServerComponents, RunningNode
+from restate_node.node.parts import NodeParts
 from restate_node.node.serving.node_ctl import NodeCtl
 from restate_node.roles.admin.grpc.admin_proxy import AdminProxy
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
@@ -156,19 +158,19 @@ def _operator(node: Node) -> OperatorHandlers:
     return OperatorHandlers(node.cache, node.client, sources)
 
 
-def _running(node: Node) -> RunningNode:
+def _running(node: Node) -> NodeParts:
     if node.running is None:
         raise GrpcError(StatusCode.UNAVAILABLE, "the node is starting up")
     return node.running
 
 
-def _admin(node: Node) -> AdminComponents:
+def _admin(node: Node) -> AdminRole:
     admin = _running(node).admin
     assert admin is not None, "only an admin node serves this"
     return admin
 
 
-def _log_server(node: Node) -> LogServerComponents:
+def _log_server(node: Node) -> LogServerRole:
     if not node.has_role(Role.LOG_SERVER):
         text = "this node does not have the role log-server: choose one that has it"
         raise GrpcError(StatusCode.FAILED_PRECONDITION, text)

@@ -1,33 +1,18 @@
-"""Builds the application and the HTTP server of the ingress from the parts of a node."""
+"""Builds the HTTP application of the ingress from the parts of a node."""
 
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from restate_node.access.auth_middleware import Authenticator
-from restate_node.node.node import Node
-from restate_node.node.shutdown_deadlines import ShutdownDeadlines
+from restate_node.node.context import NodeContext
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
 from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.responses import error_answer
 from restate_node.roles.http_ingress.signed_urls import StreamUrlSigner
 from restate_node.roles.http_ingress.streams import StreamContext, StreamRoutes
 from restate_node.roles.http_ingress.submission import InvocationClient
-from restate_node.runtime.meters import Readings
-from restate_node.runtime.real.host.open_files import open_files_max
-from restate_node.runtime.real.http.server import (
-    HttpServer,
-    HttpServerOptions,
-    PortSharing,
-    ShutdownHooks,
-    options_within,
-)
-from restate_node.runtime.real.sockets.listen_address import ListenAddress
-from restate_node.runtime.real.sockets.tls import ServerTls
-from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
 
 RECORD_OVERHEAD_BYTES: Final = 256 * 1024
@@ -35,7 +20,7 @@ RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 READERS_SHARE_MAX: Final = 0.75
 
 
-def ingress_api(node: Node, authenticator: Authenticator | None = None) -> Ingress:
+def ingress_api(node: NodeContext, authenticator: Authenticator | None = None) -> Ingress:
     """The application of a node that is ready, by default behind the authenticator of the ingress
     port.
     """
@@ -83,7 +68,7 @@ def ingress_api(node: Node, authenticator: Authenticator | None = None) -> Ingre
     )
 
 
-def _stream_routes(node: Node) -> StreamRoutes:
+def _stream_routes(node: NodeContext) -> StreamRoutes:
     def readers_max() -> int:
         """The members of a host share the limit of requests, and calls need their part of it."""
         requests_max = node.live.options.ingress.concurrent_api_requests_limit
@@ -94,47 +79,6 @@ def _stream_routes(node: Node) -> StreamRoutes:
     return StreamRoutes(StreamContext(node.parts.calls, addresses, *cluster, readers_max))
 
 
-def cut_off(node: Node) -> str | None:
+def cut_off(node: NodeContext) -> str | None:
     """Why clients should use another node, although this one takes calls."""
     return node.parts.isolation.cut_off() or node.cannot_write() or node.parts.disk.failure()
-
-
-def ingress_server(
-    node: Node,
-    address: ListenAddress | None,
-    socket_path: Path | None = None,
-    tls: ServerTls | None = None,
-    sharing: PortSharing | None = None,
-) -> HttpServer:
-    """The server, with the arguments of `HttpServer`."""
-    ingress, options = ingress_api(node), node.live.options.ingress
-    limits = HttpServerOptions(
-        requests_max=options.concurrent_api_requests_limit,
-        http2_streams_max=options.http2_max_concurrent_streams,
-        keep_alive_ms=options.keep_alive_timeout_ms,
-        ping_interval_ms=options.ping_interval_ms,
-        ping_timeout_ms=options.ping_timeout_ms,
-        drain_s=ShutdownDeadlines.of(node.live.options).requests_s,
-        memory=node.memory,
-    )
-    server = HttpServer(
-        "ingress",
-        ingress,
-        error_answer,
-        address,
-        socket_path,
-        options_within(open_files_max(), limits),
-        notices=ShutdownHooks(ingress.begin_stop, ingress.stop_waiting),
-        tls=tls,
-        sharing=sharing,
-    )
-    node.live.follow(lambda new: server.limit_requests(new.ingress.concurrent_api_requests_limit))
-    node.ports.meters.readers.append(lambda: _read_traffic(server))
-    return server
-
-
-def _read_traffic(server: HttpServer) -> Readings:
-    traffic = server.traffic()
-    yield metrics.INGRESS_CONNECTIONS_OPENED, traffic.connections_opened
-    yield metrics.INGRESS_CONNECTIONS_CLOSED, traffic.connections_closed
-    yield (metrics.INGRESS_REQUESTS, "rate-limited"), traffic.requests_refused

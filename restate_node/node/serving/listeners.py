@@ -1,15 +1,44 @@
-"""Where a node listens, by its roles and its `listen-mode`. Used by `node.process.main`."""
+"""Where a node listens, by its roles and its `listen-mode`."""
 
 from __future__ import annotations
 
+import asyncio
 import os
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
 
 from restate_node.node.config.resolution import socket_address
+from restate_node.runtime.asgi import AsgiApplication
+from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import ServerTls
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.ports import SOCKET_SCHEME
+
+
+class Listener(NamedTuple):
+    """Where an HTTP server accepts connections: at a TCP address, a unix socket, or both."""
+
+    address: ListenAddress | None
+    socket_path: Path | None = None
+    tls: ServerTls | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ClientPorts:
+    """What a process gives its node to serve clients. A port without a listener stays closed."""
+
+    admin: Listener | None
+    admin_api: AsgiApplication
+    ingress: Listener | None
+    further_members: RealProcesses | None
+    prepare: Callable[[], Awaitable[None]]
+    """Runs when the node is ready, before the ports open."""
+    opened: asyncio.Event
 
 
 def tcp_addresses(options: NodeOptions) -> dict[str, ListenAddress]:

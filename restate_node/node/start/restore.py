@@ -23,7 +23,7 @@ import structlog
 
 from restate_node.cluster.formation import RestoreOrigin
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.node.core import BaseNode
+from restate_node.node.context import NodeContext
 from restate_node.node.start.join import BootError, default_configuration, write_first
 from restate_node.protocol.backup.initial_metadata import (
     first_epoch,
@@ -80,7 +80,7 @@ class PendingRestore(msgspec.Struct, frozen=True):
 class Restorer:
     """Founds a cluster from a backup, on this node."""
 
-    def __init__(self, node: BaseNode) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._is_busy = False
 

@@ -8,8 +8,8 @@ from typing import Final
 from restate_node.access.auth_middleware import AccessDenied, Authenticator
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
-from restate_node.node.serving.http_ports import ADMIN_MODULE
 from restate_node.node.serving.ingress_api import ingress_api
+from restate_node.node.serving.lazy_admin_api import ADMIN_MODULE
 from restate_node.node.worker_gateway.declarations import answer_declarations
 from restate_node.runtime.asgi import TICKET, WHOLE_BODY, AsgiApplication, Scope
 from restate_node.runtime.link.requests import answer_with, respond

@@ -1,0 +1,242 @@
+"""The role `worker`: runs partition processors, which apply the log and call services."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+import structlog
+
+from restate_node.cluster.partition_client import PartitionClient
+from restate_node.fabric.router import Reply
+from restate_node.node.cluster_access import ClusterAccess, LogClient
+from restate_node.node.core import NodeCore
+from restate_node.node.health.disk_monitor import DiskMonitor
+from restate_node.node.hosted_roles.log_server import LogServerRole
+from restate_node.node.hosted_roles.role import HostedRole
+from restate_node.roles.worker.burst_throttle import BurstBudget
+from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
+from restate_node.roles.worker.invoker.context import InvokerServices
+from restate_node.roles.worker.invoker.slots import SlotPool
+from restate_node.roles.worker.invoker.throttles import Throttles
+from restate_node.roles.worker.manager import PartitionManager
+from restate_node.roles.worker.snapshots.repository import (
+    RepositoryIdentity,
+    RepositoryLayout,
+    SnapshotRepository,
+)
+from restate_node.runtime.ports import Clock
+from restate_node.types.archives.snapshots import BucketDestination, parse_destination
+from restate_node.types.execution.streams import stream_addresses
+from restate_node.types.ids import LogId, PartitionId, PlainNodeId
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.processors import GetNodeState, NodeState
+from restate_node.types.nodes import Role
+from restate_node.types.options.node import NodeOptions
+from restate_node.wire import journal_codec, service_control
+
+if TYPE_CHECKING:
+    from restate_node.roles.worker.backup.agent import BackupAgent
+    from restate_node.roles.worker.backup.archive import Archive
+
+logger = structlog.get_logger(__name__)
+
+
+class WorkerRole(HostedRole):
+    """Owns the partitions of a node, with their snapshots and backups."""
+
+    partitions: PartitionManager
+    snapshots: SnapshotRepository | None
+    """None without a destination for snapshots."""
+    backup: BackupAgent | None
+    """None without a destination for backups."""
+
+    def __init__(
+        self,
+        node: NodeCore,
+        cluster: ClusterAccess,
+        log: LogClient,
+        log_server: LogServerRole | None,
+        disk: DiskMonitor,
+    ) -> None:
+        super().__init__(node)
+        self._cluster = cluster
+        self._log = log
+        self._log_server = log_server
+        self._disk = disk
+        self._archive: Archive | None = None
+
+    async def start(self) -> None:
+        node = self._node
+        self.snapshots = _snapshot_repository(node, self._cluster.membership.clock)
+        context = self._build_context()
+        self.partitions = PartitionManager(context, node.fabric.router, node.cache.partition_table)
+        self.backup = self._build_backup(context)
+        self.partitions.start(self.backup)
+        if self.backup is not None:
+            self.backup.start(self.partitions.processor)
+        node.cache.hold_listeners.append(self.partitions.follow_hold)
+
+    async def stop(self) -> None:
+        if self._archive is not None:
+            await self._archive.aclose()
+
+    def _build_context(self) -> WorkerContext:
+        node, log = self._node, self._log
+        membership, calls = self._cluster.membership, self._cluster.calls
+        listeners = LeadershipListeners(
+            announce=membership.announce_leadership,
+            on_leader=lambda log_id, _: log.reconfigurer.maintain(log_id),
+            on_follower=self._stop_leading,
+        )
+        return WorkerContext(
+            me=self._cluster.me,
+            disk=node.ports.disk,
+            log=log.bifrost,
+            metadata=node.client,
+            tasks=node.tasks,
+            clock=membership.clock,
+            rng=node.ports.stream(),
+            live_options=node.live.part(lambda options: options.worker),
+            listeners=listeners,
+            snapshots=self.snapshots,
+            neighbours=PeerClient(
+                partial(_ask_node, node),
+                partial(_count_workers, node),
+                lambda: node.cache.logs.value.configuration.replication,
+            ),
+            fabric=node.fabric,
+            services=services_of(node, calls),
+            start_job_process=node.ports.start_job_process,
+            cluster_format=node.cluster_format,
+            record_limit=node.record_limit,
+            state_cache_bytes=node.shares.state_cache,
+            disk_is_full=lambda: not node.disk_watch.has_room,
+            lacks_space=lambda: node.disk_watch.is_low or bool(membership.full_disks()),
+            needs_trim=lambda: node.disk_watch.is_crowded or membership.any_needs_trim(),
+            awaited=calls.awaited,
+            before_opening=self._disk.before_opening,
+            log_damage=partial(_log_damage, self._log_server),
+            exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),
+        )
+
+    def _build_backup(self, worker: WorkerContext) -> BackupAgent | None:
+        node, membership = self._node, self._cluster.membership
+        options, open_backup = node.options.backup, node.ports.open_backup
+        if options.destination is None or open_backup is None:
+            return None
+        from restate_node.roles.worker.backup.agent import BackupAgent
+        from restate_node.roles.worker.backup.archive import Archive
+        from restate_node.roles.worker.backup.context import BackupContext
+        from restate_node.roles.worker.backup.verification_store import VerificationStore
+
+        self._archive = Archive(open_backup, options.destination)
+        return BackupAgent(
+            BackupContext(
+                live_options=node.live.part(lambda live: live.backup),
+                archive=self._archive,
+                worker=worker,
+                cache=node.cache,
+                log=self._log.bifrost,
+                fabric=node.fabric,
+                calls=self._cluster.calls,
+                alive=membership.alive,
+                leaders=membership.leaders,
+                full_disks=membership.full_disks,
+                verifications=VerificationStore(node.client, options.destination),
+                replays_max=node.ports.replays_max,
+            )
+        )
+
+    def _stop_leading(self, log_id: LogId, partition: PartitionId) -> None:
+        self._log.reconfigurer.leave(log_id)
+        self._cluster.membership.withdraw_leadership(partition)
+
+
+def report_no_partitions(node: NodeCore, log_server: LogServerRole | None) -> None:
+    """Make a node without the role answer the controller's polls, with an empty list."""
+
+    def report(_: Peer, __: GetNodeState, reply: Reply) -> None:
+        assert node.cache.me is not None
+        is_full = not node.disk_watch.has_room
+        reply(NodeState(node.cache.me, node.uptime_s, [], is_full, _log_damage(log_server)))
+
+    node.fabric.router.on(GetNodeState, report)
+
+
+def services_of(node: NodeCore, calls: PartitionClient) -> InvokerServices:
+    """What workers need to call services."""
+    assert node.ports.services is not None, "a worker can call services"
+    if node.options.worker.disable_scheduler:
+        logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
+    throttles = Throttles.of(node.options.worker.invoker, node.ports.numbers, node.ports.clock)
+    node.workers.throttle = throttles.backlogs
+    slots = SlotPool(
+        _running_max(node.live.options),
+        node.shares.queued_runs_max,
+        node.cache.schema,
+        node.cache.is_held,
+        throttles.starts,
+    )
+    node.live.follow(lambda options: slots.resize(_running_max(options)))
+    return InvokerServices(
+        node.workers,
+        node.cache.schema,
+        node.cache.partition_table,
+        node.live.handler_defaults,
+        node.options.worker.invoker,
+        journal_codec,
+        service_control,
+        node.memory,
+        node.cluster_format,
+        pool=node.workers,
+        distance=calls.distance,
+        slots=slots,
+        throttles=throttles,
+        stream_addresses=lambda: stream_addresses(node.address.ingress()),
+        secret_bytes=node.ports.secret_bytes,
+        portions=BurstBudget(node.ports.loop_cpu_s),
+        meters=node.ports.meters,
+        tracer=node.ports.tracer,
+    )
+
+
+def _running_max(options: NodeOptions) -> int:
+    worker = options.worker
+    return 0 if worker.disable_scheduler else worker.invoker.concurrent_invocations_limit
+
+
+def _snapshot_repository(node: NodeCore, clock: Clock) -> SnapshotRepository | None:
+    options, objects = node.options.worker.snapshots, node.ports.objects
+    if objects is None or options.destination is None:
+        return None
+    destination = parse_destination(options.destination)
+    prefix = destination.prefix if isinstance(destination, BucketDestination) else ""
+    if node.cache.nodes.value.restored_from is not None:
+        # The snapshots of the former cluster are there, and are ahead of the restored stores.
+        prefix = f"{prefix}/restored-{node.cache.fingerprint:016x}".lstrip("/")
+    identity = RepositoryIdentity(
+        node.options.cluster_name, node.cache.fingerprint, str(node.options.node_name)
+    )
+    return SnapshotRepository(
+        objects,
+        RepositoryLayout(prefix, options.num_retained),
+        identity,
+        clock=clock,
+        rng=node.ports.stream(),
+        tasks=node.tasks,
+    )
+
+
+async def _ask_node(node: NodeCore, other: PlainNodeId) -> NodeState:
+    return await node.fabric.call(other, GetNodeState(), NodeState, timeout_s=1.0)
+
+
+def _count_workers(node: NodeCore) -> int:
+    nodes = node.cache.nodes.value.all_nodes()
+    return sum(Role.WORKER in entry.roles for entry in nodes)
+
+
+def _log_damage(log_server: LogServerRole | None) -> str | None:
+    return None if log_server is None else log_server.store.corruption.text

@@ -1,0 +1,38 @@
+"""Makes a node react to signals, and to changes of its configuration files."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Callable
+from functools import partial
+
+from restate_node.node.node import Node
+from restate_node.node.reloading.jwks_refresher import JwksRefresher
+from restate_node.node.reloading.reloader import ConfigFile, Reloader
+from restate_node.node.reloading.sighup import follow_hangups
+from restate_node.runtime.task_center import TaskKind
+
+
+def follow_signals(stop: Callable[[str], None]) -> None:
+    """Call `stop` with the reason at each SIGTERM and SIGINT."""
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        name = signal.Signals(number).name
+        loop.add_signal_handler(number, stop, f"received {name}")
+
+
+def keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: bool) -> asyncio.Event:
+    """Follow the files, SIGHUP and the OIDC provider. The event is set when the provider was
+    asked once.
+    """
+    reloader, keys = Reloader(node.live, file), JwksRefresher(node.live)
+    node.doctor.own.mounted = lambda: reloader.mounted
+    node.doctor.own.rejected = lambda: reloader.rejected
+    node.doctor.own.provider = keys.facts
+    node.tasks.spawn(TaskKind.BACKGROUND, "reloader", reloader.run())
+    node.tasks.spawn(TaskKind.BACKGROUND, "provider keys", keys.run())
+    stop = partial(node.tasks.request_shutdown, "the terminal has closed")
+    hangups = follow_hangups(reloader.ask, stop if ends_with_terminal else None)
+    node.tasks.spawn(TaskKind.BACKGROUND, "hangups", hangups)
+    return keys.has_tried
