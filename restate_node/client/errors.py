@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 _PUBLIC = "restate_node.embedding"
-"""Tracebacks show the module from which programs import an error."""
+"""The module name that tracebacks show: that from which programs import these errors."""
 
 
 class EmbeddingError(Exception):
@@ -38,12 +38,14 @@ class TransientConnectError(Exception):
     def __init__(self, text: str, retry_after_s: float = 0.0) -> None:
         super().__init__(text)
         self.retry_after_s = retry_after_s
-        """For so long, the same route must not be dialled again."""
+        """How long the same route must not be dialled again."""
 
 
 class StreamError(Exception):
-    """A writer is used in the wrong place, or its attempt has ended. The message is one line. If a
-    step lets it pass, the step is retried, and readers lose the text of this attempt.
+    """A writer is used in the wrong place, or its attempt has ended.
+
+    The message is one line. If a step does not catch it, the step is retried, and readers lose the
+    text of this attempt.
     """
 
     __module__ = _PUBLIC

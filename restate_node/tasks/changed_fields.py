@@ -4,7 +4,7 @@ The worker builds a dataclass anew. `__post_init__` and validators then run agai
 `init=False` gets a new value. So the caller builds a copy in the same way, and sends the fields in
 which the copy differs. They travel in a header, so the keys of children do not depend on them.
 
-A *derived* field is one with `init=False`. It stays behind if it would lose the behaviour of its
+A *derived* field is one with `init=False`. It is not sent if it would lose the behaviour of its
 type, as a `defaultdict` would, or if it is a `parent` that the class links anew.
 """
 
@@ -26,7 +26,7 @@ from restate_node.tasks.unset_fields import TEXT_BYTES_MAX
 
 Field: TypeAlias = "dataclasses.Field[Any]"
 Changes: TypeAlias = dict[str, dict[Field, object]]
-"""By the path of the record: the JSON of each field that differs."""
+"""For the path of each dataclass value, the JSON of each field that differs from its copy."""
 
 _ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
 _SEQUENCES: Final = frozenset[type]((list, tuple, set, frozenset))
@@ -79,7 +79,7 @@ def restore_changes(arguments: Mapping[str, object], header: str | None) -> None
 
 
 def _header(changes: Changes, *, with_derived: bool) -> str:
-    """Empty if no field remains."""
+    """Encode the changes as a header value. Empty if no field remains."""
     kept: dict[str, dict[str, object]] = {}
     for path, fields in changes.items():
         for field, value in fields.items():
@@ -93,14 +93,18 @@ class _Comparer:
 
     def __init__(self) -> None:
         self._contents: dict[int, dict[int, object]] = {}
-        """All that a value contains, by ids."""
+        """A cache of the objects that each value contains, keyed by `id`."""
         self._changes: dict[tuple[Field, int, int], tuple[object, ...]] = {}
-        """By the ids of two values: their `_change`, and the values, so that the ids stay valid."""
+        """A cache of `_change`, keyed by the ids of both values. It keeps the values alive, so that
+        the ids stay valid."""
 
     def differences(
         self, record: DataclassInstance, copy: object
     ) -> Iterator[tuple[Field, object]]:
-        """The JSON of the fields that differ. One that JSON lacks, such as a lock, stays behind."""
+        """The JSON of the fields that differ.
+
+        A field that JSON cannot hold, such as a lock, is omitted.
+        """
         for field in dataclasses.fields(record):
             if field.init:
                 change = _change(record, copy, field)
@@ -131,7 +135,7 @@ class _Comparer:
 
 
 def _change(record: object, copy: object, field: Field) -> object:
-    """The JSON of the field if it must travel, and otherwise `_ABSENT`."""
+    """The JSON of the field if it must be sent, and otherwise `_ABSENT`."""
     if (sent := _json_of(record, field.name)) is _ABSENT:
         return _ABSENT
     rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
@@ -148,8 +152,10 @@ def _keeps_types(record: object, field: str, sent: object) -> bool:
 
 
 def _has_same_types(value: object, decoded: object) -> bool:
-    """Only containers count. As in any argument, a tuple may become a list, a `StrEnum` text, and
-    a library's subclass of `UUID` a plain one.
+    """Whether decoding has kept the types of all containers in the value.
+
+    As in any argument, a tuple may become a list, a `StrEnum` text, and a library's subclass of
+    `UUID` a plain one.
     """
     if type(decoded) in (dict, *_SEQUENCES) and type(value) not in (type(decoded), *_SEQUENCES):
         return False

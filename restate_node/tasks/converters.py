@@ -63,7 +63,7 @@ _UNTAGGERS: Final[dict[object, Converter]] = {
     "dict": lambda pairs: {decode_untyped(key): decode_untyped(value) for key, value in pairs},
 }
 _ATOMS: Final = frozenset[type]((str, int, bool, NoneType))
-"""JSON has each value of these types."""
+"""The types whose values JSON holds unchanged."""
 _PREFERRED: Final = list[object]((str, int, float))
 _SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
 _LISTS: Final = (list, tuple, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
@@ -76,7 +76,7 @@ class Mode(Enum):
     ENCODE = auto()
     DECODE = auto()
     DECODE_KNOWN_FIELDS = auto()
-    """As `DECODE`, but a record drops the fields that its class lacks."""
+    """Decode as with `DECODE`, but drop the fields that a record's class lacks."""
 
 
 class MismatchError(TypeError):
@@ -92,7 +92,7 @@ class MismatchError(TypeError):
 
 
 class UnsupportedTypeError(MismatchError):
-    """No value of this annotation can travel, as with a session of a database."""
+    """No value of this annotation can be sent as JSON, such as a database session."""
 
 
 def converter(hint: object, mode: Mode) -> Converter:
@@ -164,7 +164,7 @@ def _untyped(mode: Mode) -> Converter:
 
 
 def _encoded_dict(value: Mapping[object, object]) -> object:
-    """JSON has only text as keys. Any other dictionary, and one that looks tagged, has pairs."""
+    """Encode a dictionary. One with keys other than text, or that looks tagged, becomes pairs."""
     entries = _entries(value, _scalar_key, encode_untyped)
     if _tag_of(entries) is None and all(isinstance(key, str) for key in entries):
         return entries
@@ -247,8 +247,10 @@ def _converter_of_class(kind: type[object], mode: Mode) -> Converter | None:
 
 
 def _record(kind: type[object], mode: Mode, given: Mapping[str, object]) -> object:
-    """A Pydantic dataclass ignores the name of a field that has an alias, and refuses a None that
-    only the field's default allows.
+    """Convert a dataclass or a named tuple.
+
+    A Pydantic dataclass needs care: it ignores the name of a field that has an alias, and refuses a
+    None that only the field's default allows.
     """
     fields, declared = _fields(given, kind, mode), getattr(kind, "__pydantic_fields__", {})
     for name in declared.keys() & fields.keys():
@@ -295,8 +297,10 @@ def _pydantic_type(kind: type[object], mode: Mode) -> Converter:
 
 
 def _is_instance(value: object, kind: type[object]) -> bool:
-    """Whether the value can travel as this class. Most classes must match exactly: a subclass would
-    arrive without its further fields, and a datetime without its time.
+    """Whether the value can be sent as this class.
+
+    Most classes must match exactly: a subclass would arrive without its further fields, and a
+    datetime without its time.
     """
     is_exact = kind is date or kind not in _SCALARS
     return type(value) is kind if is_exact else isinstance(value, kind)
@@ -371,7 +375,7 @@ def _field_converters(kind: type[object], mode: Mode) -> dict[str, Converter]:
 
 
 def _none_by_default(kind: type[object]) -> set[str]:
-    """These fields may be None whatever their annotation says, as a parameter may."""
+    """The fields that may be None whatever their annotation says, because None is their default."""
     defaults: dict[str, object] = getattr(kind, "_field_defaults", {})
     if dataclasses.is_dataclass(kind):
         fields = dataclasses.fields(kind)
@@ -503,7 +507,11 @@ def _entries(
 
 
 def _union(hints: Sequence[object], mode: Mode) -> Converter:
-    """Uses the first alternative that fits. Text and numbers stay so, if that is an alternative."""
+    """The converter for a union.
+
+    It uses the first alternative that fits, but text and numbers keep their type if that is an
+    alternative.
+    """
     if mode is Mode.DECODE_KNOWN_FIELDS and sum(hint is not NoneType for hint in hints) > 1:
         mode = Mode.DECODE  # Only their fields tell records apart.
     ordered = sorted(hints, key=lambda hint: hint not in _PREFERRED)

@@ -11,7 +11,10 @@ REASON_CHARACTERS_MAX: Final = 1000
 
 
 class _NoResultError(restate.HttpError):
-    """Its text is the job's failure as lists show it, such as `[500] KeyError('vat')`."""
+    """A job has no result.
+
+    The text is its failure as lists show it, such as `[500] KeyError('vat')`.
+    """
 
     def __init__(self, status_code: int, message: str, body: str | None = None) -> None:
         super().__init__(status_code, message, body)
@@ -41,7 +44,7 @@ class RaisedInProcessError(JobProcessError):
     """Stands for the exception of a job's process, whose `repr` is its text."""
 
     def __repr__(self) -> str:
-        """The SDK stores this as the job's failure."""
+        """The `repr` of the original exception, which the SDK stores as the job's failure."""
         return str(self)
 
 

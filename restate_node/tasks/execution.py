@@ -96,8 +96,10 @@ class TaskFunction:
             return self._encoded(attempt, await work)
 
     def _encoded(self, attempt: JobAttempt, result: object) -> str:
-        """The work is done, so a result that does not fit fails only `Job.result`. But another
-        caller than `delay` or a schedule, such as a handler, would take that note for a value.
+        """Encode a result.
+
+        The work is done, so a result that does not fit fails only `Job.result`. But a caller other
+        than `delay` or a schedule, such as a handler, would take the stored note for a value.
         """
         try:
             return self.signature.encode_result(result)

@@ -56,7 +56,7 @@ RETRY_MAX: Final = timedelta(minutes=10)
 CODE_CHANGED_PAUSE_S: Final = 10.0
 """How long a task declines its jobs after a `CodeChangedError`, instead of starting processes."""
 _NOT_STARTED: Final = b""
-"""The result of a step that has not called the function. No JSON is empty."""
+"""The result of a step that has not called the function. It is empty, which JSON never is."""
 _RAW: Final = BytesSerde()
 
 
@@ -123,7 +123,7 @@ class TaskHandler:
             attempt = replace(attempt, failed_starts=attempt.failed_starts + 1)
 
     def _attempts_max(self, request: Request) -> int:
-        """The attempts that the job gets. Logs once what a cap of the node shortens."""
+        """The number of attempts that the job gets. Logs once if a limit of the node lowers it."""
         if (retention := request.attempt_headers.get(RETENTION_CAP_HEADER)) is not None:
             warn_once(
                 f"the keys and results of {self._task} are kept for only {retention}: "
@@ -144,7 +144,7 @@ class TaskHandler:
         return await self._function.why_unfit(attempt)
 
     def _attempt_of(self, request: Request, unique_id: str, body: bytes, last: int) -> JobAttempt:
-        """`last` is the number of the job's last attempt."""
+        """Build the `JobAttempt` for a request. `last` is the number of the job's last attempt."""
         number = int(request.attempt_headers.get(ATTEMPT_HEADER, 1))
         positions, expiry = map(request.headers.get, (POSITIONS_HEADER, EXPIRY_HEADER))
         return JobAttempt(
@@ -207,7 +207,10 @@ class TaskHandler:
 
 
 def _run_behind_decorator(work: Work) -> object:
-    """Run the coroutine that a plain decorator has returned. It queries as any async job does."""
+    """Run the coroutine that a plain decorator has returned.
+
+    It uses Django's connections as any async job does.
+    """
 
     async def closing() -> object:
         async with closing_shared_connections():

@@ -18,11 +18,15 @@ from restate_node.types.execution.jobs import JobStatus
 Result = TypeVar("Result", covariant=True)
 
 RELAYED_WAIT_S_MAX: Final = 1.0
-"""The process of a job makes one call at a time, so it waits for a result in parts."""
+"""The longest single wait for a result in a job's process. That process makes one call at a time,
+so it splits longer waits."""
 
 
 class Job(Generic[Result]):
-    """What `delay` returns. Each method has an async form, whose name begins with `a`."""
+    """The handle of an enqueued job, which `delay` returns.
+
+    Each method has an async form, whose name begins with `a`.
+    """
 
     def __init__(
         self, id: str, restore: Callable[[Json], Result], eager: Mapping[str, Json]
@@ -55,7 +59,7 @@ class Job(Generic[Result]):
         return self._restore(self._wait(timeout_s))
 
     def status(self) -> JobStatus | None:
-        """`waiting`, `started`, `succeeded`, `failed` or `cancelled`.
+        """The job's status: `waiting`, `started`, `succeeded`, `failed` or `cancelled`.
 
         Returns:
             None if the node does not have the job: its retention is over, or it was cancelled
@@ -72,7 +76,7 @@ class Job(Generic[Result]):
         return self.id not in self._eager and ask(partial(node_calls.cancel, self.id))
 
     async def aresult(self, timeout_s: float | None = None) -> Result:
-        """See `result`."""
+        """The async form of `result`."""
         if self.id in self._eager:
             return self.result()
         if ACCESS.relay is not None:
@@ -80,7 +84,7 @@ class Job(Generic[Result]):
         return self._restore(await aask(partial(node_calls.result, self.id, timeout_s)))
 
     async def astatus(self) -> JobStatus | None:
-        """See `status`."""
+        """The async form of `status`."""
         return (
             "succeeded"
             if self.id in self._eager
@@ -88,7 +92,7 @@ class Job(Generic[Result]):
         )
 
     async def acancel(self) -> bool:
-        """See `cancel`."""
+        """The async form of `cancel`."""
         return self.id not in self._eager and await aask(partial(node_calls.cancel, self.id))
 
     def _wait(self, timeout_s: float | None) -> Json:

@@ -27,10 +27,10 @@ from restate_node.tasks.node_access import is_virtual
 Work: TypeAlias = Coroutine[Any, Any, object]
 
 TURNS: Final = 8
-"""Within so many turns of a loop, the work that needs no wait has ended."""
+"""The number of loop turns within which work that waits for nothing has ended."""
 
 _idle: Final[dict[int, asyncio.Runner]] = {}
-"""By the id of the process, because a fork must not use the loop of its parent."""
+"""The kept loop, by process id: a fork must not use the loop of its parent."""
 _spent: Final = WeakSet[asyncio.AbstractEventLoop]()
 """The loops on which a job has left tasks. A global client may have needed those tasks."""
 
@@ -41,10 +41,14 @@ class ProcessLoop:
     def __init__(self) -> None:
         self._runner = _new_runner()
         self.is_closed = False
-        """Then global clients may have lost their connections, so no further job should run."""
+        """Whether the loop was closed. Global clients may then have lost their connections, so no
+        further job should run."""
 
     def run(self, work: Work) -> object:
-        """As `asyncio.run`, but the loop stays unless the job leaves tasks. Its threads end."""
+        """Run a job as `asyncio.run` does, and end its threads.
+
+        The loop stays unless the job leaves tasks.
+        """
         try:
             return self._runner.run(complete(work), context=copy_context())
         finally:
@@ -112,7 +116,7 @@ def _keeping(runner: asyncio.Runner) -> Generator[asyncio.Runner]:
 
 
 def _has_left_tasks(loop: asyncio.AbstractEventLoop) -> bool:
-    """Tasks that end at once do not count."""
+    """Whether a job has left tasks on the loop. Tasks that end at once do not count."""
     if loop in _spent:
         return True
     if not asyncio.all_tasks(loop):
@@ -124,7 +128,10 @@ def _has_left_tasks(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 class _JobExecutor(ThreadPoolExecutor):
-    """Knows its unfinished work, which may need the loop. `shutdown` would block the loop."""
+    """An executor that tracks its unfinished work.
+
+    That may need the loop, which `shutdown` would block.
+    """
 
     def __init__(self) -> None:
         super().__init__(thread_name_prefix="asyncio")
@@ -164,5 +171,5 @@ def _other_tasks() -> set[asyncio.Task[Any]]:
 
 
 def _new_runner() -> asyncio.Runner:
-    """With a factory, the loop does not become the thread's, where other jobs would find it."""
+    """Create a runner whose loop does not become the thread's, where other jobs would find it."""
     return asyncio.Runner(loop_factory=asyncio.new_event_loop)

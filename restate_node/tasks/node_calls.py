@@ -93,7 +93,7 @@ async def _create_missing_rule(limits: Limits, node: EmbeddedNode) -> None:
 
 
 async def result(job_id: str, timeout_s: float | None, node: EmbeddedNode) -> Json:
-    """See `Job.result`."""
+    """Wait for a job, and return the JSON of its result. See `Job.result`."""
     try:
         return await node.result(job_id, timeout_s)
     except restate.HttpError as error:
@@ -120,7 +120,7 @@ async def _error_class(
 
 
 async def status(job_id: str, node: EmbeddedNode) -> JobStatus | None:
-    """See `Job.status`."""
+    """Fetch the status of a job. See `Job.status`."""
     path = f"/restate/invocation/{quote(job_id, safe='')}/status?{STATUS_PARAMETER}=true"
     try:
         found = await node.request("GET", path)
@@ -141,7 +141,7 @@ async def arguments(service: str, job_id: str, node: EmbeddedNode) -> bytes | No
 
 
 async def cancel(job_id: str, node: EmbeddedNode) -> bool:
-    """See `Job.cancel`."""
+    """Cancel a job. See `Job.cancel`."""
     return await node.cancel(job_id)
 
 

@@ -19,7 +19,7 @@ from restate_node.types.execution.jobs import JobStatus
 
 VALUE_FIELD: Final = 14
 CONTENT_FIELD: Final = 1
-"""The input entry has a value, and that value has the content."""
+"""The protobuf field number of the content, within the value of a journal's input entry."""
 
 
 async def status(job_id: str, answer: Json, node: EmbeddedNode) -> JobStatus:
@@ -38,7 +38,7 @@ async def status(job_id: str, answer: Json, node: EmbeddedNode) -> JobStatus:
 
 
 async def arguments(service: str, job_id: str, node: EmbeddedNode) -> bytes | None:
-    """See `node_calls.arguments`."""
+    """Read the input of a job from its journal. See `node_calls.arguments`."""
     try:
         journal = await node.admin("GET", _journal_path(job_id))
     except restate.HttpError as error:

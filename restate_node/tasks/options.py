@@ -20,7 +20,7 @@ _RATE: Final = re.compile(r"([1-9][0-9]*)/(second|minute|hour|day)")
 
 @dataclass(frozen=True, slots=True)
 class TaskOptions:
-    """See `Tasks.task`. A wrong option raises ValueError."""
+    """The options of `Tasks.task`. A wrong option raises ValueError."""
 
     retries: int = 0
     time_limit_s: float | None = None
@@ -47,7 +47,10 @@ class TaskOptions:
 
     @property
     def declaration(self) -> dict[str, Any]:
-        """See `DECLARATION_KEY`. The zones of `zoneinfo` and `pytz` print as their names."""
+        """The task's limits and schedule, as stored under `DECLARATION_KEY`.
+
+        The zones of `zoneinfo` and `pytz` print as their names.
+        """
         count, _, per = (self.rate or "").partition("/")
         rate = {"count": int(count), "per": per, "burst": 1} if count else None
         limits = _given(concurrency=self.concurrency, rate=rate) or None

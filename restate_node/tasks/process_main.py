@@ -91,7 +91,10 @@ class _JobRunner:
         return stays
 
     def relay(self, call: NodeCall[Result]) -> Result:
-        """See `Relay`. Raises ConfigurationError unless the job itself calls."""
+        """Pass a call to the worker.
+
+        Raises ConfigurationError unless the job itself makes the call.
+        """
         self._check_caller()  # A fork may have copied the lock while it was held.
         with self._turn:
             self._check_caller()

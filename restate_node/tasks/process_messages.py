@@ -1,4 +1,4 @@
-"""What a worker and the process of a job tell each other.
+"""The messages between a worker and the process of a job.
 
     `job_process`  ── Order ─▶              `process_main`
                    ◀─ Started ──            the time limit begins
@@ -68,12 +68,12 @@ class Order:
     argv: list[str]
     has_django: bool
     may_stay: bool
-    """The process may take a further order after this one."""
+    """Whether the process may take a further order after this one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The function is imported, and is called next."""
+    """The message that the function is imported, and is called next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class Call:
 class Ended:
     outcome: Outcome[str]
     stays: bool
-    """The process waits for a further order."""
+    """Whether the process waits for a further order."""
 
 
 def write(

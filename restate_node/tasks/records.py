@@ -27,17 +27,17 @@ class EncodedArguments(NamedTuple):
     text: str = "{}"
     """A JSON object."""
     positions: int | None = None
-    """How many the caller has given by position. None if no caller has checked them."""
+    """How many arguments the caller has given by position. None if no caller has checked them."""
     signature: str | None = None
     """The digest of the parameters against which the caller has checked them."""
     unset: str | None = None
-    """See `unset_fields`."""
+    """The header with the unset fields of Pydantic arguments. See `unset_fields`."""
     changes: str | None = None
-    """See `changed_fields`."""
+    """The header with the fields that rebuilding a dataclass would change. See `changed_fields`."""
 
 
 class Retention(NamedTuple):
-    """What a `Tasks` declares. With None, the node's default applies."""
+    """The retention times that a `Tasks` declares. With None, the node's default applies."""
 
     outcome: timedelta | None = None
     journal: timedelta | None = None
@@ -64,17 +64,18 @@ class JobRequest:
     key: str | None = None
     after_s: float = 0
     at_s: float | None = None
-    """Seconds since 1970. It overrides `after_s`."""
+    """The start time, in seconds since 1970. It overrides `after_s`."""
     expires_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class CurrentJob:
-    """What `restate_node.current_job()` returns."""
+    """The running job, as `restate_node.current_job()` returns it."""
 
     id: str
     attempt: int
-    """It counts from 1. An attempt that a stop of its worker interrupts keeps its number."""
+    """The number of the attempt, from 1. An attempt that a stop of its worker interrupts keeps its
+    number."""
     is_last_attempt: bool
     """Whether an exception fails the job. After a crash, that holds for a further attempt, too."""
 
@@ -87,13 +88,14 @@ class JobAttempt:
     name: str
     """The name of the job's task, for the log."""
     unique_id: str
-    """The same in all attempts. Unlike the job's id, it differs for a later job with its key."""
+    """An id that is the same in all attempts. Unlike the job's id, it differs for a later job with
+    the same key."""
     arguments: EncodedArguments
     expires_at_s: float | None = None
     follows_timeout: bool = False
-    """The timeout of its step has ended the previous attempt."""
+    """Whether the previous attempt was ended by the timeout of its step."""
     result_bytes_max: float = inf
-    """The limit of the node, if that has named it."""
+    """The node's limit for the size of a result, if the node has named one."""
     is_scheduled: bool = False
     failed_starts: int = 0
     """The earlier steps of this job whose process could not start it."""

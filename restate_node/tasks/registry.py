@@ -54,7 +54,7 @@ class Tasks:
 
     @property
     def service(self) -> TaskService:
-        """For an application with further services: `restate.app([jobs.service, orders])`."""
+        """The SDK's service for these tasks, as in `restate.app([jobs.service, orders])`."""
         return self._service
 
     async def __call__(self, scope: object, receive: object, send: object) -> None:
@@ -109,7 +109,7 @@ class Tasks:
             concurrency: The most jobs that run at once in the whole cluster.
             rate: The most starts in the whole cluster, such as `10/minute`.
             cron: A cron expression. The function is then called without arguments.
-            time_zone: That of `cron`. By default UTC.
+            time_zone: The time zone of `cron`. By default UTC.
             rerun_after_crash: If false, a job fails when a crash or a stop interrupts it.
             reuse_process: With `time_limit_s`, let a process run further jobs after this one.
 

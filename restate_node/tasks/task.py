@@ -35,7 +35,7 @@ class EagerMode:
 
 
 class Task(Generic[Arguments, Returned, Result]):
-    """What `Tasks.task` makes of a function. Calling it calls the function.
+    """A function that can be enqueued, as `Tasks.task` returns it. Calling it calls the function.
 
     The methods that enqueue share these exceptions.
 
@@ -133,7 +133,10 @@ class Task(Generic[Arguments, Returned, Result]):
 
 
 class TaskDecorator:
-    """What `Tasks.task(…)` returns. The job of an async function has the awaited result."""
+    """The decorator that `Tasks.task(…)` returns.
+
+    The job of an async function has the awaited result.
+    """
 
     def __init__(self, add: Callable[[Callable[..., object]], Task[..., object, object]]) -> None:
         self._add = add

@@ -23,9 +23,11 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 HEADER_BYTES_MAX: Final = 240 * 1024
-"""A node keeps 256 KiB of a record free for headers. A model takes a few bytes."""
+"""The size limit of the header. A node keeps 256 KiB of a record free for headers, and a model
+takes a few bytes."""
 TEXT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""For the decompressed header, which is smaller than the arguments that it describes."""
+"""The size limit of the decompressed header, which is smaller than the arguments that it describes.
+"""
 _ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
 
 
@@ -96,5 +98,8 @@ def _models_by_path(arguments: Mapping[str, object]) -> dict[str, list[BaseModel
 
 
 def _key_text(key: object) -> str:
-    """The same text for the member of an enum and for its value, as which it may arrive."""
+    """The text of a dictionary key.
+
+    It is the same for an enum member and its value, which may arrive in its place.
+    """
     return str(key.value if isinstance(key, Enum) else key)

@@ -34,7 +34,7 @@ from restate_node.tasks.signature_digest import signature_digest
 from restate_node.tasks.unset_fields import HEADER_BYTES_MAX, encode_unset, restore_unset
 
 ARGUMENTS_BYTES_MAX: Final = 16 * 1024 * 1024
-"""For all arguments of a job. It is half of what a node accepts by default."""
+"""The size limit for all arguments of a job. It is half of what a node accepts by default."""
 
 SHAPES_REMEMBERED_MAX: Final = 16
 _REST: Final = inspect.Parameter.VAR_POSITIONAL
@@ -186,8 +186,10 @@ class Signature:
     def _call_of(
         self, named: dict[str, object], positions: int | None
     ) -> tuple[list[object], dict[str, object]]:
-        """The call that the caller has made. If a decorator cannot take that, as when it has other
-        names for its parameters, it gets the arguments by position.
+        """Rebuild the positional and keyword arguments as the caller passed them.
+
+        If a decorator cannot take them so, as when it has other names for its parameters, it gets
+        the arguments by position.
         """
         kwargs = dict(named)
         args = self._take_positional(kwargs, positions)
@@ -285,7 +287,11 @@ class Signature:
 
     @cached_property
     def _decoders(self) -> dict[str, Converter]:
-        """A result may come from a worker with newer code, and no job could wait for a caller."""
+        """The converters from JSON.
+
+        That of the result ignores unknown fields: a result may come from a worker with newer code,
+        and no job could wait for a caller.
+        """
         return {
             name: converter(hint, Mode.DECODE_KNOWN_FIELDS if name == _RESULT else Mode.DECODE)
             for name, hint in self._hints.items()

@@ -59,7 +59,7 @@ class Application:
 
     @property
     def delay_s(self) -> float:
-        """Seconds until each request reaches the application."""
+        """The delay before each request reaches the application, in seconds."""
         return self._delay_s
 
     @delay_s.setter

@@ -59,7 +59,7 @@ class AsgiService:
         self.delay_s = 0.0
         """Delay before each request, like that of a slow network or a cold start."""
         self.traffic = 0
-        """Messages in both directions. Changes while something happens."""
+        """The number of messages in both directions. It changes while the application is active."""
         self._processes = processes
         self._virtual_ms = virtual_ms
         self._running: dict[asyncio.Future[None], None] = {}

@@ -104,8 +104,9 @@ async def cluster(
 async def started(
     applications: Iterable[AsgiApplication], options: ClusterOptions, seed: int
 ) -> AsyncGenerator[Cluster]:
-    """Like `cluster`, for callers that run the test in another task. That task must use
-    `waited_for`.
+    """Run a cluster like `cluster`, for callers that run the test in another task.
+
+    That task must use `waited_for`.
     """
     loop = asyncio.get_running_loop()
     starting = _virtual(loop, options) if isinstance(loop, SimLoop) else _real(options, seed)

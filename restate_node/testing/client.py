@@ -112,7 +112,7 @@ class Client:
         self._machines = machines
         self.schedules = ScheduleClient(self._ask)
         self.asked = 0
-        """Number of requests. Changes while something happens."""
+        """The number of requests so far. It changes while the test is active."""
 
     # ------------------------------------------------------------ calls
 
@@ -338,11 +338,11 @@ class Client:
         return PayloadCodec(handler.output.content_type)
 
     async def attach_to(self, invocation: RawInvocationId, *, wait: bool) -> AttachReply:
-        """Used by `Invocation`."""
+        """Ask for an invocation's outcome, and wait for it if `wait` is set."""
         return await self._ask(lambda node: _invocations(node).attach(invocation, wait=wait))
 
     async def control(self, invocation: RawInvocationId, control: ControlAction) -> None:
-        """Used by `Invocation`."""
+        """Send a control command, such as a cancellation, to an invocation."""
         request = ControlRequest(control, invocation)
         done = await self._ask(lambda node: _controls(node).control(request))
         if done.status is ControlStatus.NOT_FOUND:
@@ -374,8 +374,9 @@ class Client:
                     raise TestingError(f"no leader answered: {unanswered}") from None
 
     async def _ask_one(self, machine: Machine, ask: Ask[Reply]) -> asyncio.Task[Reply]:
-        """Run the request as a task of the node's process. It is done unless the process has ended
-        before.
+        """Run the request as a task of the node's process.
+
+        It is done unless the process has ended before.
         """
         assert machine.node is not None and machine.incarnation is not None
         life = machine.incarnation
@@ -414,7 +415,7 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class Invocation:
-    """One invocation."""
+    """The handle of one invocation in a test."""
 
     client: Client
     raw_id: RawInvocationId
@@ -458,7 +459,7 @@ class Invocation:
         return _status(rows[0])
 
     async def waits_for(self) -> str | None:
-        """What holds it back, as in the SQL column `waits_for`. Raises NotFound."""
+        """What holds the invocation back, as in the SQL column `waits_for`. Raises NotFound."""
         key = partition_key_of_id(self.raw_id)
         for row in await self.client.rows(sql.SYS_VQUEUES, key, invocation=self.raw_id):
             return row["waits_for"]
@@ -467,7 +468,7 @@ class Invocation:
     def stream(
         self, *, after: str | None = None, status: bool = False
     ) -> AsyncGenerator[StreamEvent]:
-        """See `Cluster.stream`."""
+        """Read the events of the invocation's stream. See `Client.stream`."""
         return self.client.stream(self.id, after=after, status=status)
 
     async def journal(self) -> list[dict[str, Any]]:

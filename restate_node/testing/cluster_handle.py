@@ -87,7 +87,7 @@ class ClusterOptions:
     failures_max: int | None = None
     """This many failures of a handler in a row end the test, whatever its policy allows."""
     all_tracebacks: bool = False
-    """The SDK logs each failed attempt."""
+    """Whether the SDK logs each failed attempt."""
 
     def __post_init__(self) -> None:
         if self.nodes not in NODES_POSSIBLE:
@@ -136,7 +136,8 @@ class Cluster(Client):
         self._stuck: StuckError | None = None
         self._requests = 0
         self._in_doubt: str | None = None
-        """The latest handler whose argument or result had two forms."""
+        """The latest handler whose argument or result differed between its JSON and its typed form.
+        """
         self._as_node = ClusterNode(self)
 
     # ------------------------------------------------------------ state
@@ -303,7 +304,7 @@ class Cluster(Client):
 
     @property
     def activity(self) -> object:
-        """Changes while something happens without time passing."""
+        """A value that changes whenever something happens without time passing."""
         traffic = tuple(application.traffic for application in self._parts.applications)
         return self._machines.progress, traffic, self.asked
 
@@ -322,7 +323,7 @@ class Cluster(Client):
         )
 
     def begin(self, time: VirtualTime | None, edges: NodeUrls | None) -> None:
-        """Complete the start."""
+        """Complete the start of the cluster, with its clock and the addresses of its ports."""
         self._time, self._parts.urls = time, edges
 
     def as_current_node(self) -> AbstractContextManager[None]:
@@ -399,7 +400,7 @@ class Cluster(Client):
         return not (handler and has_own_policy and is_modest(handler.retry.attempts_max))
 
     def _choices(self, error: Exception) -> Iterator[str]:
-        """Notes for the error of a test, which name the options that may be its remedy."""
+        """Notes for a test's error that name the options which may fix it."""
         if self._in_doubt is not None:
             yield (
                 f"{self._in_doubt} has a value with two forms. If the test means the other one, "
@@ -421,7 +422,10 @@ class Cluster(Client):
             raise stuck from None
 
     async def _ask(self, ask: Ask[Reply]) -> Reply:
-        """A request that is stuck raises that itself, so that `pytest.raises` can expect it."""
+        """Send a request.
+
+        If it is stuck, it raises StuckError itself, so `pytest.raises` can expect that.
+        """
         self._requests += 1
         try:
             with self._parts.tracebacks.held_back(), self._stuck_raised():
@@ -431,7 +435,7 @@ class Cluster(Client):
             self._requests -= 1
 
     async def _post(self, path: str, body: bytes) -> LinkResponse:
-        """A handler writes to its stream. That is no request of the test."""
+        """Pass a handler's stream write to a node. It does not count as a request of the test."""
         try:
             return await super()._ask(partial(write_at, path=path, body=body))
         except TestingError as error:
@@ -495,7 +499,10 @@ def _describe(open_one: InvocationStatus) -> str:
 
 
 def _origin_of_error(one: InvocationStatus) -> object:
-    """What stays the same while a handler raises in each attempt. None if it does not."""
+    """Identifies an error that a handler raises in each attempt.
+
+    None if the handler does not raise.
+    """
     if one.columns["last_failure_error_code"] != ErrorCode.SERVICE_ERROR:
         return None
     is_between_attempts = one.status in ("backing-off", "paused")

@@ -42,7 +42,7 @@ CANNOT_WAIT: Final = (
 
 
 class ClusterNode:
-    """Has those methods of `EmbeddedNode` that `Tasks` calls."""
+    """Stands in for `EmbeddedNode` in a test, with the methods that `Tasks` calls."""
 
     def __init__(self, cluster: Client) -> None:
         self._cluster = cluster
@@ -85,7 +85,7 @@ class ClusterNode:
         return self._client
 
     async def post(self, path: str, headers: Mapping[str, str], content: bytes) -> SdkResponse:
-        """What the SDK's client calls on its HTTP client."""
+        """Answer a POST request of the SDK's client, in place of its HTTP client."""
         url, fields = urlsplit(path), {name.lower(): value for name, value in headers.items()}
         parts, scope = list(map(unquote, url.path.split("/"))), None
         if parts[:2] == ["restate", "scope"]:
@@ -163,7 +163,7 @@ class ClusterNode:
         await self._cluster.set_rule(pattern, concurrency=concurrency, **rated)
 
     async def request(self, _method: str, path: str) -> Any:
-        """Only `GET /restate/invocation/ID/status`."""
+        """Answer `GET /restate/invocation/ID/status`, the only supported request."""
         raw_id = self._cluster.invocation(path.split("/")[3]).raw_id
         attached = await self._cluster.attach_to(raw_id, wait=False)
         if attached.status is AttachStatus.NOT_FOUND:
@@ -215,7 +215,7 @@ def _at_once(call: Awaitable[Result]) -> Result:
 
 
 def _response(outcome: Outcome | None) -> SdkResponse:
-    """Raises the SDK's `HttpError` for a failure."""
+    """Convert an outcome to a response. Raises the SDK's `HttpError` for a failure."""
     outcome = outcome or Failure(404, "not found")
     if isinstance(outcome, Failure):
         raise SdkResponse(outcome.code, failure_answer(outcome, ()).body).error()

@@ -7,7 +7,7 @@ class TestingError(Exception):
     """Base of all exceptions in this package."""
 
     __test__ = False
-    """Its name begins like that of a test class."""
+    """Keeps pytest from collecting this class, whose name begins like that of a test class."""
 
 
 class NotPossible(TestingError):

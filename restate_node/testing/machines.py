@@ -41,9 +41,11 @@ PORT: Final = 5122
 NAMES: Final = ("n1", "n2", "n3", "n4", "n5")
 CLUSTER_NAME: Final = "testing"
 SKEW_MS_MAX: Final = 2**62
-"""All machines share one clock, which jumps. No node may conclude that its clock is wrong."""
+"""The allowed clock skew. All machines share one clock, which jumps, so no node may conclude that
+its clock is wrong."""
 REPLACEMENT_DELAY_MS: Final = 5_000
-"""In place of the default: stores are small, and a test kills its next node within seconds."""
+"""A short delay before a dead node is replaced: stores are small, and a test kills its next node
+within seconds."""
 
 
 class ProcessRunner(Protocol):

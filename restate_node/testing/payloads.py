@@ -31,19 +31,22 @@ class PayloadCodec:
     """The formats of one handler."""
 
     content_type: str | None = JSON
-    """That of its result."""
+    """The content type of the handler's result."""
     serdes: Serdes | None = None
     form: Form | None = None
-    """What the test has chosen."""
+    """The form of payloads that the test has chosen, if any."""
     on_doubt: Callable[[], None] = lambda: None
     """Called for each value whose forms differ, if the test has not chosen one."""
     has_model: bool = False
-    """The argument of the call is a model, so its result is one, too."""
+    """Whether the call's argument is a model. Its result is then decoded as one, too."""
     has_bytes: bool = False
-    """The argument of the call is bytes, so the items of its result are bytes, too."""
+    """Whether the call's argument is bytes. The items of its result are then bytes, too."""
 
     def encode(self, argument: object) -> tuple[bytes, PayloadCodec]:
-        """The body of a call, and what decodes its result. Raises NotPossible."""
+        """Encode the body of a call, and return it with the codec for the result.
+
+        Raises NotPossible.
+        """
         if argument is None:
             return b"", self
         if isinstance(argument, bytes):
@@ -64,7 +67,7 @@ class PayloadCodec:
         return self._for_own_serde(self.serdes, argument, plain)
 
     def decode(self, result: bytes) -> Any:
-        """What the handler has returned."""
+        """Decode the result of the handler."""
         plain = json_or_bytes(result) if self.content_type in (None, JSON) else result
         if self.serdes is None or self.form == "json" or not result:
             return plain
@@ -86,8 +89,10 @@ class PayloadCodec:
     def _for_own_serde(
         self, serdes: Serdes, argument: object, plain: bytes
     ) -> tuple[bytes, PayloadCodec]:
-        """A JSON value has the form in which a round trip through the serde keeps it unchanged.
-        Raises NotPossible if that does not decide.
+        """Encode an argument for a custom serde.
+
+        A JSON value is taken to have the form in which a round trip through the serde keeps it
+        unchanged. Raises NotPossible if that does not decide.
         """
         written = _written(serdes, argument, Exception)
         if written is None or json_or_bytes(written) == json.loads(plain):
@@ -131,7 +136,7 @@ def json_or_bytes(value: bytes) -> Any:
 
 
 def _as_json(value: object) -> bytes | None:
-    """None if it is no JSON value."""
+    """Encode a value as JSON. None if it is not a JSON value."""
     try:
         return json.dumps(value).encode()
     except TypeError:

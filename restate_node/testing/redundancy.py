@@ -25,7 +25,10 @@ REPLICAS_MIN = 2
 
 
 def survives_any_kill(nodes: Sequence[Node], partitions: int) -> bool:
-    """`nodes` must be all nodes of the cluster, each with all roles."""
+    """Whether the cluster survives the loss of any node.
+
+    `nodes` must be all of them, with all roles.
+    """
     if len(nodes) == 1:
         return True
     return (

@@ -16,7 +16,7 @@ from restate_node.testing.errors import NotPossible
 
 
 class _ResultProxy:
-    """What both kinds share."""
+    """The base of results that have both a wire form and a typed form."""
 
     __slots__ = ()
     _typed: object
@@ -112,7 +112,10 @@ class DictResult(_ResultProxy, dict[str, Any]):
         self._adopt(typed)
 
     def as_json(self) -> bytes | None:
-        """The value with the test's changes. None if they are no JSON. Raises NotPossible."""
+        """Encode the value with the test's changes.
+
+        None if they are not JSON. Raises NotPossible.
+        """
         self._check_changes()
         if (written := self._written()) != self._typed_was:
             return written

@@ -31,7 +31,10 @@ class RequestRunner(Protocol):
 
 
 class ScheduleClient:
-    """All methods raise NotFound for an unknown name, and NotPossible for other refusals."""
+    """Manages a test's schedules.
+
+    All methods raise NotFound for an unknown name, and NotPossible for other refusals.
+    """
 
     def __init__(self, ask: RequestRunner) -> None:
         self._ask_node = ask
@@ -40,7 +43,10 @@ class ScheduleClient:
     async def create(
         self, name: str, target: str, body: object = None, **fields: object
     ) -> ScheduleView:
-        """`fields` are those of `POST /schedules`, also as timedelta and datetime."""
+        """Create a schedule.
+
+        `fields` are those of `POST /schedules`, also as timedelta and datetime.
+        """
         given = {"name": name, "target": target} | ({} if body is None else {"body": body})
         new = _definition(given | fields)
         view, _ = await self._ask(lambda control: control.create(new))

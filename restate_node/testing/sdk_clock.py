@@ -27,7 +27,8 @@ from restate_node.wire.service_frames import FrameDecoder, encode_frame
 from restate_node.wire.service_values import parse
 
 STEP_MS: Final = 10_000_000
-"""Nearly three hours. A frame always arrives within half of this."""
+"""The step in which the number of a duration is encoded: nearly three hours. A frame always arrives
+within half of this."""
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 _noted: ContextVar[list[int] | None] = ContextVar("durations of an attempt", default=None)

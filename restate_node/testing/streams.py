@@ -21,7 +21,7 @@ Post: TypeAlias = Callable[[str, bytes], Awaitable[LinkResponse]]
 
 
 async def write_at(node: Node, path: str, body: bytes) -> LinkResponse:
-    """What the ingress of the node would answer."""
+    """Handle a stream write at the node, and return what its ingress would answer."""
     *_, invocation, secret = path.split("/")
     try:
         answer = await submit_write(node.parts.calls, parse_id_text(invocation), secret, body)

@@ -1,4 +1,4 @@
-"""Keeps virtual time from passing the threads that libraries start by themselves.
+"""Keeps virtual time from jumping while threads that libraries have started are at work.
 
 The jobs of anyio's threads go to the executor of the loop instead; Pydantic AI runs synchronous
 tools that way. The database of the SDK's sessions has a native thread that cannot be replaced, so

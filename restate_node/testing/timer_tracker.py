@@ -60,7 +60,7 @@ class TimerTracker:
         ]
 
     def are_throttled(self) -> bool:
-        """Whether a call waits for a token. No jump of the time brings one."""
+        """Whether a call waits for a token of a rate limit. A jump of the time adds no token."""
         throttles = self._throttles.items()
         return any(one.has_waiters and (life is None or life.alive) for one, life in throttles)
 

@@ -35,15 +35,15 @@ from restate_node.testing.timer_tracker import TimerTracker, failed_too_often
 
 POLL_S: Final = 0.05
 MARGIN_S: Final = 0.001
-"""Wall clocks have whole milliseconds."""
+"""The margin for comparing times, since wall clocks have whole milliseconds."""
 IDLE_POLLS: Final = 5
 STUCK_POLLS: Final = 60
 LEAP_MS_MIN: Final = 100
-"""Shorter times pass normally."""
+"""The shortest jump of the clock. Shorter waits pass without a jump."""
 
 Activity = Callable[[], object]
 OnStuck = Callable[[str], None]
-"""Gets the reason."""
+"""Called with the reason when a test waits for something that cannot happen."""
 
 
 class VirtualTime:
@@ -132,8 +132,9 @@ class VirtualTime:
                 on_stuck("nothing is running or due, but the test still waits")
 
     def _give_up(self) -> int:
-        """The failures of the run that ends the test now, or 0. A test that advances the time, or
-        has a timer, may still remove their cause.
+        """The failure count of a run that should end the test now, or 0.
+
+        A test that advances the time, or has a timer, may still remove their cause.
         """
         hopeless = [] if self._advancing else self._waits.hopeless()
         if not hopeless or self._loop.first_timer_of(self._users) is not None:

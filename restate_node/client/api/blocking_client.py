@@ -16,7 +16,10 @@ Result = TypeVar("Result")
 
 
 class RunInThread(Protocol):
-    """Makes a call in the thread of the node. It may wait for handlers."""
+    """A function that runs a call in the node's thread and blocks.
+
+    The call may wait for handlers.
+    """
 
     def __call__(
         self, call: Callable[[EmbeddedNode], Awaitable[Result]], /, *, needs_handlers: bool = False
@@ -24,7 +27,7 @@ class RunInThread(Protocol):
 
 
 class _BlockingProxy:
-    """Has the methods of a client that end with `_call` or `_send`, and waits for each."""
+    """Wraps the `_call` and `_send` methods of an async client, and blocks until each returns."""
 
     def __init__(self, run: RunInThread, client_of: Callable[[EmbeddedNode], Any]) -> None:
         self._run = run
@@ -48,12 +51,12 @@ class _BlockingProxy:
 def _waiting(
     method: Callable[Concatenate[Any, Arguments], Awaitable[Result]],
 ) -> Callable[Concatenate[Any, Arguments], Result]:
-    """Gives a type checker the method's type without `await`."""
+    """Give the type checker the type of an async method as a blocking one."""
     return cast(Any, method)
 
 
 class BlockingScopedClient(_BlockingProxy):
-    """Has the methods of the SDK's client for a scope."""
+    """The blocking form of the SDK's client for a scope."""
 
     if TYPE_CHECKING:
         service_call = _waiting(RestateScopedClient.service_call)
@@ -65,7 +68,7 @@ class BlockingScopedClient(_BlockingProxy):
 
 
 class BlockingClient(_BlockingProxy):
-    """Has the methods of `restate.RestateClient`."""
+    """The blocking form of `restate.RestateClient`."""
 
     if TYPE_CHECKING:
         service_call = _waiting(RestateClient.service_call)

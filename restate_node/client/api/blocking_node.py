@@ -3,8 +3,8 @@
     any thread ─▶ BlockingNode ─▶ loop in the thread ─▶ EmbeddedNode ─▶ link
 
 A fork copies neither the thread nor the link. So a child opens its own at its first call. Children
-that make no call run no handlers, except the workers in `host.web_servers`. Those of steps
-never do: see `host.child_processes`.
+that make no call run no handlers, except the workers in `host.web_servers`. The children of steps
+never run handlers: see `host.child_processes`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class BlockingNode:
         self._config = config
         self._threads: dict[int, LoopThread] = {}
         self._locks: dict[int, threading.Lock] = {}
-        """Both by process id: a fork must not use those of its parent."""
+        """Threads and locks are kept by process id: a fork must not use those of its parent."""
         self._is_closed = False
         self._has_wound_down = False
         self.client = BlockingClient(self._run, lambda node: node.client)
@@ -56,11 +56,11 @@ class BlockingNode:
 
     @property
     def pid(self) -> int:
-        """See `EmbeddedNode`."""
+        """The process id of an embedded node, or 0. See `EmbeddedNode.pid`."""
         return self.thread().node.pid
 
     def idle(self, timeout_s: float | None = None) -> None:
-        """See `EmbeddedNode`.
+        """Wait until every invocation is completed or paused. See `EmbeddedNode.idle`.
 
         Args:
             timeout_s: The longest wait.
@@ -71,22 +71,22 @@ class BlockingNode:
         self._run(lambda node: asyncio.wait_for(node.idle(), timeout_s), needs_handlers=True)
 
     def result(self, invocation_id: str, timeout_s: float | None = None) -> Any:
-        """See `EmbeddedNode`."""
+        """Wait for the result of a sent call. See `EmbeddedNode.result`."""
         return self._run(lambda node: node.result(invocation_id, timeout_s), needs_handlers=True)
 
     def request(self, method: str, path: str, document: object = None) -> Any:
-        """See `EmbeddedNode`."""
+        """Send a request to a route of the ingress. See `EmbeddedNode.request`."""
         is_send = path.partition("?")[0].endswith("/send")
         return self._run(
             lambda node: node.request(method, path, document), needs_handlers=not is_send
         )
 
     def admin(self, method: str, path: str, body: object = None) -> Any:
-        """See `EmbeddedNode`."""
+        """Send a request to the admin API. See `EmbeddedNode.admin`."""
         return self._run(lambda node: node.admin(method, path, body))
 
     def metrics(self) -> str:
-        """See `EmbeddedNode`."""
+        """The node's metrics in the text format of Prometheus."""
         return self._run(lambda node: node.metrics())
 
     def invocations(
@@ -98,7 +98,7 @@ class BlockingNode:
         status: Status | None = None,
         limit: int = LISTED_DEFAULT,
     ) -> list[InvocationInfo]:
-        """See `EmbeddedNode`."""
+        """List the newest invocations that match. See `EmbeddedNode.invocations`."""
         return self._run(
             lambda node: node.invocations(
                 service=service, handler=handler, key=key, status=status, limit=limit
@@ -108,7 +108,7 @@ class BlockingNode:
     def stream(
         self, invocation_id: str, *, after: str | None = None, status: bool = False
     ) -> Generator[StreamEvent]:
-        """See `EmbeddedNode`."""
+        """Read the events of an invocation's stream. See `EmbeddedNode.stream`."""
         thread = self.thread()
         events = thread.node.stream(invocation_id, after=after, status=status)
         try:
@@ -122,11 +122,11 @@ class BlockingNode:
             raise
 
     def relay(self, invocation_id: str, headers: Mapping[str, str]) -> StreamRelay:
-        """See `EmbeddedNode`."""
+        """Pass an invocation's stream on to a browser. See `EmbeddedNode.relay`."""
         return self._run(lambda node: node.relay(invocation_id, headers))
 
     def cancel(self, invocation_id: str) -> bool:
-        """See `EmbeddedNode`."""
+        """Cancel an invocation. See `EmbeddedNode.cancel`."""
         return self._run(lambda node: node.cancel(invocation_id))
 
     def schedule(
@@ -145,7 +145,7 @@ class BlockingNode:
         scope: str | None = None,
         limit_key: str | None = None,
     ) -> None:
-        """See `EmbeddedNode`."""
+        """Create or update the schedule with this name. See `EmbeddedNode.schedule`."""
         self._run(
             lambda node: node.schedule(
                 name,
@@ -164,7 +164,7 @@ class BlockingNode:
         )
 
     def unschedule(self, name: str) -> bool:
-        """See `EmbeddedNode`."""
+        """Remove a schedule. Returns False if there is none with this name."""
         return self._run(lambda node: node.unschedule(name))
 
     def close(self) -> None:
@@ -197,7 +197,7 @@ class BlockingNode:
         blocking_nodes[self._offered] = self._config.cluster
 
     def _note_end(self, error: object) -> None:
-        """See `ReconnectingClient.note_end`."""
+        """Record the exception with which the program ends. See `ReconnectingClient.note_end`."""
         Interrupts.note_end(error)
         with suppress(KeyError):
             self._threads[os.getpid()].link.note_end(error)
@@ -231,24 +231,24 @@ class _Offered(OpenNode):
 
 
 class StartedNode(BlockingNode):
-    """What `start()` returns: it has no block that ends it."""
+    """The node that `start()` returns. It stays open until it is closed or the program ends."""
 
     _serving: ClassVar[dict[object, StartedNode]] = {}
-    """The one that runs this program's handlers, for each destination."""
+    """The node that runs this program's handlers, for each destination."""
 
     def __init__(self, config: ClientConfig) -> None:
         super().__init__(config)
         self._handlers = config.handlers
 
     def take_over(self) -> None:
-        """Replace the handlers of an earlier start."""
+        """Run this node's handlers in place of those of an earlier `start()`."""
         if self._handlers is not None:
             if (former := self._serving.get(self._config.destination)) is not None:
                 former.retire()
             self._serving[self._config.destination] = self
 
     def thread(self) -> LoopThread:
-        """Once the later start is closed, a retired node that is used serves again."""
+        """The thread of this process. A retired node serves again if its successor is closed."""
         destination = self._config.destination
         if self._config.handlers is not self._handlers and not self._is_closed:
             with self._locks.setdefault(os.getpid(), threading.Lock()):
@@ -261,7 +261,7 @@ class StartedNode(BlockingNode):
         return super().thread()
 
     def wind_down(self) -> None:
-        """End the attempts for the end of the program, unless a thread waits for a call."""
+        """End the attempts because the program ends, unless a thread waits for a call."""
         if not hasattr(sys, "ps1"):  # An interactive session outlives its uncaught exceptions.
             self._note_end(getattr(sys, "last_value", None))
         thread = self._threads.get(os.getpid())

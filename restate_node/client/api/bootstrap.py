@@ -1,4 +1,4 @@
-"""Opens a node on the running loop, for both forms of the block."""
+"""Opens a node on the running loop, for both `async with` and `with`."""
 
 from __future__ import annotations
 
@@ -35,17 +35,17 @@ class ClientConfig:
 
     new_dialer: Callable[[], Dialer]
     application: object
-    """Its codec applies to the calls, too."""
+    """The user's application. Its codec also encodes the calls that this process makes."""
     handlers: HandlerConfig | None
-    """None: the process only calls."""
+    """The handlers to run. None if the process only makes calls."""
     destination: object
-    """Equal for the openings of one directory, or of one application in one cluster."""
+    """Identifies what the process connects to: a data directory, or an application in a cluster."""
     liveness: Callable[[str], AbstractContextManager[None]] = field(
         default=lambda _: nullcontext(), kw_only=True
     )
     """Shows nodes that the process with this id is alive. See `liveness`."""
     version: CodeVersion | None = field(default=None, kw_only=True)
-    """None if the offer of the handlers has it already."""
+    """Computes the version of the code. None if the offer of the handlers has it already."""
     is_lazy: bool = False
     request_timeout_s: float | None = None
 
@@ -56,8 +56,9 @@ class ClientConfig:
         return cast("tuple[object, ...]", to)[0] if isinstance(to, tuple) else to
 
     def new_link(self) -> ReconnectingClient:
-        """Create the link of one opening. To the cluster, each opening is a process of its own,
-        also after a fork.
+        """Create a new link.
+
+        The cluster treats each link as a process of its own, also after a fork.
         """
         if is_child_of_step(self.destination):
             return ReconnectingClient(self.new_dialer(), None, self.request_timeout_s)
@@ -73,8 +74,9 @@ class ClientConfig:
         link: ReconnectingClient,
         keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
     ) -> AsyncGenerator[EmbeddedNode]:
-        """Be linked within the block. `keep_threads` runs if `def` steps outlast the stop timeout.
-        Raises EmbeddingError.
+        """Keep the link to the node open within the block, and yield the node.
+
+        `keep_threads` runs if `def` steps outlast the stop timeout. Raises EmbeddingError.
         """
         try:
             ingress = IngressClient(link)
@@ -117,7 +119,8 @@ class ClientConfig:
         """Leave the node, and wait for the steps that still run in threads.
 
         The code after a block may close what its steps use, so this waits longer than a signal
-        allows. It does not if the program handles SIGTERM itself, and so may have got that signal.
+        allows. It does not wait longer if the program handles SIGTERM itself, and so may have got
+        that signal.
         """
         wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
         end_s = link.loop.time() + wait_s

@@ -39,7 +39,7 @@ PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 @dataclass(frozen=True, slots=True)
 class SdkResponse:
-    """What the SDK reads from a response of its HTTP client."""
+    """The parts of an HTTP response that the SDK's client reads."""
 
     status_code: int
     content: bytes
@@ -53,7 +53,7 @@ class SdkResponse:
         return self.content.decode(errors="replace")
 
     def checked(self) -> SdkResponse:
-        """Raise `error` if this is a failure."""
+        """Return this response, or raise its `error` if it is a failure."""
         if self.status_code >= HTTPStatus.BAD_REQUEST:
             raise self.error()
         return self
@@ -75,7 +75,7 @@ class IngressClient:
     """Makes requests to the ingress of the node."""
 
     def __init__(self, link: ReconnectingClient, draw: Callable[[int], bytes] = os.urandom) -> None:
-        """`draw` returns this many random bytes."""
+        """`draw` returns the given number of random bytes."""
         self._link = link
         self._draw = draw
         self.calling = link.calling
@@ -83,7 +83,7 @@ class IngressClient:
         self._series = b""
 
     async def post(self, path: str, headers: Mapping[str, str], content: bytes) -> SdkResponse:
-        """What the SDK calls on its HTTP client."""
+        """Send a POST request to the ingress. The SDK calls this as on its own HTTP client."""
         return (await self.request("POST", path, headers, content)).checked()
 
     async def request(
@@ -117,18 +117,24 @@ class IngressClient:
 
 
 def _note_send(target: str, fields: Mapping[str, str], answer: bytes) -> None:
-    """Without a key of any kind, no later call queues behind it, or joins it."""
+    """Report a send without any key to `RequestLimit`.
+
+    No later call queues behind it, or joins it.
+    """
     if SEND_TO_SERVICE.fullmatch(target) and "idempotency-key" not in fields:
         RequestLimit.note_invocation(json.loads(answer)["invocationId"], is_awaited=False)
 
 
 def percent_encoded(target: str) -> str:
-    """The node would read non-ASCII text as Latin-1. Delimiters and existing escapes stay."""
+    """Percent-encode the non-ASCII text of a target, which the node would read as Latin-1.
+
+    Delimiters and existing escapes stay.
+    """
     return quote(target, safe=punctuation)
 
 
 def _check_head(path: str, fields: Mapping[str, str]) -> None:
-    """The node would close the link, and the call would be repeated without end."""
+    """Reject a path or header for which the node would close the link on each retry."""
     try:
         size_bytes = len("".join((path, *fields, *fields.values())).encode())
     except (TypeError, UnicodeError):
@@ -138,7 +144,7 @@ def _check_head(path: str, fields: Mapping[str, str]) -> None:
 
 
 async def sdk_client(ingress: IngressClient, application: object) -> RestateClient:
-    """The client, with the application's codec for values. Raises EmbeddingError."""
+    """Create the SDK's client, with the application's codec. Raises EmbeddingError."""
     try:
         return await python_sdk.new_client(
             ingress, application, ingress.calling, ConfigurationError

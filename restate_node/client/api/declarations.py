@@ -3,7 +3,8 @@
     task ─▶ handler's metadata ─▶ registry ─▶ current version ─▶ each worker ─▶ rules, schedules
 
 Each worker does that at its start, and when the current version changes, whatever its own version
-is. All copy the same source, and look again after they have written, so a race between them heals.
+is. All workers copy the same source, and check again after they have written, so a race between
+them corrects itself.
 
 An older version is also current while the only worker of a newer one restarts. Such a fallback adds
 schedules and lowers limits at once, but removes and raises them only when it has settled. So a
@@ -39,16 +40,18 @@ from restate_node.types.workers.link import DECLARATIONS, DeclarationsRequest, D
 POLL: Final = Backoff(2.0, 60.0)
 """How often a worker asks for the current version. The pause grows while the node refuses."""
 REPORTED_REFUSAL: Final = 2
-"""The first may come from a change of the version between two requests."""
+"""The number of refusals that is logged. The first may come from a change of the version between
+two requests."""
 SETTLE_S: Final = 900.0
-"""Longer than a restart with the usual stop timeout of ten minutes."""
+"""How long a fallback to an older version takes to settle. It is longer than a restart with the
+usual stop timeout of ten minutes."""
 
 Declared: TypeAlias = Mapping[str, Mapping[str, Any]]
-"""By the name of the task. See `DECLARATION_KEY`."""
+"""The limits and schedule that each task declares, by task name. See `DECLARATION_KEY`."""
 
 
 class DeclarationSync:
-    """Serves one service of one opening of a node."""
+    """Keeps the rules and schedules of one service equal to what its current version declares."""
 
     def __init__(self, service: str, own: Declared, node: EmbeddedNode) -> None:
         self._service = service
@@ -62,7 +65,7 @@ class DeclarationSync:
         """The tasks that had a schedule when this worker started, and have none in its code."""
 
     async def start(self) -> None:
-        """Store, and go on in the background.
+        """Store the declarations, and then follow their changes in the background.
 
         Raises ConfigurationError if the limits or schedules of this worker's own code are refused.
         """
@@ -97,7 +100,7 @@ class DeclarationSync:
                     logger.warning("%s", self._problem(error))
 
     async def _ask(self, link: ReconnectingClient) -> DeclarationsResponse | None:
-        """None if nothing has changed, or if the node is of 0.9.0 or older."""
+        """Fetch the declarations. None if they are unchanged, or the node is of 0.9.0 or older."""
         has_settled = link.loop.time() >= self._settled_s
         request = DeclarationsRequest(self._service, self._stored.tag, has_settled)
         answer = await link.ask("POST", DECLARATIONS, body=encoded(request))
@@ -116,7 +119,10 @@ class DeclarationSync:
         return DeclarationsResponse("", 0, dict(self._own), rules)
 
     async def _store(self, found: DeclarationsResponse) -> None:
-        """Store what has changed. So an operator's change lasts until then, or the next start."""
+        """Store the declarations that have changed.
+
+        An operator's change to a rule or schedule lasts until then, or until the next start.
+        """
         tasks, due = found.tasks, self._held | _changed_tasks(self._stored, found)
         if rules := [rule for task, rule in found.rules.items() if task in due]:
             await self._node.admin("PUT", "/limits/rules", rules)
@@ -177,7 +183,11 @@ class DeclarationSync:
 
 
 def _changed_tasks(before: DeclarationsResponse, now: DeclarationsResponse) -> set[str]:
-    """All, if a version has come and gone in between: its workers have stored their own."""
+    """The tasks whose declarations have changed.
+
+    All count as changed if a version has come and gone in between, since its workers have stored
+    their own.
+    """
     names = before.tasks.keys() | now.tasks.keys()
     if now.revision - before.revision not in (0, 1):
         return names
@@ -185,7 +195,7 @@ def _changed_tasks(before: DeclarationsResponse, now: DeclarationsResponse) -> s
 
 
 def _is_refusal(error: Exception) -> bool:
-    """Whether a repetition would get the same answer. The link reports its own outages."""
+    """Whether a retry would get the same error. The link reports its own outages."""
     if isinstance(error, restate.HttpError):
         return error.status_code != HTTPStatus.SERVICE_UNAVAILABLE
     return isinstance(error, ConfigurationError)

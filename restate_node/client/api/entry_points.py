@@ -57,10 +57,11 @@ Application: TypeAlias = Callable[[Any, Any, Any], Awaitable[Any]]
 
 PORTS: Final = range(1, 65536)
 STOP_TIMEOUT_S: Final = 5.0
-"""It fits into the 10 s that Docker gives."""
+"""The default grace period of running steps. It fits into the 10 s that Docker gives."""
 BLOCK_TIMEOUT_S: Final = 30.0
 OUTDATED_WORKER: Final = "this process runs no handlers: restart the program, or give version="
-"""Nodes of 0.5.0 would take its old code for the newest version."""
+"""The error for a worker with outdated code, which nodes of 0.5.0 would take for the newest
+version."""
 
 
 def embedded(
@@ -84,7 +85,7 @@ def embedded(
 
     Args:
         app: What `restate.app` returns, `Tasks`, or `None` for a process that only makes calls.
-            That passes `restate.app([])` if it has options for the node, or a codec.
+            Such a process passes `restate.app([])` if it has options for the node, or a codec.
         directory: Where the node keeps its data.
         page: A loopback port for the web UI and the admin API.
         ingress: A loopback port for calls over HTTP.
@@ -215,7 +216,7 @@ def connect(
 def _handlers(
     app: Any, version: object, concurrency: Any, stop_timeout_s: Any, cancel_timeout_s: Any
 ) -> HandlerConfig:
-    """Check the arguments that both functions have."""
+    """Check the arguments that `embedded` and `connect` share, and build the handlers' config."""
     if cast(object, app) is not None and (
         reason := why_no_application(app) or why_never_succeeds(app)
     ):
@@ -237,7 +238,10 @@ def _handlers(
 
 
 def _code_version(offer: ServeRequest, app: object, *, lists_sources: bool = False) -> CodeVersion:
-    """Only the function that the program has called may call this."""
+    """Create the `CodeVersion`.
+
+    It inspects the stack, so call it directly from the public function.
+    """
     caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
     return CodeVersion(app, offer.version, caller, lists_sources=lists_sources)
 
@@ -252,7 +256,7 @@ def _directory(directory: Any) -> Path:
 
 
 def _portable(config: Any) -> Any:
-    """The configuration as JSON can carry it."""
+    """Convert the configuration to plain JSON values."""
     try:
         if not isinstance(config, Mapping):
             return config and os.path.abspath(config)
@@ -264,8 +268,9 @@ def _portable(config: Any) -> Any:
 
 
 class Embedding:
-    """What `embedded` and `connect` return. `async with` yields an `EmbeddedNode`, and `with` a
-    `BlockingNode`.
+    """The context manager that `embedded` and `connect` return.
+
+    `async with` yields an `EmbeddedNode`, and `with` a `BlockingNode`.
 
     Raises:
         ConfigurationError: On entering, if the node refuses this process.
@@ -318,8 +323,9 @@ class Embedding:
         block.close()
 
     def start(self) -> BlockingNode:
-        """Enter the blocking form until the program ends, or until `close` of the result. Its
-        handlers replace those of an earlier start, as when the cell of a notebook runs again.
+        """Open a blocking node, which stays open until its `close` or the end of the program.
+
+        Its handlers replace those of an earlier start, as when the cell of a notebook runs again.
 
         Returns:
             The node, for any thread.
@@ -357,7 +363,7 @@ class Embedding:
 
 
 def _opened(node: BlockingNode) -> ExitStack:
-    """Open the node. The result closes it."""
+    """Open the node, and return an `ExitStack` that closes it."""
     delay_recycling(has_running_steps)
     with ExitStack() as block:
         end = GracefulShutdown()

@@ -24,12 +24,13 @@ Status: TypeAlias = Literal[
     "failed",
     "stopped",
 ]
-"""As `types.execution.invocation_filters.Status`. The last five are only filters."""
+"""The status of an invocation, as in `types.execution.invocation_filters.Status`. The last five
+values are only filters."""
 
 
 @dataclass(frozen=True, slots=True)
 class InvocationInfo:
-    """One invocation."""
+    """One invocation in the result of `node.invocations`."""
 
     id: str
     service: str
@@ -42,7 +43,7 @@ class InvocationInfo:
 
     @staticmethod
     def of(document: Mapping[str, Any]) -> InvocationInfo:
-        """From an answer of `GET /invocations`."""
+        """Parse one invocation in the response to `GET /invocations`."""
         return InvocationInfo(
             document["id"],
             document["service"],

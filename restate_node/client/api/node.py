@@ -36,11 +36,12 @@ if TYPE_CHECKING:
 JSON: Final = "application/json"
 APPLY_BATCH: Final = "/internal/batches/apply"
 BATCH_BITS: Final = 53
-"""Both as in `types.execution.batches`. A batch acts once, however often it is sent."""
+"""The size of a batch's random id, as in `types.execution.batches`. A batch acts once, however
+often it is sent."""
 NOT_READY: Final = 470
 RESOLVES: Final = re.compile("/?restate/(a|awakeables)/[^/]+/resolve")
 REPEATABLE: Final = ("GET", "HEAD", "PUT")
-"""Other requests to the admin API are not repeated when the link is lost: they could act twice."""
+"""The methods of admin requests that are retried when the link is lost. Others could act twice."""
 
 
 class EmbeddedNode:
@@ -164,7 +165,7 @@ class EmbeddedNode:
             limit: The most to return, by default 100.
 
         Returns:
-            The newest ones that match all arguments.
+            The newest invocations that match all arguments.
         """
         given = {"service": service, "handler": handler, "key": key, "status": status}
         query = {name: value for name, value in given.items() if value is not None}
@@ -193,7 +194,7 @@ class EmbeddedNode:
 
         Args:
             invocation_id: The `invocation_id` of what a send has returned.
-            headers: Those of the browser's request.
+            headers: The headers of the browser's request.
 
         Returns:
             The status, the headers and the body of the response.
@@ -247,7 +248,7 @@ class EmbeddedNode:
             every: An interval of at least a second.
             key: The key of the handler's object or workflow.
             arg: The handler's argument.
-            time_zone: That of `cron`, as a name or a `ZoneInfo`. By default UTC.
+            time_zone: The time zone of `cron`, as a name or a `ZoneInfo`. By default UTC.
             overlap: If the previous run has not ended: `skip`, `queue`, `allow` or `cancel`.
             catch_up: Which missed runs are made up for: `none`, `last` or `all`.
             jitter: The longest random delay of a run.
@@ -305,7 +306,7 @@ def _json(document: object) -> bytes:
 
 
 def _blamed(answer: SdkResponse) -> SdkResponse:
-    """Raise ConfigurationError if the node finds an argument wrong."""
+    """Return the response, or raise ConfigurationError if the node has rejected an argument."""
     if answer.status_code in (400, 422):
         raise ConfigurationError(visible(json.loads(answer.content)["message"]))
     return answer

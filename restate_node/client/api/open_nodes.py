@@ -1,7 +1,7 @@
 """`current_node`: the node that this process has opened, for code that is not given one.
 
-A handler gets the node that runs it. Other code gets the latest opening, if all openings lead to
-one destination. The cluster of a test takes the place of them all.
+A handler gets the node that runs it. Other code gets the node that was opened last, if all open
+nodes have one destination. The cluster of a test takes the place of them all.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ WOULD_BLOCK: Final = (
 
 
 class OpenNode(ABC):
-    """What `current_node` returns. Any thread and any event loop may use it."""
+    """The interface of the node that `current_node` returns. Any thread and any loop may use it."""
 
     is_virtual: bool = False
     """Whether it is the cluster of a test in virtual time."""
@@ -55,7 +55,7 @@ class OpenNode(ABC):
         """As `run`, without blocking the caller's event loop."""
 
     def time(self) -> float:
-        """Seconds since 1970, by the machine's clock or by the virtual clock of a test."""
+        """The current time in seconds since 1970. In a test, it may be virtual time."""
         return time.time()
 
 
@@ -94,10 +94,11 @@ class LoopNode(OpenNode):
 
 
 blocking_nodes: Final[dict[OpenNode, object]] = {}
-"""With their destinations. They also work in a fork, and before they have a link."""
+"""The open blocking nodes, with their destinations. They also work in a fork, and before they have
+a link."""
 test_clusters: Final[list[OpenNode]] = []
 _linked: Final[dict[object, tuple[LoopNode, object]]] = {}
-"""By their links, with their destinations."""
+"""The nodes that are open on an event loop, with their destinations, by link."""
 
 
 def current_node() -> OpenNode:

@@ -17,7 +17,7 @@ CatchUp: TypeAlias = Literal["none", "last", "all"]
 
 
 def call_of(handler: Handler, key: str | None, arg: object) -> dict[str, object]:
-    """The fields `target` and `body`. Raises EmbeddingError."""
+    """Build the schedule's fields `target` and `body`. Raises EmbeddingError."""
     if isinstance(handler, str):
         service, _, name = handler.partition("/")
         serialize: Callable[[Any], str | bytes] = json.dumps
@@ -39,7 +39,7 @@ def call_of(handler: Handler, key: str | None, arg: object) -> dict[str, object]
 
 
 def duration_of(name: str, given: object) -> str | None:
-    """The field with this name. Raises EmbeddingError."""
+    """Convert a duration to the text of the schedule's field `name`. Raises EmbeddingError."""
     if given is None or isinstance(given, str):
         return given
     if not isinstance(given, timedelta):
@@ -48,8 +48,9 @@ def duration_of(name: str, given: object) -> str | None:
 
 
 def zone_of(time_zone: object) -> object:
-    """The field `time_zone`. The zones of `zoneinfo` and `pytz` print as their names. Raises
-    EmbeddingError.
+    """Convert a time zone to the schedule's field `time_zone`.
+
+    The zones of `zoneinfo` and `pytz` print as their names. Raises EmbeddingError.
     """
     if not isinstance(time_zone, timezone):
         return str(time_zone) if isinstance(time_zone, tzinfo) else time_zone

@@ -67,7 +67,7 @@ _ARGUMENTS: Final = {
     "ca_file=": "--ca-file ",
     "version=": "--version ",
 }
-"""The words of this program for those in the errors of `connect`."""
+"""Maps the argument names in the errors of `connect` to the flags of this program."""
 
 
 def main(arguments: Sequence[str]) -> int:

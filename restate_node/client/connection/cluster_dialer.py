@@ -43,11 +43,12 @@ from restate_node.version import __version__
 
 RESOLUTION_DELAY_S: Final = 0.05
 RESOLVE_S_MAX: Final = 3.0
-"""The lookup goes on after that, and the next join gets its result."""
+"""How long a join waits for a DNS lookup. The lookup goes on, and the next join gets its result."""
 JOIN_S_MAX: Final = 5.0
 TICK_S: Final = 1.0
 BACKOFF: Final = Backoff(0.3, 2.0, factor=1.1)
-"""Its longest pause still lets a worker reach a restarted node within its lease."""
+"""The backoff between joins. Its longest pause still lets a worker reach a restarted node within
+its lease."""
 
 Result = TypeVar("Result")
 
@@ -56,7 +57,8 @@ class ClusterDialer:
     """The `Dialer` of one process, for a cluster."""
 
     connect_timeout_s = 15.0
-    """Nodes that start together with their workers are ready by then."""
+    """How long the first join is retried. Nodes that start together with their workers are ready by
+    then."""
     reconnect_timeout_s = 60.0
     takes_attempts_back = True
 
@@ -65,23 +67,26 @@ class ClusterDialer:
         self._application = application
         self._random = random.SystemRandom()
         self._is_patient = self.connect_timeout_s == inf
-        """Also after its first join. See `open_socket`."""
+        """Whether a refused WebSocket upgrade counts as an outage. It always does after the first
+        join. See `open_socket`."""
         self._failures = 0
         self._refusals: dict[tuple[NodeAddress, bool], tuple[float, str]] = {}
         """Until when each address is not dialled, through the proxy or directly, and why."""
         self._lease_end_s = -inf
-        """Until then a dial may save running steps, so `Retry-After` is ignored."""
+        """When this process's leases expire. Until then a dial may save running steps, so
+        `Retry-After` is ignored."""
         self._uses_proxy = True
-        """What the next join tries first. `HTTPS_PROXY` may be meant only for other hosts."""
+        """Whether the next join tries the proxy first. `HTTPS_PROXY` may be meant only for other
+        hosts."""
         self._sent: str | None = None
-        """The header with the token, as the node has last got it."""
+        """The authorization header that was last sent to the node."""
 
     @property
     def pause_s(self) -> float:
         return BACKOFF.pause_s(self._failures, self._random)
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
-        """See `Dialer`. One node's refusal is not final: a new token may not have reached all."""
+        """Join any node. One node's refusal is not final: a new token may not have reached all."""
         self._sent = self._access.authorization()
         problems: list[Exception] = []
         for uses_proxy in (self._uses_proxy, not self._uses_proxy):
@@ -132,21 +137,27 @@ class ClusterDialer:
             logger.warning("%s", reason)
 
     def report_return(self) -> None:
-        """See `Dialer`. A log that shows the loss MUST show this, too."""
+        """Log that the link is back. A log that shows the loss MUST show this, too."""
         logger.warning("the link to the cluster is open again")
 
     def _shuffled(self, items: Sequence[Result]) -> list[Result]:
         return self._random.sample(items, len(items))
 
     async def _any_finished(self, tasks: Collection[asyncio.Task[Result]]) -> asyncio.Task[Result]:
-        """A random one of the fast ones: the very first would lead all workers to one node."""
+        """Pick one of the fastest lookups at random.
+
+        The very first would lead all workers to one node.
+        """
         done, _ = await asyncio.wait(tasks, timeout=RESOLUTION_DELAY_S)
         if not done:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         return self._random.choice(list(done))
 
     async def _renew(self, link: LinkConnection, token: str) -> None:
-        """A token that the node refuses is sent again: the node may not know it yet."""
+        """Send a renewed token on the link.
+
+        A refused one is sent again: the node may not know it yet.
+        """
         async with asyncio.timeout(TICK_S):
             if (await ask(link, "POST", TOKEN, [("authorization", token)])).status == 200:
                 self._sent = token
@@ -220,7 +231,8 @@ async def _resolve(address: NodeAddress) -> list[AddressInfo] | TransientConnect
 
 
 async def _in_thread(work: Callable[[], Result], discard: Callable[[Result], None]) -> Result:
-    """Run it in a thread of its own: steps may fill the loop's pool, and Python may close it.
+    """Run blocking work in a new thread: steps may fill the loop's pool, and Python may close it.
+
     `discard` gets a result that comes after a cancellation.
     """
     result = Future[Result]()

@@ -39,7 +39,7 @@ CONNECT_S_MAX: Final = 3.0
 ANSWER_S_MAX: Final = 5.0
 READ_BYTES: Final = 64 * 1024
 _END_OF_HEAD: Final = b"\r\n\r\n"
-"""HTTP servers that wait for a whole line answer the probe at once."""
+"""Ends the probe, so that an HTTP server that waits for a whole line answers at once."""
 _PROBE: Final = MAGIC + FRAME_HEAD.pack(FrameKind.PING, 0, len(_END_OF_HEAD)) + _END_OF_HEAD
 _PONG: Final = FRAME_HEAD.pack(FrameKind.PONG, 0, 0)
 _TRANSIENT: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600))
@@ -48,14 +48,14 @@ _PAUSES_S: Final[dict[int | None, float]] = {
     HTTPStatus.TOO_MANY_REQUESTS: 3.0,
     HTTPStatus.PROXY_AUTHENTICATION_REQUIRED: 60.0,  # Wrong passwords can lock an account.
 }
-"""Without `Retry-After`."""
+"""The pause after a refusal without `Retry-After`, by HTTP status."""
 
 Route: TypeAlias = Callable[[], socket.socket]
 """Opens a TCP connection. Raises OSError, TransientConnectError."""
 
 
 def direct_route(target: tuple[Any, ...]) -> Route:
-    """For one result of `getaddrinfo`."""
+    """The route that connects directly to one result of `getaddrinfo`."""
 
     def connect() -> socket.socket:
         family, kind, protocol, _, numeric = target
@@ -76,7 +76,7 @@ def proxy_route(address: NodeAddress) -> Route | None:
 
 
 def _tunnel(proxy: str, address: NodeAddress) -> socket.socket:
-    """No error shows the proxy's URL, which may have a password."""
+    """Open a CONNECT tunnel. No error shows the proxy's URL, which may have a password."""
     wait_s = 0.0
     try:
         url = urlsplit(proxy)
@@ -122,7 +122,9 @@ def retry_after_s(status: int | None, header: str) -> float:
 def open_socket(
     address: NodeAddress, route: Route, access: ConnectOptions, *, is_patient: bool
 ) -> tuple[socket.socket, WebSocket | None]:
-    """A connection that is ready for the join. Raises TransientConnectError, ConfigurationError.
+    """Open a connection that is ready for the join.
+
+    Raises TransientConnectError, ConfigurationError.
 
     With `is_patient`, a refused upgrade is an outage: some proxies answer 404
     while they have no backend.
@@ -157,7 +159,7 @@ def _check(address: NodeAddress) -> str:
 
 
 def _probe(connected: socket.socket, address: NodeAddress) -> bytes:
-    """The start of the answer. It is empty if the other side closes the connection."""
+    """Send the probe, and return the first bytes of the answer: empty if the peer closes."""
     answer = b""
     try:
         connected.sendall(_PROBE)

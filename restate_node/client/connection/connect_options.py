@@ -40,7 +40,10 @@ class NodeAddress:
 
     @property
     def host_header(self) -> str:
-        """Without a default port, which the rules of some proxies would not match."""
+        """The value of `Host`.
+
+        It omits a default port, which some proxies' rules would not match.
+        """
         return self.authority.removesuffix(f":{PORTS[self.scheme]}")
 
     def __str__(self) -> str:
@@ -49,7 +52,7 @@ class NodeAddress:
 
 @dataclass(frozen=True, slots=True)
 class ConnectOptions:
-    """All methods raise EmbeddingError."""
+    """The addresses and credentials for a cluster. All methods raise EmbeddingError."""
 
     addresses: tuple[NodeAddress, ...]
     token: str | None = field(repr=False)
@@ -76,7 +79,7 @@ class ConnectOptions:
         return access
 
     def authorization(self) -> str | None:
-        """The value of the header, from the token as it is now."""
+        """The value of the `Authorization` header, built from the current token."""
         token = cast(object, self.token)
         if self.token_file is not None:
             try:
@@ -95,7 +98,7 @@ class ConnectOptions:
         return f"Bearer {words[0]}"
 
     def tls_context(self) -> ssl.SSLContext:
-        """Trusts the CAs of `ca_file`, or else those of the system."""
+        """A TLS context that trusts the CAs of `ca_file`, or else those of the system."""
         try:
             return client_context(self.ca_file)
         except OSError as error:

@@ -2,7 +2,8 @@
 
 A user who can write there could replace the node's socket, and would get all calls and their data.
 But a platform may open a volume to a group at each mount, as Kubernetes does with `fsGroup`. So the
-directory is closed again, and then counts as safe if everything at its top belongs to this user.
+directory is made private again, and then counts as safe if everything at its top belongs to this
+user.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def prepare_home(directory: Path) -> Path:
 
 
 def _close(home: Path) -> None:
-    """Keep others out, unless they have left something here. The second check sees a late one."""
+    """Make the directory private. Check before and after that no other user has a file in it."""
     _check_entries(home)
     home.chmod(0o700)
     _check_entries(home)

@@ -1,4 +1,4 @@
-"""How a process reaches a node. `reconnecting_client` uses one of these for all its links."""
+"""The interface through which `reconnecting_client` opens its links to a node."""
 
 from __future__ import annotations
 
@@ -23,28 +23,29 @@ class DialerCallbacks(Protocol):
 
 
 class Dialer(Protocol):
-    """The way to one node, or to the nodes of one cluster."""
+    """Opens links to one node, or to the nodes of one cluster."""
 
     connect_timeout_s: float
-    """How long the block tries to join before it raises."""
+    """How long `embedded` or `connect` tries to join before it raises."""
     reconnect_timeout_s: float
     """How long calls wait for a new link before they raise."""
     takes_attempts_back: bool
-    """Whether its nodes do that when the loop is blocked."""
+    """Whether the nodes take an attempt back when this process's loop is blocked."""
 
     @property
     def pause_s(self) -> float:
-        """Between two tries."""
+        """The pause between two tries to join."""
         ...
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
-        """A link that a node has admitted, and the node's process id. Raises TransientConnectError,
-        EmbeddingError.
+        """Open a link that a node has admitted, and return it with the node's process id.
+
+        Raises TransientConnectError, EmbeddingError.
         """
         ...
 
     async def watch(self, link: LinkConnection) -> None:
-        """Keep the link usable, and close it when it is not. Cancelled at its end."""
+        """Keep the link usable, and close it when it is not. Cancelled when the link ends."""
         ...
 
     def report_loss(self, reason: str | None) -> None:
@@ -57,14 +58,12 @@ class Dialer(Protocol):
 
 
 def encoded(document: Any) -> bytes:
-    """A dataclass of `types.workers.link` as the body of a request."""
+    """Encode a dataclass of `types.workers.link` as the body of a request."""
     return json.dumps(asdict(document)).encode()
 
 
 def accepted(answer: LinkResponse) -> dict[str, Any]:
-    """The document in the answer to `JOIN` or `SERVE`. Raises TransientConnectError,
-    EmbeddingError.
-    """
+    """Parse the answer to `JOIN` or `SERVE`. Raises TransientConnectError, EmbeddingError."""
     if answer.status == 200:
         return json.loads(answer.body)
     raise (TransientConnectError if answer.status == NOT_NOW else ConfigurationError)(

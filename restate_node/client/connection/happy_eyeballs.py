@@ -20,7 +20,8 @@ REDIAL_DELAY_S: Final = 1.0
 REDIALS_MAX: Final = 2
 
 Dial: TypeAlias = Callable[[], Awaitable[LinkConnection]]
-"""Raises TransientConnectError, EmbeddingError. It MUST close its link if it is cancelled."""
+"""A function that opens one link. It MUST close the link if it is cancelled. Raises
+TransientConnectError, EmbeddingError."""
 Dials: TypeAlias = AsyncGenerator[Dial]
 
 

@@ -53,7 +53,7 @@ def with_watchdog(new_dialer: Callable[[], Dialer], process: str) -> Generator[N
 
 
 def _start_watchdog(settings: bytes, block: ExitStack) -> None:
-    """The settings go through the pipe, since they have the token."""
+    """Start the watchdog. Its settings go through the pipe, since they contain the token."""
     loop, parent = asyncio.get_running_loop(), os.getpid()
     reader, writer = os.pipe()
     block.callback(os.close, reader)  # It stays open here, so no write causes SIGPIPE.
@@ -82,7 +82,10 @@ def _start_watchdog(settings: bytes, block: ExitStack) -> None:
 
 
 def _speak_for(new_dialer: Callable[[], Dialer], process: str, parent: int) -> None:
-    """The watchdog's work, from the first time that it is needed until the worker has ended."""
+    """Renew and end the worker's leases.
+
+    Runs in the watchdog, from its first use to the worker's end.
+    """
     with asyncio.Runner() as runner:
         messenger = _WatchdogCallbacks(new_dialer, process)
         while (has_beat := watchdog.has_beat(parent, 0)) is not None:
@@ -119,7 +122,10 @@ class _WatchdogCallbacks:
             self._link.close()
 
     def new_link(self) -> LinkConnection:
-        """The only request of a node is to move to another."""
+        """Create a link that closes at any request.
+
+        A node's only request is to move to another node.
+        """
         return LinkConnection(lambda link, _: link.close())
 
     def spawn(self, activity: Coroutine[Any, Any, None]) -> None:
@@ -127,7 +133,7 @@ class _WatchdogCallbacks:
 
 
 def _is_stopped(process: int) -> bool:
-    """A process that SIGSTOP has frozen runs no step, so its leases may expire."""
+    """Whether SIGSTOP has frozen the process. It then runs no step, so its leases may expire."""
     try:
         return Path(f"/proc/{process}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
     except OSError:

@@ -43,16 +43,15 @@ NODE_PROGRAM: Final = "restate_node.node.embedded"
 STARTS_MAX: Final = 3
 """This many nodes in a row may end without a reason before the start has failed."""
 YIELD_S: Final = 0.3
-"""A process without options leaves the restart of its node to one with options for so long. That
-process would replace the new node again.
-"""
+"""How long a process without node options leaves the restart of the node to a process with options,
+which would otherwise replace the new node again."""
 
 
 class LocalDialer:
     """The `Dialer` of one process, for the node of a directory."""
 
     connect_timeout_s = reconnect_timeout_s = 90.0
-    """Longer than a node takes to stop."""
+    """How long joins are retried. It is longer than a node takes to stop."""
     pause_s = 0.02
     takes_attempts_back = False
 
@@ -143,7 +142,9 @@ def _is_free(home: Path) -> bool:
 
 
 def _dial(home: Path) -> tuple[socket.socket | None, int, subprocess.Popen[bytes] | None]:
-    """A socket to the node, or None while it starts or stops. Also the inode of the lock, and the
+    """Connect to the node, and start it if none runs.
+
+    Returns the socket, or None while the node starts or stops; the inode of the lock; and the
     launcher of a node that this call has started, which ends at once. Raises OSError.
     """
     with open(home / START_LOCK, "ab") as lock:

@@ -18,7 +18,7 @@ POLL_S_MAX: Final = 1.0
 
 
 class Outage(NamedTuple):
-    """The present one. Its duration is 0 while a node answers."""
+    """The current outage of the cluster. Its duration is 0 while a node answers."""
 
     duration_s: float
     reason: str
@@ -26,7 +26,7 @@ class Outage(NamedTuple):
 
 @asynccontextmanager
 async def outage_timeout(timeout_s: float, outage: Callable[[], Outage]) -> AsyncGenerator[None]:
-    """Raise NotSentError once both the block and an outage have lasted that long."""
+    """Raise NotSentError once both the block and an outage have lasted `timeout_s`."""
     loop = asyncio.get_running_loop()
 
     def check() -> None:

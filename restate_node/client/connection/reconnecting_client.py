@@ -82,14 +82,17 @@ _NO_CALL: Final = (TICKET_HEADER, "00" * TICKET_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class _Disconnected:
-    """Requests wait while the process joins, and fail once there is a reason."""
+    """The state without a link. Requests wait for the join, or fail once it has failed."""
 
     reason: str | None = None
     kind: type[EmbeddingError] = ConfigurationError
 
 
 class ReconnectingClient:
-    """The link of one process. It belongs to the loop on which it is created."""
+    """Keeps one process linked to a node, and reconnects when the link is lost.
+
+    It belongs to the loop on which it is created.
+    """
 
     def __init__(
         self,
@@ -98,7 +101,7 @@ class ReconnectingClient:
         request_timeout_s: float | None = None,
         version: CodeVersion | None = None,
     ) -> None:
-        """Without handlers, the process only calls."""
+        """With `handlers` of None, the process only makes calls."""
         self._request_timeout_s = request_timeout_s
         self._dialer = dialer
         self._handlers = handlers
@@ -126,11 +129,13 @@ class ReconnectingClient:
         self.process = handlers.offer.process if handlers else ""
         self._has_failed = handlers is not None and handlers.offer.has_failed
         self.is_interrupted = False
-        """Ctrl-C or a cancellation ends its block."""
+        """Whether Ctrl-C or a cancellation ends the program's `with` block."""
         self.is_block_waiting = False
-        """After `leave`, its block stays open for the steps that still run."""
+        """Whether the program's `with` block stays open after `leave`, for the steps that still
+        run."""
         self.ends_by_itself = False
-        """The program has begun its stop, and has no handler that may have taken a signal."""
+        """Whether the program has begun to stop by itself: it has no signal handler that may have
+        caused the stop."""
         self.node_pid = 0
 
     async def open(self) -> None:
@@ -141,7 +146,7 @@ class ReconnectingClient:
         self.spawn(self._keep())
 
     def open_lazily(self) -> None:
-        """Join in the background. Requests raise what `open` would."""
+        """Join a node in the background. Requests raise the errors that `open` would raise."""
         self.spawn(self._keep(has_joined=False))
 
     async def until_linked(self) -> None:
@@ -157,7 +162,7 @@ class ReconnectingClient:
         may_repeat: bool = True,
         has_timeout: bool = True,
     ) -> LinkResponse:
-        """Make a request, again if the link is lost. Raises EmbeddingError."""
+        """Send a request, and retry it if the link is lost. Raises EmbeddingError."""
         if asyncio.get_running_loop() is not self.loop:
             raise ConfigurationError(OTHER_LOOP)
         timeout_s = self._request_timeout_s if has_timeout else None
@@ -207,12 +212,13 @@ class ReconnectingClient:
         return Outage(link.silences if link.silences >= SILENT_S_MIN else 0, NO_ANSWER)
 
     def calling(self) -> AbstractAsyncContextManager[None]:
-        """See `AttemptRunner`."""
+        """A block in which an attempt waits for a call. See `AttemptRunner.calling`."""
         return self._attempts.calling() if self._attempts else nullcontext()
 
     async def open_get(self, path: str, headers: Sequence[tuple[str, str]]) -> LinkStream:
-        """Ask the ingress for a response that the caller reads, and then aborts. Raises
-        EmbeddingError.
+        """Send a GET request to the ingress.
+
+        The caller reads the returned stream, and then aborts it. Raises EmbeddingError.
         """
         if asyncio.get_running_loop() is not self.loop:
             raise ConfigurationError(OTHER_LOOP)
@@ -234,7 +240,7 @@ class ReconnectingClient:
         run_on(self.loop, work)
 
     def note_end(self, error: object) -> None:
-        """Before `leave`, from any thread: the program ends with this exception, or with None."""
+        """Record the exception with which the program ends, or None. Any thread, before `leave`."""
         self.is_interrupted = isinstance(error, KeyboardInterrupt | asyncio.CancelledError)
         if isinstance(error, SystemExit):
             self._has_failed = error.code not in _GRACEFUL_EXITS
@@ -277,7 +283,7 @@ class ReconnectingClient:
 
     @property
     def in_threads(self) -> list[Execution]:
-        """See `AttemptRunner`."""
+        """The invocations that wait for a thread of this process."""
         return self._attempts.in_threads if self._attempts else []
 
     async def outlast_threads(self) -> None:
@@ -298,13 +304,13 @@ class ReconnectingClient:
         return replace(self._handlers, offer=offer)
 
     def adopt(self, executions: Sequence[Execution]) -> None:
-        """See `StepRunner`."""
+        """Take over the running `def` steps of another link. See `StepRunner.adopt`."""
         for execution in executions:
             assert self._attempts is not None, "a successor has handlers"
             self._attempts.runner.adopt(execution)
 
     async def serve_again(self) -> None:
-        """Undo `leave`. Raises EmbeddingError."""
+        """Undo `leave`, and take attempts again. Raises EmbeddingError."""
         if self._attempts is not None and not self._is_serving:
             self._is_serving = True
             self._attempts.resume()
@@ -344,7 +350,7 @@ class ReconnectingClient:
     # ------------------------------------------------------------ joining
 
     async def next_link(self) -> LinkConnection:
-        """Wait for the end of a join. Raises EmbeddingError."""
+        """Wait until the process has a link, and return it. Raises EmbeddingError."""
         state = await self._state.until(lambda state: state != _Disconnected())
         if isinstance(state, _Disconnected):
             raise state.kind(state.reason)
@@ -377,7 +383,7 @@ class ReconnectingClient:
                     self._dialer.report_return()
 
     async def _join(self, reconnect_timeout_s: float) -> LinkConnection:
-        """An open link, on which the handlers are offered. Raises EmbeddingError."""
+        """Open a link, and offer the handlers on it. Raises EmbeddingError."""
         deadline_s, is_reported = (
             self.loop.time() + reconnect_timeout_s,
             self._state.value != _Disconnected(),

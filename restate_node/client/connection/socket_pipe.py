@@ -31,7 +31,7 @@ _sockets = WeakSet[socket.socket]()
 
 
 class SocketPipe:
-    """See `runtime.link.connection.Pipe`. It owns the socket, which is connected."""
+    """A `runtime.link.connection.Pipe` over a connected socket, which it owns."""
 
     def __init__(
         self, connected: socket.socket, link: LinkConnection, websocket: WebSocket | None = None
@@ -41,9 +41,10 @@ class SocketPipe:
         self._link = link
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
-        """For the socket and `_unsent`: one connection of TLS must not be used by two threads."""
+        """Guards the socket and `_unsent`: two threads must not use one TLS connection at once."""
         self._buffer = memoryview(bytearray(READ_BYTES))
-        """Without it, Python maps as much new memory for each read."""
+        """The buffer that all reads reuse. Without it, Python would map new memory for each read.
+        """
         self._unsent = bytearray()
         self._is_waiting = False
         self._closed = threading.Event()
@@ -107,7 +108,10 @@ class SocketPipe:
         return True
 
     def _read(self) -> None:
-        """One read of TLS takes one record, and the buffer holds any. So nothing stays hidden."""
+        """Read from the socket once.
+
+        The buffer holds any TLS record, so no decrypted data stays behind.
+        """
         try:
             with self._lock:
                 count = self._socket.recv_into(self._buffer)
@@ -128,7 +132,10 @@ class SocketPipe:
 
 
 def _close_in_child() -> None:
-    """The descriptors stay valid, because the child has objects that refer to them."""
+    """Close the parent's sockets in a fork.
+
+    The descriptors stay valid, since objects refer to them.
+    """
     with open(os.devnull, "rb") as nothing:
         for inherited in _sockets:
             if inherited.fileno() >= 0:

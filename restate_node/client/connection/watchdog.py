@@ -1,4 +1,4 @@
-"""A small child process that speaks for a worker which cannot.
+"""A small child process that renews or ends a worker's leases when the worker cannot.
 
 A step that holds the GIL silences all threads of its process, as if its machine had vanished. And
 to a node, a killed process looks like a proxy that reloads. The watchdog knows better:

@@ -39,7 +39,8 @@ VARIABLE: Final = "_RESTATE_NODE_PARENT_SERVES"
 _SPAWN: Final = "multiprocessing.spawn"
 _PROCESS: Final = "multiprocessing.process"
 _POOLS: Final = ("multiprocessing.pool", "concurrent.futures.process")
-"""Their threads replace the processes of a pool, without the context of the step."""
+"""The modules of process pools. Their threads replace the pool's processes, without the context of
+the step."""
 _ARGUMENTS_BEFORE_ENV: Final = 10
 
 _served: Final = set[str]()
@@ -47,7 +48,7 @@ _reaper: Final = ReaperClient()
 
 
 def mark_children(destination: object) -> None:
-    """This process runs handlers there, so the children of its steps must not."""
+    """Record that this process serves the destination, so that the children of its steps do not."""
     _served.add(_name_of(destination))
     _install()
 
@@ -66,7 +67,10 @@ def warn_of_no_handlers(_pid: int) -> None:
 
 
 def is_fork_server() -> bool:
-    """It imports the main module before it knows whose children it will fork."""
+    """Whether this is the fork server of `multiprocessing`.
+
+    It imports the main module before it knows whose children it will fork.
+    """
     frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
     own = (one for one in frames if one.f_globals.get("__name__") == "multiprocessing.forkserver")
     functions = {frame.f_code.co_name for frame in own}
@@ -74,8 +78,9 @@ def is_fork_server() -> bool:
 
 
 def reset_in_forks(applies: Callable[[], bool], then: Callable[[], None] = lambda: None) -> None:
-    """From now on, a child gets the default handlers of SIGTERM and SIGINT, if `applies` holds at
-    its fork. Its parent's would keep it alive.
+    """Give each later fork the default handlers of SIGTERM and SIGINT, if `applies` holds then.
+
+    The parent's handlers would keep the child alive.
 
     The signals are blocked meanwhile: Python drops one that reaches a child before its first line.
     """
@@ -140,7 +145,7 @@ def _begin_fork() -> None:
 
 
 class _Mark:
-    """Acts in the child, when that unpickles it."""
+    """Sets `VARIABLE` in the child process that unpickles it."""
 
     def __reduce__(self) -> tuple[object, ...]:
         # Only the standard library can be imported by then: the child still lacks `sys.path`.

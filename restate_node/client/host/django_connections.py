@@ -1,7 +1,7 @@
 """Lets Django replace the broken database connections of a step's thread.
 
-Django does that around each request, and a step is none. After a restart of the database, each
-thread would keep its dead connection for good.
+Django does that around each request, but a step is not a request. After a restart of the database,
+each thread would keep its dead connection for good.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from contextlib import suppress
 
 
 def check_connections() -> None:
-    """Before a thread's next job: test each connection at its next use, as `CONN_HEALTH_CHECKS`
-    does. A sound one stays open, and so does a transaction.
+    """Have Django test this thread's connections at their next use, as `CONN_HEALTH_CHECKS` does.
+
+    A working connection stays open, and so does a transaction.
     """
     if "django.db.backends.base.base" not in sys.modules:
         return

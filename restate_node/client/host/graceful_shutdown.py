@@ -1,4 +1,4 @@
-"""Lets the handlers end in order when the program does.
+"""Stops the handlers gracefully when the program ends.
 
     SIGTERM, if the program has no handler    running steps get their time, then the signal acts
     the main thread ends                      attempts end before Python closes its thread pools
@@ -46,7 +46,7 @@ def known_to_signals(link: ReconnectingClient) -> Generator[None]:
 
 
 def has_running_steps() -> bool:
-    """Whether this process has any. For any thread."""
+    """Whether a step runs in this process. Any thread may ask."""
     return any(link.has_running_steps for link in _own_links())
 
 
@@ -66,7 +66,7 @@ class GracefulShutdown:
 
     @contextmanager
     def handling(self) -> Generator[None]:
-        """Handle the signal within the block, unless the program does."""
+        """Handle SIGTERM within the block, unless the program has its own handler."""
         Interrupts.has_come = False
         former = signal.getsignal(signal.SIGTERM)
         if callable(former) and getattr(former, "__module__", "") == "coverage.control":
@@ -83,11 +83,11 @@ class GracefulShutdown:
                 signal.signal(signal.SIGTERM, self._former)
 
     def opened(self) -> None:
-        """Note the handler as ours. The SDK may have put its own around it."""
+        """Record the current SIGTERM handler as ours. The SDK may have wrapped it in its own."""
         self._installed, self._is_open = signal.getsignal(signal.SIGTERM), True
 
     async def follow_sdk(self, link: ReconnectingClient) -> None:
-        """On a lazy link, the SDK gets its first request after `opened`."""
+        """Call `opened` again once a lazy link is up: only then does the SDK wrap the handler."""
         await link.until_linked()
         if _has_sdk_handler():
             self.opened()
@@ -100,7 +100,7 @@ class GracefulShutdown:
 
     @classmethod
     async def leave(cls, link: ReconnectingClient) -> None:
-        """`link.leave` when the program ends a block or itself, for whatever reason."""
+        """Call `link.leave` when the program leaves its `with` block or ends, for any reason."""
         link.ends_by_itself = not (link.is_interrupted or cls.is_left_to_program())
         await link.leave()
 
@@ -145,7 +145,7 @@ def interruptible() -> Generator[None]:
 
 
 def before_last_wait() -> None:
-    """The program's loop or main thread has ended, and it will now wait for those threads."""
+    """Prepare to wait for the steps' threads, once the program's loop or main thread has ended."""
     if not threads.unfinished:
         return
     if RequestLimit.is_reached:
@@ -155,7 +155,10 @@ def before_last_wait() -> None:
 
 
 def _exit_at_interrupt() -> SignalHandler | None:
-    """KeyboardInterrupt would end only one of several waits. Returns the replaced handler."""
+    """Make Ctrl-C exit the process, and return the replaced handler.
+
+    KeyboardInterrupt would end only one of several waits.
+    """
     former = signal.getsignal(signal.SIGINT)
     if not (callable(former) and _is_main_thread()) or hasattr(sys, "ps1"):
         return None

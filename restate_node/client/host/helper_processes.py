@@ -39,8 +39,10 @@ def isolated(file: str) -> list[str]:
 
 
 def library_path() -> str:
-    """This interpreter's path. The application's own directories come last or not at all: a module
-    such as `email.py` there must not hide a library from the node.
+    """The module search path for a helper process.
+
+    The application's own directories come last or not at all: a module such as `email.py` there
+    must not hide a library from the node.
     """
     program = os.path.dirname(os.path.realpath(sys.argv[0])) if sys.argv else ""
     own = {os.getcwd(), program}
@@ -49,7 +51,10 @@ def library_path() -> str:
 
 
 def _interpreter() -> str:
-    """A Python of this version. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
+    """The path of a Python of this version.
+
+    Under uWSGI and mod_wsgi, `sys.executable` is the server.
+    """
     if os.path.basename(sys.executable).lower().startswith("python"):
         return sys.executable
     name = f"python{sysconfig.get_python_version()}"

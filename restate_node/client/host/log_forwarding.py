@@ -29,7 +29,7 @@ async def relay_log(link: LinkConnection) -> None:
 
 
 def _log(fields: dict[str, Any]) -> None:
-    """Services write some of the values, so these must not act on a terminal."""
+    """Log one line of the node. Its values may come from services, so they are escaped."""
     del fields["timestamp"]
     level = LEVELS.get(fields.pop("level").upper(), logging.ERROR)
     event, trace = fields.pop("event"), fields.pop("exception", None)

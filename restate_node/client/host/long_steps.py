@@ -1,4 +1,4 @@
-"""The one line for a long step that conflicts with the program around it."""
+"""Logs one warning when a long step conflicts with the program that hosts it."""
 
 from __future__ import annotations
 

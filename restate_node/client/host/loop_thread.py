@@ -37,19 +37,19 @@ WATCH_S: Final = 0.1
 
 _watchers: Final = set[asyncio.Task[None]]()
 _outlasting: Final = WeakSet[threading.Thread]()
-"""Their blocks have ended, and they still store the results of steps."""
+"""The loop threads that still store the results of steps after their `with` blocks have ended."""
 
 
 class LoopThread:
-    """The thread of one process."""
+    """The thread that runs the link and the handlers of one process."""
 
     def __init__(self, config: ClientConfig) -> None:
-        """Wait until the node is open. Raises EmbeddingError."""
+        """Start the thread, and wait until the node is open. Raises EmbeddingError."""
         self._left = threading.Event()
         self._opened = Future[tuple[ReconnectingClient, EmbeddedNode]]()
         self._closing = Future[None]()
         self.calls: set[Future[Any]] = set()
-        """Those for which a thread waits."""
+        """The calls for which other threads are waiting."""
         self._thread = threading.Thread(
             target=self._run_loop, args=[config], name="restate_node", daemon=True
         )
@@ -96,7 +96,10 @@ class LoopThread:
             self._thread.join()
 
     def _run_loop(self, config: ClientConfig) -> None:
-        """Only `close` ends the loop: no callback of a handler can take it from the others."""
+        """Run the loop until `close`.
+
+        A handler's callback cannot stop it, since others share it.
+        """
         with _within_own_greenlet(), asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
             loop = runner.get_loop()
             serving = loop.create_task(self._serve(config))
@@ -153,7 +156,7 @@ async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) ->
 
 
 async def _notice_end_of_loop(thread: threading.Thread) -> None:
-    """`asyncio.run` cancels all tasks, and then waits for the handlers of those steps."""
+    """Notice the end of `asyncio.run`, which cancels all tasks and waits for their handlers."""
     try:
         while thread.is_alive():  # noqa: ASYNC110
             await asyncio.sleep(WATCH_S)

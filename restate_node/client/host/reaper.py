@@ -23,12 +23,13 @@ from contextlib import suppress
 from typing import Final
 
 POLL_S: Final = 0.5
-"""An ended process is forgotten within this time, long before another gets its id."""
+"""How often the reaper checks its processes. It forgets an ended one long before another gets its
+id."""
 KILL_AFTER_S: Final = 5.0
 
 
 class Reaper:
-    """Each process gets SIGTERM with its descendants, and SIGKILL if it stays."""
+    """Ends processes with their descendants: first with SIGTERM, then with SIGKILL."""
 
     def __init__(self, session: int) -> None:
         self._session = session
@@ -59,7 +60,7 @@ class Reaper:
         self._owners = {pid: its for pid, its in self._owners.items() if its != owner}
 
     def _terminate(self, pids: Iterable[int]) -> None:
-        """Parents come first, so that a shell does not go on to its next command."""
+        """Send SIGTERM, to parents first, so that a shell does not go on to its next command."""
         children, tree = _children_by_parent(), list(pids)
         for pid in tree:
             with suppress(OSError):
@@ -77,7 +78,7 @@ class Reaper:
 
 
 def _children_by_parent() -> dict[int, list[int]]:
-    """Empty on a system without Linux's /proc."""
+    """The ids of all processes, by parent. Empty on a system without Linux's /proc."""
     children: dict[int, list[int]] = {}
     for name in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
         with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:

@@ -18,15 +18,18 @@ PROGRAM: Final = os.path.join(os.path.dirname(__file__), "reaper.py")
 
 
 class ReaperClient:
-    """For any thread."""
+    """Starts the reaper, and writes to its input. Any thread may use it."""
 
     def __init__(self) -> None:
         self._pipe: tuple[int, ...] = ()
-        """Its reading end stays open here, so no write causes SIGPIPE."""
+        """The pipe to the reaper. Its reading end stays open here, so no write causes SIGPIPE."""
         self.reset()
 
     def reset(self) -> None:
-        """A fork MUST call this: the reaper waits until the pipe is closed."""
+        """Close the inherited pipe.
+
+        A fork MUST call this: the reaper waits until the pipe is closed.
+        """
         for end in self._pipe:
             with suppress(OSError):
                 os.close(end)
@@ -35,7 +38,7 @@ class ReaperClient:
         self._steps: set[StepTask] = set()
 
     def watch_child(self, pid: int) -> None:
-        """It belongs to the calling step, if there is one."""
+        """Register a child process with the reaper. It belongs to the calling step, if any."""
         attempt, step = CURRENT.get(), CURRENT_STEP.get()
         if attempt is not None and step is not None and step.is_running:
             with suppress(OSError):  # It has ended already.
@@ -45,7 +48,10 @@ class ReaperClient:
                 attempt.loop.call_soon_threadsafe(self._follow, step, attempt)
 
     def watch_pool_worker(self, pid: int) -> None:
-        """Any code may use its pool, so it ends only with this process."""
+        """Register a process of a pool.
+
+        Any code may use the pool, so it ends only with this process.
+        """
         self._write(f"watch pool {pid}")
 
     def _follow(self, step: StepTask, attempt: Attempt) -> None:

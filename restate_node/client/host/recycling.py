@@ -18,9 +18,11 @@ from typing import Any, ClassVar, Final
 from restate_node.client.host.long_steps import LONG_S, Conflict, LongSteps
 
 DELAY_S_MAX: Final = 3600.0
-"""The default timeout of a step. A worker that is never idle must still be replaced."""
+"""The longest delay of a replacement, equal to the default timeout of a step. A worker that is
+never idle must still be replaced."""
 LAST_REQUESTS_S: Final = 5.0
-"""A request that takes longer may be polling for the end of a job."""
+"""How long new steps are deferred after the limit is reached. A request that takes longer may be
+polling for the end of a job."""
 
 
 class RequestLimit(int):
@@ -29,10 +31,10 @@ class RequestLimit(int):
     """
 
     is_reached: ClassVar[bool] = False
-    """This process is being replaced."""
+    """Whether gunicorn is replacing this process."""
     _reached_s: ClassVar[float] = 0.0
     _is_awaited: ClassVar[dict[str, bool]] = {}
-    """For the invocations that its last requests have named."""
+    """For each invocation that the last requests have named, whether a request may wait for it."""
 
     @classmethod
     def note_invocation(cls, invocation: str, *, is_awaited: bool) -> None:
@@ -41,7 +43,10 @@ class RequestLimit(int):
 
     @classmethod
     def defers(cls, invocation: str, *, has_open_calls: bool) -> bool:
-        """Whether its steps wait for the next worker. A call may need any that is not noted."""
+        """Whether the invocation's steps are left to the next worker.
+
+        An open call may wait for any invocation that is not noted.
+        """
         is_awaited = cls._is_awaited.get(invocation, has_open_calls)
         return not is_awaited and time.monotonic() - cls._reached_s < LAST_REQUESTS_S
 
@@ -71,7 +76,7 @@ class RequestLimit(int):
 
 
 def delay_recycling(is_busy: Callable[[], bool]) -> None:
-    """Does nothing outside of a worker of gunicorn that has this option."""
+    """Delay gunicorn's `max_requests` while `is_busy`. Does nothing under other servers."""
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_globals.get("__name__") == "gunicorn.workers.base":
             worker: Any = frame.f_locals["self"]

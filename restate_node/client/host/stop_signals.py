@@ -22,13 +22,16 @@ from restate_node.client.host.recycling import RequestLimit
 
 
 class StopSignals:
-    """SIGTERM and Ctrl-C. Any thread may ask."""
+    """Records whether SIGTERM or Ctrl-C has arrived. Any thread may ask."""
 
     _is_noted: ClassVar[bool] = False
 
     @classmethod
     def note(cls) -> None:
-        """Call this first in a handler after which the process ends."""
+        """Record a stop signal.
+
+        Call this first in a signal handler after which the process ends.
+        """
         cls._is_noted = True
 
     @classmethod
@@ -50,19 +53,22 @@ class StopSignals:
 
 
 class Interrupts:
-    """Only a Ctrl-C that is known to be the second may skip the program's clean-up."""
+    """Records the first Ctrl-C. Only one that is known to be the second may skip the clean-up."""
 
     has_come: ClassVar[bool] = False
-    """Since the newest block has begun."""
+    """Whether a Ctrl-C has arrived since the newest `with` block began."""
 
     @classmethod
     def note_end(cls, error: object) -> None:
-        """A block ends with this exception."""
+        """Record a Ctrl-C if the exception that ends a `with` block shows one."""
         cls.has_come |= isinstance(error, KeyboardInterrupt) or _is_counted_by_asyncio()
 
 
 def _is_noted_by_host() -> bool:
-    """A server handles both signals in one object. The SDK may wrap its handler of SIGTERM."""
+    """Whether the web server has recorded a stop signal.
+
+    It handles both signals in one object. The SDK may wrap its handler of SIGTERM.
+    """
     handler = signal.getsignal(signal.SIGINT)
     handler = inspect.unwrap(handler) if callable(handler) else handler
     server = getattr(handler, "__self__", None)
@@ -76,13 +82,13 @@ def _is_noted_by_host() -> bool:
 
 
 def _is_recycled(worker: object) -> bool:
-    """gunicorn keeps the same note for `--max-requests`, which sends no signal."""
+    """Whether the worker stops for `--max-requests`, which sets the same flag as a signal."""
     if isinstance(limit := getattr(worker, "max_requests", sys.maxsize), RequestLimit):
         return RequestLimit.is_reached
     return getattr(worker, "nr", 0) >= limit
 
 
 def _is_counted_by_asyncio() -> bool:
-    """`asyncio.run` turns the first Ctrl-C into a cancellation, and counts it."""
+    """Whether `asyncio.run` has counted a Ctrl-C. It turns the first one into a cancellation."""
     on_interrupt = getattr(signal.getsignal(signal.SIGINT), "func", None)
     return bool(getattr(getattr(on_interrupt, "__self__", None), "_interrupt_count", 0))

@@ -30,13 +30,15 @@ RESTART_DELAY_S: Final = 1.0
 POLL_S: Final = 0.1
 
 Serve: TypeAlias = Callable[[], LoopThread]
-"""Starts to run the handlers."""
+"""A function that starts to run the handlers."""
 
 
 @contextmanager
 def temporary_worker(serve: Serve, close_listeners: Callable[[], None]) -> Generator[None]:
-    """At the end of the block, wait until the worker takes no more attempts. Only for the main
-    thread of a process that reaps its children.
+    """Run the handlers in a child process.
+
+    The block's end waits until it takes no more attempts. Only for the main thread of a process
+    that reaps its children.
     """
     ours, theirs = socket.socketpair()
     with ours:
@@ -51,7 +53,10 @@ def temporary_worker(serve: Serve, close_listeners: Callable[[], None]) -> Gener
 
 
 def _abandon_imports() -> None:
-    """The master's open imports never end in its child, so a step must not wait for their locks."""
+    """Release the master's open imports in its child.
+
+    They never end there, and would block a step.
+    """
     for module in list(sys.modules.values()):
         spec = inspect.getattr_static(module, "__spec__", None)  # Loads no lazy module.
         if spec is not None and getattr(spec, "_initializing", False):
@@ -91,7 +96,7 @@ def _wait_for_close(other: socket.socket, timeout_s: float | None) -> None:
 
 
 def _fork(*actions: Callable[[], None]) -> int:
-    """Returns the child's id. Its exit code is 0, since gunicorn gives a meaning to others."""
+    """Fork, and return the child's id. The child exits with 0: gunicorn interprets other codes."""
     _flush_output()
     if pid := os.fork():
         return pid

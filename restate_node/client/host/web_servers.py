@@ -54,15 +54,17 @@ def is_uwsgi_master() -> bool:
 
 
 def master_node(config: ClientConfig) -> PreforkNode | None:
-    """None unless this process is the master of a server's workers."""
+    """The `PreforkNode` for the master process of a web server. None in any other process."""
     if is_uwsgi_master():
         return UwsgiNode(config)
     return GunicornNode(config) if _is_gunicorn_master() else None
 
 
 class PreforkNode(StartedNode, ABC):
-    """The node of an application that a master has loaded. There, it links for each call, and takes
-    no attempts. A call that waits for a handler before there is any worker needs `_served`.
+    """The node of an application that the master process of a web server has loaded.
+
+    In the master, it links for each call, and takes no attempts. A call that waits for a handler
+    before there is any worker needs `_served`.
     """
 
     @property
@@ -125,12 +127,15 @@ class PreforkNode(StartedNode, ABC):
         return self._served(without_slots) if needs_handlers else nullcontext(without_slots)
 
     def _delays_workers(self) -> bool:
-        """The main thread loads the application, runs the hooks, and forks."""
+        """Whether the caller holds up the workers: it is the main thread, which forks them."""
         return threading.current_thread() is threading.main_thread()
 
     @abstractmethod
     def _served(self, without_slots: ClientConfig) -> AbstractContextManager[ClientConfig]:
-        """How the master links, in a block within which some process runs the handlers."""
+        """A block within which some process runs the handlers.
+
+        Yields the config for the master's link.
+        """
 
     @abstractmethod
     def _is_master(self) -> bool: ...
@@ -140,7 +145,7 @@ class PreforkNode(StartedNode, ABC):
 
 
 class UwsgiNode(PreforkNode):
-    """Without `--lazy-apps`."""
+    """The node under uWSGI without `--lazy-apps`."""
 
     def _served(self, without_slots: ClientConfig) -> AbstractContextManager[ClientConfig]:
         return nullcontext(self._config)
@@ -164,7 +169,7 @@ class UwsgiNode(PreforkNode):
 
 
 class GunicornNode(PreforkNode):
-    """With `--preload`, or from gunicorn's configuration file."""
+    """The node under gunicorn with `--preload`, or opened in gunicorn's configuration file."""
 
     _is_worker = False
 
@@ -181,8 +186,9 @@ class GunicornNode(PreforkNode):
         return not self._is_worker
 
     def _at_worker_start(self, action: Callable[[], None]) -> None:
-        """Each kind of worker asks for the application when it is set up. SIGHUP would drop a hook
-        in the configuration.
+        """Run the action when a worker asks for the application, as each kind does at its start.
+
+        A hook in the configuration would be dropped by SIGHUP.
         """
         server = import_module("gunicorn.app.base").BaseApplication
         former = server.wsgi
@@ -222,7 +228,10 @@ def _are_threads_greenlets() -> bool:
 
 
 def _is_gunicorn_master() -> bool:
-    """A child has the frames of the master, in one of which `fork` has returned 0."""
+    """Whether this is gunicorn's master.
+
+    A child has the same frames, but its `fork` has returned 0.
+    """
     frames = [
         frame
         for frame, _ in traceback.walk_stack(inspect.currentframe())
@@ -232,7 +241,10 @@ def _is_gunicorn_master() -> bool:
 
 
 def _close_gunicorn_listeners() -> None:
-    """A child whose step outlasts the server must not keep the next one from its ports."""
+    """Close gunicorn's ports in a child.
+
+    If its step outlasts the server, the next server needs them.
+    """
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_globals.get("__name__") == "gunicorn.arbiter":
             for listener in getattr(frame.f_locals.get("self"), "LISTENERS", ()):

@@ -16,7 +16,7 @@ from restate_node.client.steps.execution import Execution
 from restate_node.client.steps.threads import Job, StepThreadPool
 
 GRACE_S: Final = 2.0
-"""For a step to notice `should_stop`, before the next one runs beside it."""
+"""The time that a step gets to notice `should_stop`, before the next one runs beside it."""
 ABANDONED_MAX: Final = 256
 ABANDONED: Final = "a thread of %s still runs, although %s no longer needs it: %s"
 _REMEDY: Final = "give its blocking calls a timeout, or let it ask restate_node.should_stop()"
@@ -24,7 +24,7 @@ _TOO_MANY: Final = "there are too many, so it keeps its slot: restart this proce
 
 
 class AbandonedThreads:
-    """Those of one process."""
+    """The threads of this process whose invocations have ended."""
 
     def __init__(
         self, threads: StepThreadPool, on_change: Callable[[], None], *, may_replace: bool
@@ -34,10 +34,11 @@ class AbandonedThreads:
         self._on_change = on_change
         self._handlers: dict[Job, str] = {}
         self.counts: dict[str, int] = {}
-        """See `link.ABANDONED`. Each change replaces it."""
+        """The number of abandoned threads by handler, as in `link.ABANDONED`. Each change replaces
+        the dictionary."""
 
     def add(self, execution: Execution) -> None:
-        """Add its running threads. Idempotent."""
+        """Count the running threads of this execution as abandoned. Idempotent."""
         jobs = [job for job in execution.jobs if job.thread and job not in self._handlers]
         has_room = len(self._handlers) + len(jobs) <= ABANDONED_MAX
         remedy = _TOO_MANY if self._may_replace and not has_room else _REMEDY

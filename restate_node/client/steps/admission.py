@@ -20,27 +20,30 @@ from restate_node.client.steps.threads import StepThreadPool
 from restate_node.protocol.workers.backpressure import starts_allowed
 
 START_TURNS: Final = 32
-"""A handler that has not asked for a thread so many turns after its beginning waits for something
-else.
-"""
+"""The turns of the loop within which a handler that has begun asks for a thread. After that, it is
+taken to wait for something else."""
 
 
 class Admission:
-    """That of one process. All collections are by handler."""
+    """Decides when the handlers of this process may start. All collections are keyed by handler."""
 
     def __init__(self, threads: StepThreadPool) -> None:
         self._threads = threads
         self._loop = asyncio.get_running_loop()
         self.held: dict[str, dict[Execution, asyncio.Future[None]]] = {}
-        """Oldest first. None is empty."""
+        """The held attempts of each handler, oldest first. No inner dictionary is empty."""
         self._starting = defaultdict[str, set[Execution]](set)
         self._expiring: set[str] = set()
         self._without_thread = Counter[str]()
-        """The starts that have needed no thread, since the last step that has."""
+        """For each handler, the starts that have needed no thread since the last step that needed
+        one."""
         threads.on_free = self._start_all
 
     def hold(self, execution: Execution) -> asyncio.Future[None] | None:
-        """None if its handler may start now. Otherwise a future for that, or for its end."""
+        """Hold the attempt if needed.
+
+        Returns None if its handler may start now, and otherwise a future for its start or its end.
+        """
         handler = execution.handler
         if self.held:
             self._wake(execution)  # The attempt that this one replaces.
@@ -54,27 +57,30 @@ class Admission:
         return start
 
     def note_job(self, execution: Execution) -> None:
-        """It has asked for a thread."""
+        """Record that the execution has asked for a thread."""
         self._without_thread[execution.handler] = 0
         self._starting[execution.handler].discard(execution)
 
     def note_begin(self, execution: Execution) -> None:
-        """Its handler has got the input."""
+        """Record that the execution's handler has got its input."""
         if execution.handler in self.held:
             self._start(execution.handler)
 
     def note_silence(self, execution: Execution) -> None:
-        """Its attempt is old, and may be of an SDK that does not report the handler's beginning."""
+        """Stop reserving a thread for an old attempt.
+
+        Its SDK may not report that the handler began.
+        """
         if execution.seed is None and execution in self._starting[execution.handler]:
             self._needs_no_thread(execution.handler, {execution})
 
     def note_async_step(self, execution: Execution) -> None:
-        """It has created the task of that step, which may ask for a thread in its first turn."""
+        """Record the start of an async step, which may ask for a thread in its first turn."""
         if execution in self._starting[execution.handler]:
             self._loop.call_soon(self._needs_no_thread, execution.handler, {execution})
 
     def note_end(self, execution: Execution) -> None:
-        """Its attempt has ended."""
+        """Record that the execution's attempt has ended."""
         if self.held:
             self._wake(execution)
         if execution in self._starting[execution.handler]:

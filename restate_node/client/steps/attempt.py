@@ -40,7 +40,7 @@ class AttemptOwner(Protocol):
     admission: Admission | None
 
     def abandon_threads(self, execution: Execution) -> None:
-        """Nothing waits for its threads any more."""
+        """Mark the execution's threads as abandoned: nothing waits for them any more."""
         ...
 
     def note_step(self, handler: str, took_s: float) -> None: ...
@@ -56,14 +56,14 @@ class AttemptOwner(Protocol):
         ...
 
     def leaves_steps_to_successor(self, execution: Execution) -> bool:
-        """Whether a process that gunicorn replaces should begin none of its steps now."""
+        """Whether the execution's steps are left to the process that replaces this one."""
         ...
 
     def submit(self, execution: Execution, job: Job) -> None: ...
 
 
 class Attempt:
-    """The `StepHost` of its handler."""
+    """One attempt of an invocation in this process. It is the `StepHost` of its handler."""
 
     has_task = True
     _is_starting = True
@@ -97,13 +97,13 @@ class Attempt:
         return job.result
 
     def follow_thread(self, thread: Future[Any]) -> None:
-        """A library runs work of this attempt in a thread of its own."""
+        """Track a thread in which a library runs work of this attempt."""
         job = Job(thread.result, self.execution.job_ended)
         job.follow(thread)
         self.execution.add_job(job, CURRENT_STEP.get())
 
     def transport_for_step(self, transport: StreamTransport) -> StreamTransport:
-        """What the calling code writes to the stream with."""
+        """The transport through which the calling code writes to the stream."""
         step = CURRENT_STEP.get()
         if step is None or not step.is_running:
             return transport
@@ -216,8 +216,10 @@ class Attempt:
     # ------------------------------------------------------------ inside
 
     def _excuse(self, step: StepTask, error: BaseException) -> bool:
-        """Decide whether the step runs again. An error that says what must follow is the step's
-        own. An excuse is stored, because the step's code may have acted on it.
+        """Decide whether a stop excuses the step's error, so that the step runs again.
+
+        A terminal error, or one that names a retry time, is never excused. The decision is stored,
+        because the step's code may have acted on it.
         """
         if python_sdk.is_terminal(error) or python_sdk.names_retry_time(error):
             return False

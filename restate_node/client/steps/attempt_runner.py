@@ -101,7 +101,7 @@ class AttemptRunner:
     def __init__(
         self, handlers: HandlerConfig, tasks: TaskOwner, on_slots: Callable[[], None]
     ) -> None:
-        """`on_slots` runs when `slots_for`, `limits` or `abandoned` may have changed."""
+        """`on_slots` is called when `slots_for`, `limits` or `abandoned` may have changed."""
         self._handlers = handlers
         self._tasks = tasks
         self._on_slots = on_slots
@@ -122,7 +122,7 @@ class AttemptRunner:
         each.
         """
         self._other_calls = 0
-        """Those from outside of attempts."""
+        """The number of open calls from outside of attempts."""
         self._changes = Waiters()
         self._longest_steps_s: dict[str, float] = {}
         self.is_ending = handlers.offer.is_leaving
@@ -138,7 +138,7 @@ class AttemptRunner:
 
     @property
     def limits(self) -> dict[str, int]:
-        """See `LIMITS`."""
+        """The current limit of attempts for each handler, as sent in `LIMITS`."""
         return dict(self._backpressure.limits) if self._backpressure else {}
 
     @property
@@ -194,9 +194,10 @@ class AttemptRunner:
         self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
 
     def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
-        """See `AttemptOwner`. A signal can end a step's subprocess, and a stop can end its call.
-        After the timeout, the program may also close what the step uses. Any other error is the
-        step's own.
+        """Whether the stop may have caused the step's error.
+
+        A signal can end a step's subprocess, and a stop can end its call. After the timeout, the
+        program may also close what the step uses. Any other error is the step's own.
         """
         if not self.is_ending:
             return self._has_run_at_signal(step)
@@ -211,7 +212,9 @@ class AttemptRunner:
         return True  # A job's subprocess may take long to end.
 
     def _has_run_at_signal(self, step: StepTask) -> bool:
-        """Later steps do not count. A web server may go on for long, and would repeat a step that
+        """Whether the step was running when the stop signal came.
+
+        Later steps do not count. A web server may go on for long, and would repeat a step that
         fails by itself without end.
         """
         is_pending = step.has_child_in_group and StopSignals.is_pending()
@@ -221,8 +224,9 @@ class AttemptRunner:
         return step in (self._signalled or ())
 
     def has_time_for(self, handler: str) -> bool:
-        """See `AttemptOwner`. A step may be longer than any so far, so it gets at least half of the
-        stop timeout.
+        """Whether a further step would end before the process does.
+
+        A step may be longer than any so far, so it gets at least half of the stop timeout.
         """
         needed_s = max(
             self._longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
@@ -230,7 +234,10 @@ class AttemptRunner:
         return self._now_s() + needed_s < self._end_s
 
     def leaves_steps_to_successor(self, execution: Execution) -> bool:
-        """See `AttemptOwner`. But its last requests may wait for these steps, or for their slot."""
+        """Whether the steps are left to the process that replaces this one under gunicorn.
+
+        They are not if the last requests may wait for these steps, or for their slot.
+        """
         if self.is_ending:
             return True
         if self._other_calls and len(self._in_slots) == self._limit:
@@ -311,7 +318,7 @@ class AttemptRunner:
         self._is_past_timeout = True
 
     async def _outlast_jobs(self) -> None:
-        """See `LongSteps.job_timeout_s`."""
+        """Wait for running jobs, up to `LongSteps.job_timeout_s`."""
         left_s = self._began_s + LongSteps.job_timeout_s - self._now_s()
         if LongSteps.job_timeout_s and self._has_busy_job():
             self._warn(Conflict.DELAYS_END)
@@ -352,7 +359,7 @@ class AttemptRunner:
         self._give_up(except_for=())
 
     def resume(self) -> None:
-        """Undo `end`."""
+        """Undo `end`, and take invocations again."""
         self.is_ending = False
 
     def close(self) -> None:

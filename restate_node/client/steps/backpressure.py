@@ -1,4 +1,4 @@
-"""Keeps the work for which this process has no thread on the node.
+"""Leaves work on the node while this process has no thread for it.
 
 There it is visible, other workers can take it, and no timeout runs. The process tells the node a
 limit for each handler. Attempts that have come before that are held by `admission`, and handed back
@@ -24,18 +24,23 @@ from restate_node.types.workers.link import WAITING
 INTERVAL_S: Final = 0.05
 DELAYED_S: Final = 0.1
 HAND_BACK_S: Final = 0.5
-"""After a second without an answer, the node would take the process for stalled."""
+"""How long an attempt is held before it is handed back. After a second without an answer, the node
+would take the process for stalled."""
 INPUT_S_MAX: Final = 2.0
-"""For the input of an attempt to arrive. An unsupported SDK never reports that it has."""
+"""The longest wait for the input of an attempt. An unsupported SDK never reports its arrival."""
 SESSION_INPUT_S: Final = 0.1
-"""The same for a session, which never reports it."""
+"""The longest wait for the input of a session, which never reports its arrival."""
 QUICK_S: Final = 0.5
 UNSTORED_S: Final = 5.0
-"""An older attempt counts as waiting for the world; the second if it has results to store."""
+"""The age from which an attempt with unstored results counts as waiting for something external.
+Other attempts do from `QUICK_S`."""
 
 
 class Backpressure:
-    """It runs no timer while all handlers are far from their limits."""
+    """Sets each handler's limit of attempts.
+
+    It runs no timer while all are far from their limits.
+    """
 
     def __init__(
         self, threads: StepThreadPool, sessions: frozenset[str], on_limits: Callable[[], None]
@@ -47,9 +52,9 @@ class Backpressure:
         self._loop = asyncio.get_running_loop()
         self.admission = Admission(threads)
         self.limits: dict[str, int] = {}
-        """Those that differ from `FIRST_LIMIT`."""
+        """The limits that differ from `FIRST_LIMIT`, by handler."""
         self._open = defaultdict[str, dict[Execution, float]](dict)
-        """The attempts of each handler, with their arrivals."""
+        """The open attempts of each handler, with their arrival times."""
         self._due: dict[str, None] = {}
 
     async def admit(self, execution: Execution, stream: LinkStream) -> None:
@@ -61,13 +66,13 @@ class Backpressure:
             await start
 
     def note_job(self, execution: Execution, job: Job) -> None:
-        """It has given this job to the threads."""
+        """Record that the execution has submitted this job to the thread pool."""
         self.admission.note_job(execution)
         if job.thread is None:
             self._check_soon(execution.handler)
 
     def follow(self, execution: Execution) -> None:
-        """Its attempt has arrived, or has ended."""
+        """Record that the execution's attempt has arrived or ended."""
         attempts = self._open[execution.handler]
         if execution.stream is not None:
             attempts.setdefault(execution, self._loop.time())
@@ -77,7 +82,7 @@ class Backpressure:
             self._check_soon(execution.handler)
 
     def hand_back_held(self) -> None:
-        """The process ends, so it starts no further handler."""
+        """Hand all held attempts back to the node, because the process is stopping."""
         _hand_back([one for held in self.admission.held.values() for one in held])
 
     def _check_soon(self, handler: str) -> None:
@@ -94,7 +99,7 @@ class Backpressure:
         _hand_back(surplus)
 
     def _adjust(self, handler: str) -> list[Execution]:
-        """Set its limit. Returns the attempts to hand back."""
+        """Recompute the handler's limit. Returns the attempts to hand back."""
         threads, now_s = self._threads, self._loop.time()
         attempts, held = self._open[handler], self.admission.held.get(handler, {})
         input_s = SESSION_INPUT_S if handler in self._sessions else INPUT_S_MAX

@@ -1,4 +1,4 @@
-"""What this process has of one invocation: its newest attempt, its steps, and their results.
+"""The state of one invocation in this process: its newest attempt, its steps, and their results.
 
 Invariant K6: a position has at most one running step.
 """
@@ -22,12 +22,12 @@ from restate_node.types.workers.link import BUSY, CANCELLED_HEADER, LEASE_HEADER
 
 class ExecutionState(IntEnum):
     DETACHED = auto()
-    """No attempt is open. Its steps go on, and their results wait for the next one."""
+    """No attempt is open. The steps go on, and their results wait for the next attempt."""
     ATTACHED = auto()
     MOVED = auto()
-    """Its next attempt runs other code, and waits until these steps have ended."""
+    """The next attempt runs other code, and waits until these steps have ended."""
     RELEASED = auto()
-    """The node needs nothing of it any more."""
+    """The node no longer needs the steps or their results."""
 
 
 class ExecutionEvent(IntEnum):
@@ -63,22 +63,26 @@ TRANSITIONS: Final = {
 
 
 class Execution:
-    """It lasts until the node releases it, or nothing is left. Only its methods set its fields."""
+    """The state of one invocation in this process.
+
+    It lasts until the node releases it, or no work or result is left. Only its methods set its
+    fields.
+    """
 
     state = ExecutionState.DETACHED
     link: LinkConnection | None = None
     stream: LinkStream | None = None
-    """Both of the attempt that is open."""
+    """The stream of the open attempt. `link` is that attempt's link."""
     stream_address = ""
     seed: int | None = None
     """Tells two invocations apart that have had the same id, one after the other."""
     codec: Any = None
     is_cancellable = True
-    """See `StepHost.begin` for both."""
+    """Whether a cancellation of the invocation stops its steps. See `StepHost.begin`."""
     is_leased = False
-    """The node sends the next attempt here."""
+    """Whether the execution has a lease, so that the node sends the next attempt here."""
     is_cancelled = False
-    """See `CANCELLED_HEADER`."""
+    """Whether the invocation is cancelled. See `CANCELLED_HEADER`."""
 
     def __init__(
         self, invocation: str, handler: str, on_change: Callable[[Execution], None]
@@ -88,20 +92,24 @@ class Execution:
         self.handler = handler
         self._on_change = on_change
         self.steps: dict[int, StepTask] = {}
-        """By position: those that run, and those whose outcome the journal may lack. Those that
-        have ended without an attempt are in the order of their ends.
-        """
+        """The steps that run, or whose outcome the journal may lack, by position. Steps that have
+        ended without an attempt are in the order of their ends."""
         self.running: dict[StepTask, None] = {}
         self.jobs: dict[Job, StepTask | None] = {}
-        """Also those from outside of steps, and from sessions."""
+        """The jobs for threads, each with its step. Jobs of sessions, and from outside of steps,
+        are included."""
         self.handlers: dict[asyncio.Task[Any], None] = {}
-        """The tasks of its attempts. Those of ended ones wait for the steps they have begun."""
+        """The tasks of this invocation's attempts. That of an ended attempt waits for the steps it
+        has begun."""
         self.at_release: list[Callable[[], object]] = []
 
     # ------------------------------------------------------------ events
 
     def attach(self, link: LinkConnection, stream: LinkStream, headers: dict[str, str]) -> None:
-        """A new attempt replaces the open one, whose leader or link the cluster has given up."""
+        """Attach a new attempt.
+
+        It replaces the open one, whose leader or link the cluster has given up.
+        """
         self.state = TRANSITIONS[self.state][ExecutionEvent.ATTACH]
         if self.stream is not None:
             self.stream.on_end = None
@@ -121,7 +129,7 @@ class Execution:
         self.state = TRANSITIONS[self.state][ExecutionEvent.MOVE]
 
     def release(self) -> None:
-        """Stop its steps, and end its attempt."""
+        """Stop the invocation's steps, and end its attempt."""
         self.state = TRANSITIONS[self.state][ExecutionEvent.RELEASE]
         if self.steps:
             self.drop_steps()
@@ -131,7 +139,10 @@ class Execution:
             self.stream.abort(LEFT)
 
     def begin(self, seed: int, codec: object, *, is_cancellable: bool) -> None:
-        """See `StepHost`. With another seed, the steps are those of a former invocation."""
+        """Record that the handler has begun.
+
+        With another seed, the steps belong to a former invocation.
+        """
         if self.seed != seed:
             self.seed = seed
             self.codec = codec
@@ -140,7 +151,7 @@ class Execution:
                 self.drop_steps()
 
     def successor(self, on_change: Callable[[Execution], None]) -> Execution:
-        """The same invocation for another loop, without an attempt or steps."""
+        """A new execution of the same invocation for another loop, without an attempt or steps."""
         twin = Execution(self.invocation, self.handler, on_change)
         twin.seed = self.seed
         twin.codec = self.codec
@@ -169,7 +180,10 @@ class Execution:
 
     @property
     def queued_s(self) -> float | None:
-        """Since when it has waited for a thread. None if it needs none, or has one."""
+        """The time since which the execution has waited for a thread.
+
+        None if it needs none, or has one.
+        """
         return None if self.has_thread else next((job.queued_s for job in self.jobs), None)
 
     def start(self, call: StepCall, cancellations: int) -> StepTask:
@@ -182,7 +196,7 @@ class Execution:
             del self.steps[step.position]
 
     def add_job(self, job: Job, step: StepTask | None) -> None:
-        """The job MUST end with `job_ended`."""
+        """Track a job for a thread. The caller MUST report its end with `job_ended`."""
         self.jobs[job] = step
         if step is not None:
             step.jobs[job] = None
@@ -195,27 +209,33 @@ class Execution:
             self._on_change(self)
 
     def cancel_steps(self, *, spares_threads: bool = True) -> None:
-        """Cancel those that can be. The next attempt starts them again. An async step that waits
-        for a thread is spared: the thread would do its work all the same.
+        """Cancel the steps that can be cancelled.
+
+        The next attempt starts them again. An async step that waits for a thread is spared: the
+        thread would do its work all the same.
         """
         for step in self.running:
             if not (spares_threads and step.has_thread):
                 step.cancel()
 
     def note_cancellation(self) -> None:
-        """The next handler may not get to see it: it may wait for a lock that the former holds."""
+        """Stop the steps of a cancelled invocation.
+
+        The next attempt's handler may never see the cancellation: it may wait for a lock that the
+        former holds.
+        """
         for step in self.running:
             if self.is_cancellable and not step.cancellations:
                 step.stop()
 
     def drop_steps(self) -> None:
-        """None of its steps is needed any more."""
+        """Stop and forget all steps: none is needed any more."""
         self.steps.clear()
         for step in self.running:
             step.stop()
 
     def hand_back(self) -> None:
-        """End the open attempt, without a failure. Steps that have not begun will not."""
+        """End the open attempt, without a failure. Steps that have not begun will not start."""
         for step in self.running:
             if not step.has_begun:
                 step.cancel()

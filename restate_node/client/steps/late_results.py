@@ -21,11 +21,12 @@ from restate_node.sdk.python_sdk import terminal_failure
 from restate_node.types.workers.link import NOT_NOW, RESULT, STEP_HEADER, FinishedStep
 
 DELAY_S: Final = 0.25
-"""After a lost link or leader, the next attempt usually comes sooner."""
+"""The delay before a result is stored without an attempt. After a lost link or leader, the next
+attempt usually comes sooner."""
 
 
 class ResultClient(Protocol):
-    """What this needs of the `ReconnectingClient`."""
+    """What `LateResultSender` needs of the `ReconnectingClient`."""
 
     async def ask(
         self, method: str, path: str, headers: Sequence[tuple[str, str]], body: bytes
@@ -35,7 +36,7 @@ class ResultClient(Protocol):
 
 
 class LateResultSender:
-    """It has a task only while results wait."""
+    """Sends the results that no attempt stores. It runs a task only while results wait."""
 
     def __init__(self, link: ResultClient, on_stored: Callable[[Execution], None]) -> None:
         self._link = link

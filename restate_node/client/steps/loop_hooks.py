@@ -38,7 +38,7 @@ class HandlerExit(RuntimeError):
 
 
 def fail_unless_signalled(attempt: Attempt, error: SystemExit) -> None:
-    """Fail the attempt, or raise the error again if it means the whole program."""
+    """Fail the attempt for a `SystemExit`, or raise it again if a signal handler has raised it."""
     if not _is_alive(attempt) or _is_from_signal(error):
         raise error
     logger.error("an attempt of %s has failed", attempt.execution.invocation, exc_info=error)
@@ -122,7 +122,7 @@ class _ExitGuard(Coroutine[Any, Any, Any]):
         return self._inner.__await__()
 
     def __getattr__(self, name: str) -> Any:
-        """Debuggers and anyio inspect the coroutine of a task."""
+        """Delegate to the wrapped coroutine, which debuggers and anyio inspect."""
         return getattr(self._inner, name)
 
     def _replaced(self, error: SystemExit) -> BaseException:

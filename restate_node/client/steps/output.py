@@ -24,7 +24,7 @@ from restate_node.types.execution.streams import ADDRESSES, STREAM_BYTES_MAX
 
 PAUSE_S: Final = 0.1
 KEPT_BYTES_MAX: Final = 4 * STREAM_BYTES_MAX
-"""A request is larger than its text."""
+"""The limit for the requests that a step keeps. A request is larger than its text."""
 _DONE: Final = LinkResponse(DONE, b"")
 _FULL: Final = LinkResponse(
     FULL, b'{"message": "the stream is full: write less, or larger chunks"}'
@@ -40,14 +40,12 @@ class StepOutput:
         self._stale_address = ""
         self._requests: list[bytes] = []
         self._sent = 0
-        """How many of them the attempt at that address has."""
+        """The number of kept requests that the current attempt has received."""
         self._sending = asyncio.Lock()
         self.size_bytes = 0
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """See `StreamTransport`. Only a cancellation, or a refusal of the request, reaches the
-        writer.
-        """
+        """Keep a request, and send it. Only a cancellation or a refusal reaches the writer."""
         async with self._sending:
             if self.size_bytes > KEPT_BYTES_MAX:
                 return _FULL

@@ -26,13 +26,13 @@ from restate_node.sdk.step_host import StepCall
 from restate_node.types.workers.link import CANCELLED, MOVED, RELEASED, TIMED_OUT
 
 RESULTS_BYTES_MAX: Final = 256 * 1024 * 1024
-"""For the results that wait for an attempt. Beyond it, the oldest are dropped."""
+"""The limit for the results that wait for an attempt. Beyond it, the oldest are dropped."""
 STEP_BYTES: Final = 4096
-"""What a step counts beside its result."""
+"""The overhead that each step adds to the size of its result."""
 
 
 class StepRunner:
-    """That of one block of `embedded` or `connect`, for all its links."""
+    """Owns the executions of one `embedded` or `connect` block, across all its links."""
 
     def __init__(self, link: ResultClient, on_change: Callable[[Execution], None]) -> None:
         """`on_change` runs when an attempt has ended, or work that has outlived one."""
@@ -41,13 +41,13 @@ class StepRunner:
         self.executions: dict[str, Execution] = {}
         self._leases: dict[Execution, dict[LinkStream, None]] = {}
         self._idle: dict[Execution, int] = {}
-        """Those with nothing but results, and their sizes. Oldest first."""
+        """The executions that hold only results, with their sizes. Oldest first."""
         self._idle_bytes = 0
 
     def attach(
         self, invocation: str, link: LinkConnection, stream: LinkStream, headers: dict[str, str]
     ) -> Execution:
-        """See `Execution`."""
+        """Attach an attempt to the invocation's execution, which is created if needed."""
         execution = self.executions.get(invocation)
         if execution is None:
             execution = Execution(invocation, stream.head[1], self._settle)
@@ -59,7 +59,7 @@ class StepRunner:
         return execution
 
     def answer_lease(self, invocation: str, lease: LinkStream) -> None:
-        """See `LEASE`."""
+        """Answer the node's `LEASE` request once the invocation has no step or result here."""
         if (execution := self.executions.get(invocation)) is None:
             respond(lease, 200)
         else:
@@ -68,7 +68,7 @@ class StepRunner:
             lease.on_note = partial(self._noted, execution)
 
     def release(self, execution: Execution) -> None:
-        """Stop its steps, and end its lease at once. Idempotent."""
+        """Stop the execution's steps, and end its lease at once. Idempotent."""
         execution.release()
         self._forget(execution)
         self._on_change(execution)
@@ -137,6 +137,6 @@ class StepRunner:
 
 
 def _continue(execution: Execution, step: StepTask, job: Job) -> StepTask:
-    """The same `def` step, with the outcome of this job."""
+    """Continue a `def` step in this execution, as a step that ends with the job's outcome."""
     call = StepCall(step.position, step.name, lambda: job.result, is_async=False)
     return execution.start(call, step.cancellations)

@@ -24,11 +24,11 @@ from restate_node.types.workers.link import PROBE, TAKE_BACK_S, WAITING
 LATE_S: Final = TAKE_BACK_S / 2
 TICK_S: Final = 0.5
 LAG_S_MAX: Final = 0.1
-"""A loop that is so punctual has no backlog of unread frames."""
+"""A loop that lags less than this has no backlog of unread frames."""
 
 
 class StaleAttemptFilter:
-    """Those of one link. `run` is its task."""
+    """Holds back the attempts on one link that the node may have taken back. `run` is its task."""
 
     def __init__(self, link: LinkConnection) -> None:
         self._link = link
@@ -37,7 +37,7 @@ class StaleAttemptFilter:
         """The process has read all that the node has sent before this time."""
 
     async def run(self) -> None:
-        """Follow the loop's delays until cancelled."""
+        """Measure the loop's lag until cancelled."""
         while True:
             await asyncio.sleep(TICK_S)
             while (now_s := self._now_s()) - self._read_s > TICK_S + LAG_S_MAX:
@@ -46,7 +46,7 @@ class StaleAttemptFilter:
             self._read_s = now_s
 
     def guarded(self, application: AsgiApplication, stream: LinkStream) -> AsgiApplication:
-        """The application for a request that has just arrived."""
+        """Wrap the application for a new request, so that a stale attempt gets no input."""
         return partial(self._answer, application, stream, self._read_s + LATE_S)
 
     def _answer(
@@ -58,7 +58,10 @@ class StaleAttemptFilter:
         receive: Receive,
         send: Send,
     ) -> Awaitable[None]:
-        """When the SDK first reads, its head leaves. So a later block is harmless."""
+        """Run the application, and check at its first read whether the attempt is late.
+
+        The SDK sends the response head at that read, so a later stall of the loop is harmless.
+        """
         has_read = False
 
         def receive_in_time() -> Awaitable[Message]:

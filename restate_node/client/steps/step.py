@@ -17,19 +17,20 @@ from restate_node.sdk.step_host import StepCall
 
 
 class StepTask:
-    """It runs in a task of its own, in the context of the attempt that has started it."""
+    """A running step. It has a task of its own, in the context of the attempt that started it."""
 
     is_running = True
     result: bytes | None = None
     error: BaseException | None = None
     waited_s = 0.0
-    """For threads."""
+    """How long the step has waited for threads."""
     is_unwanted = False
-    """Its invocation is cancelled, or has ended."""
+    """Whether the step's invocation is cancelled, or has ended."""
     has_child_in_group = False
-    """It has started a process that a signal to the worker's whole group would reach."""
+    """Whether the step has started a process that a signal to the worker's whole group would reach.
+    """
     is_excused = False
-    """A stop may have caused its error, so it runs again."""
+    """Whether a stop may have caused the step's error, so that the step runs again."""
     output: StepOutput | None = None
     _is_cancelled = False
     _waiters: tuple[asyncio.Future[None], ...] = ()
@@ -37,7 +38,10 @@ class StepTask:
     def __init__(
         self, call: StepCall, cancellations: int, on_end: Callable[[StepTask], None]
     ) -> None:
-        """`cancellations`: how many its handler has seen before. Only later ones concern it."""
+        """`cancellations` counts those that the handler has already seen.
+
+        Only later ones affect the step.
+        """
         self.position, self.name, work, self.is_async = call
         self.cancellations = cancellations
         self.jobs: dict[Job, None] = {}
@@ -59,18 +63,18 @@ class StepTask:
         return len(self.result or b"") + (self.output.size_bytes if self.output else 0)
 
     def cancel(self) -> None:
-        """Cancel it if that is possible: a thread cannot be stopped. Idempotent."""
+        """Cancel the step if possible: a thread cannot be stopped. Idempotent."""
         if not self._is_cancelled and (self.is_async or not self.has_begun):
             self._is_cancelled = True
             self._task.cancel()
 
     def stop(self) -> None:
-        """Its result is no longer needed."""
+        """Stop the step, because its result is no longer needed."""
         self.is_unwanted = True
         self.cancel()
 
     def ended(self) -> asyncio.Future[None]:
-        """Wait for its end. Cancellation-safe."""
+        """Wait for the step's end. Cancellation-safe."""
         waiter = self._task.get_loop().create_future()
         if self.is_running:
             self._waiters += (waiter,)

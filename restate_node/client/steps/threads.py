@@ -46,12 +46,12 @@ class Job:
     """Work for a thread. Cancelling `result` withdraws it, unless it has begun."""
 
     thread: Future[Any] | None = None
-    """None while it is in the queue."""
+    """The future of the job's thread. None while the job is queued."""
     queued_s = 0.0
     waited_s = 0.0
 
     def __init__(self, work: Callable[[], Any], on_end: Callable[[Job], None]) -> None:
-        """`on_end` runs when it is withdrawn, or its thread has ended."""
+        """`on_end` is called when the job is withdrawn, or its thread has ended."""
         self._work = work
         self._loop = asyncio.get_running_loop()
         self.at_end = [on_end]
@@ -94,7 +94,7 @@ class Job:
 
 
 class StepThreadPool:
-    """The pool of one process."""
+    """The thread pool for the steps of one process, with a queue for each handler."""
 
     def __init__(self, concurrency: int | None) -> None:
         self._loop = asyncio.get_running_loop()
@@ -218,8 +218,10 @@ class StepThreadPool:
 
 
 def _executor_of_program(loop: Any) -> Any:
-    """The loop's default executor, unless the loop has made that itself. No loop offers it, and
-    uvloop neither has an attribute for it nor names its own.
+    """The loop's default executor, unless the loop has made that itself.
+
+    No loop has a public way to get it, and uvloop neither has an attribute for it nor names its
+    own.
     """
     if hasattr(loop, "_default_executor"):
         pool = loop._default_executor

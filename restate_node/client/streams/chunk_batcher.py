@@ -35,7 +35,7 @@ from restate_node.types.execution.streams import WRITE_CHUNKS_MAX, Amendment
 TICK_S: Final = 0.075
 GATHERED_BYTES_MAX: Final = 32 * 1024
 RETRY_TIMEOUT_S: Final = 10.0
-"""Until then, a failed request is repeated."""
+"""How long a failed request is retried."""
 PAUSE_S: Final = 0.1
 BLOCK_ENDED: Final = "the block of this stream has ended: write within it"
 
@@ -47,14 +47,16 @@ _latest: Final[WeakValueDictionary[tuple[str, str, str | None], ChunkBatcher]] =
 
 
 class ChunkBatcher:
-    """What one block writes. It belongs to the loop of its handler. Methods raise StreamError if
-    the attempt or the block has ended.
+    """Batches and sends the chunks of one stream block.
+
+    It belongs to the loop of its handler. Methods raise StreamError if the attempt or the block has
+    ended.
     """
 
     is_cancelled = False
-    """The node has said so of its step."""
+    """Whether the node has reported that the step is cancelled."""
     is_refused = False
-    """It drops all further chunks."""
+    """Whether the node has refused the text, so that all further chunks are dropped."""
     is_closed = False
 
     def __init__(
@@ -85,7 +87,7 @@ class ChunkBatcher:
         self._tick: asyncio.TimerHandle | None = None
         self._error: Exception | None = None
         self._is_broken = False
-        """The node may or may not have the last request, so no other can follow it."""
+        """Whether the outcome of the last request is unknown, so that no other can follow it."""
 
     @property
     def is_empty(self) -> bool:
@@ -119,14 +121,17 @@ class ChunkBatcher:
             self._set_tick()
 
     async def send_gathered(self) -> None:
-        """Wait until the node has the chunks so far. An error stays for this batcher's writer."""
+        """Wait until the node has all chunks that were written so far.
+
+        An error stays for this batcher's writer.
+        """
         if self._sending is not None:
             await asyncio.wait([self._sending])
         if self._gathered and self._error is None:
             await asyncio.wait([self._sending or self._begin_sending()])
 
     async def end(self, amendment: Amendment | None = None) -> None:
-        """Send the rest, and tell the node that the batcher is whole."""
+        """Send the remaining chunks, and tell the node that the text is complete."""
         while self._sending is not None:
             await asyncio.shield(self._sending)
         self._cancel_tick()

@@ -14,7 +14,7 @@ from uuid import UUID
 from restate_node.types.execution.streams import CHUNK_BYTES_MAX
 
 PIECE_CHARACTERS_MAX: Final = CHUNK_BYTES_MAX // 8
-"""JSON takes up to six bytes for a character."""
+"""The most characters in one chunk of a long text. JSON takes up to six bytes for a character."""
 
 
 class SerializationError(Exception):
@@ -22,7 +22,7 @@ class SerializationError(Exception):
 
 
 def chunks_of(value: object) -> list[bytes]:
-    """One chunk, or several for a long text. Raises SerializationError."""
+    """Serialize a value as one chunk, or as several for a long text. Raises SerializationError."""
     try:
         encoded = _json_of(value)
     except Exception as error:  # A model may run any code to serialize itself.
@@ -45,12 +45,15 @@ def _fits_without_escapes(text: str) -> bool:
 
 
 def _json_of(value: object) -> bytes:
-    """A model may divide an emoji between two chunks. Each half becomes an escape of JSON."""
+    """Encode a value as JSON.
+
+    A lone surrogate is escaped: an LLM may split an emoji between chunks.
+    """
     return _encode(value).encode(errors="backslashreplace")
 
 
 def _plain(value: Any) -> object:
-    """The classes of the SDK's default serde, and the usual values of their fields."""
+    """Convert the classes of the SDK's default serde, and their usual fields, to JSON values."""
     if hasattr(value, "model_dump_json"):
         return json.loads(value.model_dump_json())
     if (msgspec := sys.modules.get("msgspec")) is not None and isinstance(value, msgspec.Struct):

@@ -14,10 +14,13 @@ WARNINGS_MAX: Final = 5
 
 
 class StreamDestination:
-    """`step` is always as `python_sdk.running_step` returns it."""
+    """The state that the stream blocks of one attempt share.
+
+    Each argument `step` is as `python_sdk.running_step` returns it.
+    """
 
     is_unreachable = False
-    """A request has failed for good, so no further block waits for the address."""
+    """Whether a request has failed for good, so that no further block waits for the address."""
 
     def __init__(self, address: str) -> None:
         self.path = address[address.rfind(ADDRESSES) :]
@@ -32,7 +35,10 @@ class StreamDestination:
         self._warnings: set[str] = set()
 
     def name_block(self, part: str, step: str | None) -> str:
-        """The field `step` of a new block. Only a known step has the same ones in each attempt."""
+        """Name a new block, for its field `step`.
+
+        The name is stable across attempts if the step is known.
+        """
         if not step:
             return "" if step is None else secrets.token_hex(8)
         count = self._blocks[part, step]
@@ -40,7 +46,7 @@ class StreamDestination:
         return f"{step}.{count}" if count else step
 
     def name_passage(self, part: str, steps: int) -> str:
-        """The same for text outside of steps, after the handler has begun this many."""
+        """Name a passage that the handler writes outside of steps, after `steps` steps."""
         return self.name_block(part, f"after {steps}")
 
     def warn_of_loss(self, reason: str) -> None:

@@ -20,13 +20,16 @@ class HandlerText:
 
     def __init__(self) -> None:
         self._open: dict[str, tuple[int, ChunkBatcher]] = {}
-        """By part, with the number of steps that had begun."""
+        """The open passage of each part, with the number of steps that had begun before it."""
         self._changing = asyncio.Lock()
 
     async def write(
         self, part: str, steps: int, chunks: list[bytes], begin: Callable[[], ChunkBatcher]
     ) -> None:
-        """Add chunks that follow this many steps. Raises StreamError."""
+        """Add chunks that the handler writes after it has begun `steps` steps.
+
+        Raises StreamError.
+        """
         async with self._changing:
             if part in self._open and self._open[part][0] != steps:
                 await self._end(part)

@@ -46,7 +46,7 @@ async def read_stream(
 
 
 async def _next_bytes(response: LinkStream, *, is_first: bool) -> bytes:
-    """Empty at the end of the response, and if the reader should ask again."""
+    """Read the next bytes. Empty at the end of the response, and if the reader should ask again."""
     with suppress(StreamBroken):
         status, _ = await response.started()
         if status == 200:

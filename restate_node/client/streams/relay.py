@@ -25,9 +25,10 @@ from restate_node.types.execution.streams import HEARTBEAT, RESUME_HEADER, is_na
 HEARTBEAT_S: Final = 1.0
 OPEN_TIMEOUT_S: Final = 5.0
 RESPONSE_S_MAX: Final = 15.0
-"""With the opening, well below the 30 s after which gunicorn kills a sync worker."""
+"""The longest duration of a response. With the time to open it, it is well below the 30 s after
+which gunicorn kills a sync worker."""
 UNCOMPRESSED: Final = {"content-encoding": "identity"}
-"""Compression middleware, such as Django's, buffers a response that names no encoding."""
+"""The header that keeps compression middleware, such as Django's, from buffering the response."""
 
 
 def stream_client() -> str:
@@ -74,7 +75,7 @@ class StreamRelay:
 async def open_relay(
     link: ReconnectingClient, path: str, headers: Mapping[str, str]
 ) -> StreamRelay:
-    """Any loop may call it. Each failure becomes a status."""
+    """Open the stream at the node, from any loop. Each failure becomes an HTTP status."""
     given = {name.lower(): value for name, value in headers.items()}
     # A page on another origin needs no permission to send `Accept`.
     last_id = given.get(RESUME_HEADER) or given.get("accept", "").partition(f"{RESUME_HEADER}=")[2]
@@ -139,7 +140,7 @@ class _Upstream:
             self._loop.call_soon_threadsafe(self._response.abort)
 
     def encode(self, data: bytes) -> bytes:
-        """The events that the data completes, or a heartbeat."""
+        """Encode the events that the data completes, or else a heartbeat."""
         events, end, self._partial_event = (self._partial_event + data).rpartition(b"\n\n")
         return self._encoder.encode(events + end or HEARTBEAT)
 

@@ -16,21 +16,21 @@ from restate_node.types.execution.streams import ADDRESSES
 
 DONE: Final = 204
 CANCELLED: Final = 200
-"""The write is done, too."""
+"""The status with which the node reports a cancelled step. The write has succeeded all the same."""
 STALE: Final = 409
 FULL: Final = 413
 TRANSIENT: Final = (408, 429, 502, 503, 504)
 
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 40.0
-"""Longer than the ingress waits for a leader."""
+"""The timeout of a request. It is longer than the ingress waits for a leader."""
 REFUSAL_BYTES_MAX: Final = 4096
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 
 
 class StreamTransport(Protocol):
-    """A way to a node."""
+    """Carries the requests of a stream writer to a node."""
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
         """Make a request to the ingress. Raises OSError if it may work later, and StreamError."""
@@ -42,7 +42,8 @@ class StreamTransport(Protocol):
 
 
 TRANSPORT: Final = ContextVar[StreamTransport | None]("transport", default=None)
-"""Set for the attempts that come on a link, or from the cluster of a test."""
+"""The transport of the current attempt. Set for attempts that come on a link, or from the cluster
+of a test."""
 
 
 def run_on(loop: asyncio.AbstractEventLoop | None, work: Coroutine[Any, Any, None]) -> None:
@@ -72,7 +73,7 @@ class HttpStreamTransport:
             return await self._exchange(path, body)
 
     async def _exchange(self, path: str, body: bytes) -> LinkResponse:
-        """Only a success keeps the connection, since it has no body."""
+        """Make one request. Only a success keeps the connection open, since it has no body."""
         url = self._url
         head = (
             f"POST {url.path.removesuffix(path)}{path} HTTP/1.1\r\nhost: {url.netloc}\r\n"

@@ -34,7 +34,8 @@ from restate_node.types.execution.streams import (
 from restate_node.types.workers.link import CHECK_HEADER
 
 INTERRUPTED_S_MAX: Final = 2.0
-"""For the rest of a block that was cancelled: its step may still get a result."""
+"""How long a cancelled block may take to send its remaining text: its step may still get a result.
+"""
 DETACHED: Final = (
     "this thread or task does not know its step: open the block in the step and pass its writer "
     "on, or run the function with contextvars.copy_context().run"
@@ -51,7 +52,7 @@ OUTSIDE_STEPS: Final = (
 
 _destinations: Final = WeakKeyDictionary[Any, StreamDestination]()
 _handler_texts: Final = WeakKeyDictionary[Any, HandlerText]()
-"""Both by the context of their attempt."""
+"""The `HandlerText` of each attempt. Like `_destinations`, it is keyed by the attempt's context."""
 
 
 def stream(ctx: Any, part: str) -> StreamContextManager:
@@ -76,7 +77,7 @@ def stream(ctx: Any, part: str) -> StreamContextManager:
 
 
 class StreamWriter:
-    """What `async with` gets."""
+    """The writer that `async with stream(…)` yields."""
 
     def __init__(self, block: StreamContextManager) -> None:
         self._block = block
@@ -96,26 +97,26 @@ class StreamWriter:
 
 
 class BlockingStreamWriter:
-    """What `with` gets."""
+    """The writer that `with stream(…)` yields in a `def` step."""
 
     def __init__(self, block: StreamContextManager) -> None:
         self._block = block
 
     def write(self, chunk: object) -> None:
-        """See `StreamWriter`."""
+        """Add a chunk. See `StreamWriter.write`."""
         if (opened := self._block.opened) is not None:
             opened.transport.run_for_thread(opened.prepare_write(chunk))
 
 
 class StreamContextManager:
-    """What `stream` returns. Its end waits until the node has all chunks."""
+    """The context manager that `stream` returns. Its exit waits until the node has all chunks."""
 
     def __init__(self, ctx: Any, part: str) -> None:
         self._ctx = ctx
         self._part = part
         self._loop: asyncio.AbstractEventLoop | None = None
         self.opened: WriterSession | None = None
-        """None for an attempt without an address."""
+        """The state of the open block. None if the attempt has no stream address."""
 
     async def __aenter__(self) -> StreamWriter:
         self._open()
@@ -155,7 +156,10 @@ class StreamContextManager:
 
 
 class WriterSession:
-    """Its plain methods run where the user's code does, and return work for the handler's loop."""
+    """One open stream block.
+
+    Its plain methods run in the user's thread, and return coroutines for the handler's loop.
+    """
 
     def __init__(self, ctx: Any, part: str, address: str) -> None:
         if python_sdk.is_detached(ctx):
@@ -174,7 +178,7 @@ class WriterSession:
         self._batcher = self._new_batcher()
         self._handler_text = _handler_texts.setdefault(ctx, HandlerText())
         self._passages: list[ChunkBatcher] = []
-        """Those that it has begun outside of steps."""
+        """The passages that this block has begun outside of steps."""
         if self._is_cancelled:  # A retry within the step must not replace its text.
             raise _cancellation()
         self._replaced = self._destination.broken.pop((part, self._step), [])
@@ -183,7 +187,10 @@ class WriterSession:
         self._has_dropped = False
 
     def prepare_write(self, value: object) -> Coroutine[Any, Any, None]:
-        """Raises StreamError, and TerminalError if the step is cancelled."""
+        """Return the coroutine that writes the value.
+
+        Raises StreamError, and TerminalError if the step is cancelled.
+        """
         if self._step is None and self._is_in_step:
             raise _misuse(FOREIGN_STEP)
         if self._step is None and python_sdk.has_begun_steps(self._ctx):
@@ -198,7 +205,10 @@ class WriterSession:
             return self._write([])
 
     def end(self, raised: type[BaseException] | None) -> Coroutine[Any, Any, None]:
-        """Text before an exception counts, too, unless the step opens the part again."""
+        """Return the coroutine that ends the block.
+
+        Text before an exception is kept, unless the step opens the part again.
+        """
         if raised is GeneratorExit and self._is_in_step:  # The step has closed its generator.
             raised = None
         if raised is GeneratorExit and self._step and not self._has_attempt_ended:
@@ -292,7 +302,7 @@ def _cancellation() -> Exception:
 
 
 def _misuse(text: str) -> StreamError:
-    """It is also logged, since frameworks swallow the errors of their callbacks."""
+    """Create a StreamError, and log it, since frameworks swallow the errors of their callbacks."""
     _warn_once(text)
     return StreamError(text)
 

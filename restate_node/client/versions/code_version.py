@@ -55,7 +55,7 @@ class CodeVersion:
 
 
 def read_versions() -> None:
-    """Call it before a fork that Python does not notice, such as that of uWSGI."""
+    """Read all versions now. Call it before a fork that Python does not notice, such as uWSGI's."""
     for version in list(_VERSIONS):
         version.read()
 

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 WRAPPERS_MAX: Final = 16
 COARSE_CLOCK_S: Final = 2.0
-"""The times of files may lag so much."""
+"""How far the modification times of files may lag behind the clock."""
 
 
 def first_import_s() -> float:
@@ -50,7 +50,7 @@ def is_outdated(module: ModuleType) -> bool:
 
 
 def code_digest(code: CodeType) -> str:
-    """The same for equal code in any process, wherever it is in its file."""
+    """A digest that is equal for equal code in any process, wherever the code is in its file."""
     constants = [_constant_text(constant) for constant in code.co_consts]
     return f"{zlib.crc32(repr((code.co_code, code.co_names, constants)).encode()):08x}"
 
@@ -83,8 +83,9 @@ def _nested(code: CodeType) -> Iterator[CodeType]:
 
 
 def _functions(values: Iterable[Any], module: str) -> Iterator[FunctionType]:
-    """Also those behind decorators, and the methods of the module's classes. It reads only the
-    types of other values: a lazy object would set itself up.
+    """The functions among the values, including decorated ones and methods of the module's classes.
+
+    It reads only the types of other values: a lazy object would set itself up.
     """
     for value in list(values):
         if _is_class_of(module, value):

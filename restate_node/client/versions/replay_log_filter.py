@@ -17,7 +17,7 @@ _is_check = ContextVar("is_check", default=False)
 
 
 def quiet_if_check(headers: Iterable[Sequence[str]]) -> None:
-    """Call this in the task that answers the request with these headers."""
+    """Suppress the SDK's tracebacks in the calling task if the headers are a replay check's."""
     if any(name == CHECK_HEADER for name, _ in headers):
         _is_check.set(True)
         for name in python_sdk.LOGGERS:

@@ -36,7 +36,8 @@ _IMPORT: Final = re.compile(
 )
 
 _File: TypeAlias = tuple[str, Path, str]
-"""A name that is the same in each copy of the tree, the path, and the digest of the content."""
+"""A source file: a name that is the same in each copy of the tree, the path, and the digest of the
+content."""
 
 
 class SourceVersion(NamedTuple):
@@ -46,7 +47,7 @@ class SourceVersion(NamedTuple):
     problem: str | None = None
     """Why the digest may not identify the code."""
     is_outdated: bool = False
-    """The process has loaded older code than the files have."""
+    """Whether the process has loaded older code than the files contain."""
     reachable: dict[str, str] | None = None
     """If asked for: the files that this program has loaded, or may import. See
     `ServeRequest.sources`.
@@ -54,7 +55,10 @@ class SourceVersion(NamedTuple):
 
 
 def source_version(application: object, caller: str, *, lists_files: bool = False) -> SourceVersion:
-    """`caller` is the name of the module that runs the application."""
+    """Derive the version from the source tree.
+
+    `caller` names the module that runs the application.
+    """
     functions = python_sdk.handler_functions(application)
     loaded = dict(_loaded_modules())
     anchors = _anchors(application, functions, caller, loaded)
@@ -75,7 +79,7 @@ def source_version(application: object, caller: str, *, lists_files: bool = Fals
 
 
 def _digests(files: Iterable[_File], handlers: Iterable[python_sdk.Function]) -> dict[str, str]:
-    """By name, in order: those of the files, and of the functions that have no file."""
+    """The digests of the files, and of the functions that have no file, sorted by name."""
     found = {(name, digest) for name, _, digest in islice(files, FILES_MAX)}
     for function in chain.from_iterable(map(functions_behind, handlers)):
         if not os.path.isfile(function.__globals__.get("__file__") or ""):
@@ -101,8 +105,10 @@ def _loaded_modules() -> Iterator[tuple[Path, ModuleType]]:
 def _anchors(
     application: object, functions: Sequence[object], caller: str, loaded: dict[Path, ModuleType]
 ) -> dict[Path, Path]:
-    """The files that define the application, each with its outermost package. A library may define
-    the handlers, as for an agent. Then the modules count that hold the application, or run it.
+    """The files that define the application, each with its outermost package.
+
+    A library may define the handlers, as for an agent. Then the files are those of the modules that
+    hold the application, or run it.
     """
     names = {getattr(function, "__module__", None) or "" for function in functions}
     paths = [path for path, module in loaded.items() if module.__name__ in names]
@@ -185,12 +191,15 @@ def _importable(roots: Iterable[Path]) -> Iterator[Path]:
 
 
 def _has_sources(top: Path) -> bool:
-    """Otherwise it looks like tests or data, and counts only if an import statement names it."""
+    """Whether a package or module looks like source code, not like tests or data.
+
+    Others count only if an import statement names them.
+    """
     return not _TESTS.fullmatch(top.stem) and any(map(_is_source, (top, *_entries(top))))
 
 
 def _entries(directory: Path) -> list[Path]:
-    """Those with names that Python can import."""
+    """The directory's entries whose names Python can import."""
     try:
         names = sorted(os.listdir(directory))
     except OSError:
@@ -216,6 +225,6 @@ def _files_in(top: Path) -> Iterator[Path]:
 
 
 def _names(content: bytes, module: bytes) -> bool:
-    """Whether the source has the module in an import, or at the beginning of a text."""
+    """Whether the source names the module in an import, or at the start of a string."""
     pattern = rb"""(?:\bimport\s[^\n]*?|\bfrom\s+|["'])(?<![\w.])%b\b""" % re.escape(module)
     return module in content and re.search(pattern, content) is not None

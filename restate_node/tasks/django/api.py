@@ -40,7 +40,7 @@ else:
 
 
 def send_signal(name: str, sender: type, task_result: object) -> None:
-    """Send a signal of both APIs. Beside the package, a site may listen to those of Django 6."""
+    """Send a signal through both APIs: a site with `django-tasks` may also listen to Django 6's."""
     for module in ("django_tasks.signals", "django.tasks.signals"):
         if (signal := getattr(sys.modules.get(module), name, None)) is not None:
             signal.send(sender, task_result=task_result)

@@ -62,11 +62,14 @@ if TYPE_CHECKING:
 TRACEBACK_CHARACTERS_MAX: Final = 16_000
 ERROR_CHARACTERS_MAX: Final = 200
 HOST_CHARACTERS_MAX: Final = 50
-"""Django allows 64 for the id of a worker."""
+"""The longest host name in a worker's id. Django allows 64 characters for the whole id."""
 
 
 class Backend(BaseTaskBackend):
-    """Django makes one backend for each thread. They share the node of their process."""
+    """The backend for `django.tasks`.
+
+    Each thread has one, and all share the node of their process.
+    """
 
     supports_defer = True
     supports_async_task = True
@@ -111,7 +114,10 @@ class Backend(BaseTaskBackend):
         return task_result(task, job_id, call, "READY", TaskRun())
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Raises TaskResultDoesNotExist unless the node has such a job of this backend."""
+        """Fetch a job's result.
+
+        Raises TaskResultDoesNotExist unless it is a job of this backend.
+        """
         self.checked_options.open_node()
         job = self.jobs.job(str(result_id))
         stored = ask(partial(node_calls.arguments, self.jobs.service.name, job.id))
@@ -163,7 +169,10 @@ class Backend(BaseTaskBackend):
         return run
 
     def _request(self, task: DjangoTask, call: TaskCall) -> JobRequest:
-        """Raises ValueError if the arguments are too large."""
+        """Build the request that enqueues the call.
+
+        Raises ValueError if the arguments are too large.
+        """
         queue, request = self._served.queues[_handler_of(call.queue if self.queues else "default")]
         return replace(
             request,
@@ -195,7 +204,7 @@ def served_nodes() -> list[BackendOptions]:
 class _Served(NamedTuple):
     jobs: Tasks
     queues: dict[str, tuple[TaskFunction, JobRequest]]
-    """By the names of their handlers."""
+    """The queues, by the names of their handlers."""
 
 
 @cache
@@ -238,8 +247,9 @@ def _is_excused(error: BaseException) -> bool:
 
 
 def _stored(value: object) -> Any:
-    """The value as JSON returns it. Numbers as keys become text, as in a backend with a
-    database.
+    """The value after a round trip through JSON.
+
+    Numeric keys become text, as in a database backend.
     """
     return json.loads(json.dumps(normalize_json(value), allow_nan=False))
 

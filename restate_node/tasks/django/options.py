@@ -19,7 +19,7 @@ from restate_node.tasks.options import checked_seconds
 
 @dataclass(frozen=True, slots=True)
 class BackendOptions:
-    """`docs/django-tasks.md` describes each option."""
+    """The `OPTIONS` of one backend. `docs/django-tasks.md` describes each."""
 
     data_dir: str | os.PathLike[str] | None = None
     connect: str = ""

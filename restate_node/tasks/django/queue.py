@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from restate_node.tasks.django.records import DjangoTask
 
 _imported_paths: Final = set[str]()
-"""`sys.modules` also has a module that a thread still imports, and its lock would block a loop."""
+"""The task paths whose import has finished. `sys.modules` cannot tell: it also has a module that a
+thread still imports, whose lock would block a loop."""
 
 
 class QueueFunction(TaskFunction):
@@ -27,7 +28,7 @@ class QueueFunction(TaskFunction):
     """
 
     async def why_unfit(self, attempt: JobAttempt) -> str | None:
-        """See `TaskFunction`."""
+        """Why the job needs another release of its task. None if this one may try it."""
         try:
             call = TaskCall.of(json.loads(attempt.arguments.text))
         except (TypeError, ValueError, AttributeError):
@@ -48,7 +49,7 @@ class QueueFunction(TaskFunction):
 
 
 def checked_arguments(task: DjangoTask, call: TaskCall, text: str) -> EncodedArguments:
-    """The JSON of a call, and what of the call fits the caller's code: all, its keywords, or none.
+    """Encode a call, and note how much of it fits the caller's code: all, its keywords, or nothing.
 
     Django accepts any arguments, and a decorator may add some. A worker repeats only the check that
     has passed here, so that a call which fits no release fails, and does not wait.

@@ -51,7 +51,10 @@ class TaskCall:
         return json.dumps({name: one for name, one in vars(self).items() if name not in times})
 
     def imported_task(self) -> DjangoTask:
-        """Raises what the import raises, and TerminalError if the path names no task."""
+        """Import the task.
+
+        Raises what the import raises, and TerminalError if the path names no task.
+        """
         found = resolve_name(self.task)
         if not isinstance(found, base.Task):
             raise restate.TerminalError(f"{self.task} is no task", 400)
@@ -79,7 +82,7 @@ class TaskRun:
 
     @staticmethod
     def of_failure(message: str) -> TaskRun:
-        """Read `as_failure`, or a failure of the node, such as a cancellation."""
+        """Parse a message from `as_failure`, or a failure of the node, such as a cancellation."""
         text, is_ours, record = message.rpartition(SEPARATOR)
         if not is_ours:
             return TaskRun(error="restate.exceptions.TerminalError", traceback=message)
@@ -97,7 +100,7 @@ class TaskRun:
 def task_result(
     task: DjangoTask, job_id: str, call: TaskCall, status: str, run: TaskRun
 ) -> TaskResult:
-    """Django's view of both records."""
+    """Build Django's `TaskResult` from a call and its run."""
     error = base.TaskError(exception_class_path=run.error or "", traceback=run.traceback or "")
     result: TaskResult = base.TaskResult(
         task=task,
