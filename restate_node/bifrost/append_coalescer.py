@@ -21,11 +21,12 @@ from typing import Final
 
 GATHERED_TURNS: Final = 12
 GATHERED_S_MAX: Final = 0.025
-"""Long turns bring large batches anyway, and a call waits for several appends in a row."""
+"""The longest time for gathering batches. Long turns of the loop bring large batches anyway, and a
+call waits for several appends in a row."""
 
 
 class AppendCoalescer:
-    """One per node."""
+    """Makes the appenders of a node send in the same turn of the loop. Each node has one."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -34,7 +35,10 @@ class AppendCoalescer:
         """Whether several logs sent together the last time."""
 
     def join(self, send: Callable[[], None], is_busy: bool) -> None:
-        """Call `send` once, later. `is_busy`: its own log has several callers."""
+        """Call `send` once, together with those of other logs.
+
+        `is_busy` says that its log has several callers.
+        """
         if not self._sends:
             if is_busy or self._was_shared:
                 due_s = self._loop.time() + GATHERED_S_MAX

@@ -42,9 +42,8 @@ logger = structlog.get_logger(__name__)
 
 FULL_BYTES: Final = 32 * 1024 * 1024
 PENDING_BYTES_MAX: Final = FULL_BYTES + RECORD_BYTES_MAX + 64 * 1024 * 1024
-"""Callers that check `is_full` exceed `FULL_BYTES` by at most one record. The rest is reserved for
-small records that cannot wait.
-"""
+"""The hard limit of pending bytes. Callers that check `is_full` exceed `FULL_BYTES` by at most one
+record. The rest is reserved for small records that cannot wait."""
 JOINED_BYTES_MAX: Final = 1024 * 1024
 JOINED_BATCHES_MAX: Final = 4096
 WINDOW_PAUSE_S: Final = 0.001
@@ -99,7 +98,7 @@ class Appender:
         backoff: Backoff,
         coalescer: AppendCoalescer | None = None,
     ) -> None:
-        """`backoff`: between attempts to find an open segment."""
+        """`backoff` paces the attempts to find an open segment."""
         self._coalescer = coalescer or AppendCoalescer()
         self._log = log
         self._reopen = reopen

@@ -40,7 +40,7 @@ _Queued: TypeAlias = "tuple[Edit, asyncio.Future[EditOutcome]]"
 
 
 class ChainWriter:
-    """Edits chains; `run` is one task of the node."""
+    """Applies edits to the log chains in the metadata store. `run` is its task."""
 
     def __init__(
         self, metadata: MetadataCache, client: MetadataClient, rng: Random | None = None

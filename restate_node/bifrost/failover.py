@@ -19,7 +19,10 @@ from restate_node.types.messages.gossip import NodeLiveness
 
 
 class Failover:
-    """Follows `Membership.states`; `run` is a task of the node."""
+    """Closes the connections to nodes that `Membership.states` reports as dead.
+
+    `run` is its task.
+    """
 
     def __init__(
         self, membership: Membership, provider: ReplicatedProvider, fabric: Fabric

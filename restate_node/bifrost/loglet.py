@@ -52,8 +52,9 @@ class Loglet(Protocol):
 
     @property
     def tells_tail(self) -> bool:
-        """True if `known_tail` advances by itself. Otherwise it advances only during
-        `wait_for_tail`.
+        """True if `known_tail` advances by itself.
+
+        Otherwise it advances only during `wait_for_tail`.
         """
         ...
 

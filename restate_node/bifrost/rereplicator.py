@@ -50,7 +50,10 @@ SETTLE_S: Final = 0.5
 
 
 class Rereplicator:
-    """Serves the logs of `reconfigurer`, and adds to its events. `run` is a task of the node."""
+    """Re-replicates the ended segments of the logs of `reconfigurer`, and adds to its events.
+
+    `run` is a task of the node.
+    """
 
     def __init__(
         self,

@@ -36,11 +36,13 @@ from restate_node.wire import rpc_catalog
 
 CALL_TIMEOUT_S: Final = 5.0
 PROBE_TIMEOUT_S: Final = 60.0
-"""A late answer to a probe still counts: its link is slow, and not broken."""
+"""The timeout of a probe. A late answer still counts: its link is slow, and not broken."""
 LARGE_PING: Final = LargePing(shake_128().digest(10_000))
-"""Larger than a jumbo frame of 9,216 bytes, also after a VPN has tried to compress it."""
+"""The payload of a large probe. It exceeds a jumbo frame of 9,216 bytes, also after a VPN has tried
+to compress it."""
 HANDSHAKES_MAX: Final = 128
-"""Connections whose first frame has not arrived. With one more, the oldest of them is closed."""
+"""The most connections whose first frame has not arrived. With one more, the oldest of them is
+closed."""
 
 Target = GenerationalNodeId | PlainNodeId | str
 """One generation of a node, any generation of it, or the node at an address."""

@@ -55,14 +55,13 @@ logger = structlog.get_logger(__name__)
 
 HELLO_TIMEOUT_S: Final = 5.0
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
-"""The node sends a failure instead of a larger reply."""
+"""The size limit of a reply's frame. The node sends a failure instead of a larger reply."""
 LARGE_REPLY_BYTES: Final = 1024 * 1024
 UNSENT_LARGE_REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Above this, the node drops a large reply, and its caller asks again. So a peer that is slow for a
-moment loses only that one.
-"""
+"""With more unsent bytes than this, the node drops a large reply, and its caller asks again. So a
+peer that is slow for a moment loses only that reply."""
 UNSENT_REPLY_BYTES_MAX: Final = UNSENT_LARGE_REPLY_BYTES_MAX + 2 * FRAME_BYTES_MAX
-"""Above this, the node closes the connection."""
+"""With more unsent bytes than this, the node closes the connection."""
 
 
 class IncomingConnection:

@@ -31,7 +31,7 @@ ADDRESS: Final = "myself"
 
 
 class _LocalCall(msgspec.Struct, eq=False):
-    """A call. It ends exactly once."""
+    """A call of the node to itself. It ends exactly once."""
 
     request: msgspec.Struct
     on_reply: OnReply
@@ -52,7 +52,7 @@ class Loopback:
     def submit(
         self, me: GenerationalNodeId, request: msgspec.Struct, on_reply: OnReply, deadline: float
     ) -> None:
-        """See `Fabric.submit`."""
+        """Queue a request to this node. See `Fabric.submit`."""
         if len(self._pending) >= LOCAL_CALLS_MAX:
             self.fail(on_reply, RpcFailure(RpcCode.OVERLOADED, "too many calls to this node"))
             return
@@ -71,7 +71,10 @@ class Loopback:
         self._enqueue(partial(on_reply, failure))
 
     def answered(self, call: _LocalCall, result: msgspec.Struct | RpcFailure | None) -> None:
-        """A handler has replied. A second reply, or one after the deadline, is dropped."""
+        """Pass a handler's reply to the caller.
+
+        A second reply, or one after the deadline, is dropped.
+        """
         if result is None or call not in self._pending:
             return
         del self._pending[call]

@@ -58,9 +58,11 @@ from restate_node.wire.frames import (
 OPENING_TIMEOUT_S: Final = 3.0
 """The time limit for connecting and the handshake together."""
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
-"""A larger request fails with FORBIDDEN: its caller has to split it."""
+"""The size limit of a request's frame. A larger request fails with FORBIDDEN: its caller has to
+split it."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Above this, a request fails with OVERLOADED, because the peer or the network is too slow."""
+"""With more unsent bytes than this, a request fails with OVERLOADED, because the peer or the
+network is too slow."""
 
 OnReply = Callable[["msgspec.Struct | RpcFailure"], None]
 Connect = Callable[[str, Swimlane, FrameReceiver], Awaitable[FrameConnection]]
@@ -109,7 +111,7 @@ class OutgoingConnection:
         self.peer: Peer | None = None
         self.is_open = False
         self.is_silent = False
-        """The pool sets it when the peer counts as dead. The next answer clears it."""
+        """Whether the peer counts as dead. The pool sets it, and the next answer clears it."""
 
     async def open(self, connect: Connect, address: str, lane: Swimlane, timeout_s: float) -> None:
         """Connect and shake hands; raises RpcFailure. Cancellation closes the connection."""

@@ -49,14 +49,15 @@ logger = structlog.get_logger(__name__)
 WAITING_CALLS_MAX: Final = 4096
 BACKOFF: Final = Backoff(first_s=0.02, longest_s=1.0)
 SHARING_BACKOFF: Final = Backoff(first_s=0.02, longest_s=10.0)
-"""For a lane whose calls pass meanwhile. Each attempt can cost both nodes a TLS handshake."""
+"""The backoff of a lane that shares another connection, so that its calls pass meanwhile. Each
+attempt can cost both nodes a TLS handshake."""
 REROUTED: Final = "the route has changed"
 _SPARE: Final = None
-"""The spare connection has this in place of a lane."""
+"""The key of the spare connection, in place of a lane."""
 _DIRECT_LANES: Final = (Swimlane.PROBE, Swimlane.LARGE_PROBE, _SPARE)
 _DETECTOR_LANES: Final = (Swimlane.GOSSIP, *_DIRECT_LANES)
 _SHARING_ORDER: Final = (_SPARE, *reversed(Swimlane))
-"""The lanes with the least traffic come first."""
+"""The order in which lanes lend their connections: those with the least traffic come first."""
 
 Destination = PlainNodeId | str
 """A node by id, or any node by address."""
@@ -273,8 +274,9 @@ class LanePool:
         link: _PooledLane,
         task: asyncio.Task[OutgoingConnection | RpcFailure],
     ) -> None:
-        """The result of connecting. This is a callback, because a task that is cancelled before it
-        starts runs no code.
+        """Handle the end of an attempt to connect.
+
+        This is a callback, because a task that is cancelled before it starts runs no code.
         """
         link.connecting = None
         waiting, link.waiting = link.waiting, []

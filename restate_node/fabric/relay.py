@@ -28,7 +28,8 @@ from restate_node.types.messages.fabric import OpenRelay, RelayOpened, RpcCode, 
 
 RELAYS_MAX: Final = 512
 UNSENT_BYTES_MAX: Final = 2 * FrameLimits().frame_bytes_max
-"""If one side is this far behind the other, the relay ends. Its callers then retry."""
+"""The most bytes by which one side may lag behind the other. Beyond that the relay ends, and its
+callers retry."""
 
 
 class Relay:

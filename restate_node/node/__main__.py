@@ -74,7 +74,7 @@ def _load_and_run(argv: Sequence[str], ends_with_terminal: bool) -> int:
 
 
 def why_no_node() -> str | None:
-    """Why no node can run in this environment."""
+    """The reason why this environment cannot run a node, or None if it can."""
     if sys.platform == "win32":
         return "a node does not run on Windows: use WSL or the container image"
     return Extra.NODE.why_missing("a node")
@@ -128,7 +128,10 @@ def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_termina
 
 
 def _begin_log(loaded: LoadedConfig) -> FilteringBoundLogger:
-    """Log what starts. Call it before the long imports, which can warn and take time."""
+    """Set up the log, and log the start.
+
+    Call it before the long imports, which can warn and take time.
+    """
     import structlog
 
     from restate_node.node.process.log_setup import configure_log

@@ -28,9 +28,11 @@ class NodeContext(NodeCore):
     """The state of one node, at any moment between its start and its stop."""
 
     running: NodeParts | None = None
-    """None while the node starts. Code that runs only after `ready` reads `parts`."""
+    """The running parts; None while the node starts. Code that runs only after `ready` reads
+    `parts`."""
     members: MemberSupervisor | None = None
-    """Only the first of several members on a host has one."""
+    """The supervisor of the further members. Only the first of several members on a host has
+    one."""
 
     def __init__(
         self,
@@ -64,7 +66,7 @@ class NodeContext(NodeCore):
 
     @property
     def awaits_repair(self) -> bool:
-        """Whether its log server has started without its data, and is not repaired yet."""
+        """Whether the node's log server has started without its data, and is not repaired yet."""
         log_server = self.running and self.running.log_server
         return log_server is not None and log_server.server.state is LogServerState.STARTING_UP
 

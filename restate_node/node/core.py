@@ -47,16 +47,16 @@ class NodeCore:
         MarkerError. `directory` is its name in error messages.
         """
         self.options = options
-        """Those of the start. `live` has the options that may change."""
+        """The options at the start. `live` has the options that may change."""
         self.live = LiveSettings(options, ports.clock, ports.meters)
         self.inferred = inferred
         self.address = AdvertisedAddresses(options, inferred.automatic_addresses)
         self.ports = ports
         self.tasks = TaskCenter()
         self.ready = Watch(False)
-        """Its roles run."""
+        """Whether the node's roles are running."""
         self.host_not_ready: Watch[str | None] = Watch(NOT_STARTED)
-        """What probes get until the readiness monitor finds all members of the host ready."""
+        """The reason that readiness probes get, until all members of the host are ready."""
         self.started_at = ports.clock.monotonic()
         ports.disk.lock()
         name = str(options.node_name)
@@ -93,11 +93,13 @@ class NodeCore:
             self.client.get_version,
         )
         self.workers = self._build_workers()
-        """How this node reaches all services: those of connected workers, and those of the port."""
+        """The transport to all services: to those of connected workers, and to those over HTTP."""
         self.leaving = AsyncExitStack()
-        """Tells other nodes to take over. Runs before the tasks stop, the newest part first."""
+        """Callbacks that tell other nodes to take over. They run before the tasks stop, newest
+        first."""
         self.closing = AsyncExitStack()
-        """Closes stores and ports. Runs after the tasks have stopped, the newest part first."""
+        """Callbacks that close stores and ports. They run after the tasks have stopped, newest
+        first."""
         self._plan_stop()
 
     def _build_queries(self) -> QueryResources:

@@ -32,7 +32,7 @@ from restate_node.types.options.node import NodeOptions
 CONFIG_DIRECTORY: Final = "config/three-nodes"
 BASE_DIRECTORY: Final = "cluster-data"
 STOP_WITHIN_S: Final = 10.0
-"""Longer than a graceful stop of a node takes; the remaining nodes are then killed."""
+"""How long nodes get to stop before they are killed. It is longer than a graceful stop takes."""
 
 LAST_WORDS_BYTES_MAX: Final = 4096
 
@@ -46,7 +46,7 @@ class LocalNode:
     addresses: str
     log: Path
     shortcut: str = ""
-    """A shorter way to type the command, if there is one."""
+    """A shorter command that starts this node, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ def _local_node(path: Path, base_directory: Path) -> LocalNode:
 
 
 def _make_command(path: Path, base_directory: Path) -> str:
-    """The Makefile of the clone starts the nodes of the default directories."""
+    """The `make` command that starts this node. Empty unless the default directories are used."""
     if (path.parent, base_directory) != (Path(CONFIG_DIRECTORY), Path(BASE_DIRECTORY)):
         return ""
     return f"make node N={path.stem.removeprefix('node-')}"
@@ -102,7 +102,10 @@ def start(wanted: Sequence[LocalNode]) -> list[NodeProcess]:
 
 
 def watch(children: Sequence[NodeProcess], ended: Callable[[NodeProcess], None]) -> None:
-    """Return when all have ended, each reported once. Interruptible by signals at any time."""
+    """Wait until all nodes have ended, and report each end once.
+
+    A signal may interrupt it at any time.
+    """
     finished: SimpleQueue[NodeProcess] = SimpleQueue()
 
     def wait(child: NodeProcess) -> None:

@@ -33,7 +33,7 @@ class Node(NodeContext):
     """One node of a cluster. Call `run` once."""
 
     metrics_page: PageHandler | None = None
-    """Only a real process has one."""
+    """The handler of `/metrics`. Only a real process has one."""
 
     def __init__(
         self,

@@ -36,19 +36,19 @@ INSTEAD_OF_OPTIONS: Final = "here, --from and the variables of restatectl replac
 
 
 async def list_backup(url: str) -> BackupListing:
-    """What the manifests say."""
+    """List the backups at the URL, from their manifests."""
     async with _opened(url) as archive:
         return listing_of(archive, await find_catalog(archive), RealClock().unix_ms())
 
 
 async def verify_backup(url: str, progress: Progress) -> VerificationReport:
-    """Replays in a temporary directory."""
+    """Verify a backup by replaying it in a temporary directory."""
     async with _opened(url) as archive, _workspace(progress) as workspace:
         return await verify(archive, workspace, RealClock().unix_ms())
 
 
 async def drill_backup(url: str, progress: Progress) -> DrillResult:
-    """Restores into a temporary directory."""
+    """Test a restore of the backup, into a temporary directory."""
     async with _opened(url) as archive, _workspace(progress) as workspace:
         return await drill(archive, workspace, RealClock().unix_ms)
 

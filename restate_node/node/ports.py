@@ -19,7 +19,10 @@ from restate_node.runtime.tracing import Tracer
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The ports of one node. Its random numbers come from `rng`."""
+    """A node's access to its machine: clock, network, disk and services.
+
+    Its random numbers come from `rng`.
+    """
 
     clock: Clock
     transport: Transport
@@ -36,21 +39,22 @@ class Ports:
     """Free memory at the start, divided by `protocol.memory_quotas`."""
     meters: Meters = field(default_factory=Meters)
     tracer: Tracer | None = None
-    """None when no endpoint is configured."""
+    """The exporter of traces. None when no endpoint is configured."""
     start_query_process: Callable[[], Coprocess] | None = None
-    """None: this machine cannot run the SQL engine."""
+    """Starts the process of the SQL engine. None if this machine cannot run it."""
     start_job_process: Callable[[], Coprocess] | None = None
-    """None: no other process can read this disk."""
+    """Starts a process for jobs on closed stores. None if no other process can read this disk."""
     open_backup: OpenObjects | None = None
-    """None: this machine reaches no backups."""
+    """Opens the object store of a backup. None if this machine reaches no backups."""
     cores: int = 1
-    """How many the node may use."""
+    """The number of cores that the node may use."""
     loop_cpu_s: Callable[[], float] = lambda: 0.0
     """The CPU time of the event loop's thread. In a simulation, work takes none."""
     secret_bytes: Callable[[int], bytes] = os.urandom
-    """Draws secrets. Those of `rng` could be predicted from the ids that it has made."""
+    """Returns random bytes for secrets. Bytes from `rng` could be predicted from the ids that it
+    has made."""
     numbers: SharedNumbers = field(default_factory=LocalNumbers)
-    """Shared with the other members of this host."""
+    """Counters in memory that this node shares with the other members of its host."""
 
     @property
     def replays_max(self) -> int:
@@ -58,5 +62,5 @@ class Ports:
         return processes_for(self.cores, self.memory_bytes)
 
     def stream(self) -> Random:
-        """A random stream of its own for one component."""
+        """Create an independent random generator for one component."""
         return Random(self.rng.getrandbits(64))

@@ -22,13 +22,14 @@ from restate_node.types.log.records import RecordBatch, join
 from restate_node.types.messages.log import AppendReply, AppendStatus
 
 JOINED_BYTES_MAX: Final = 256 * 1024
-"""More is sent at once, so that the log servers write while further requests are read."""
+"""The most bytes that wait to be joined. More is sent at once, so that the log servers write while
+further requests are read."""
 
 _Requests: TypeAlias = list[tuple[RecordBatch, Reply]]
 
 
 class AppendJoiner:
-    """The requests of this turn, for all sequencers of the process."""
+    """Joins the append requests of one turn of the loop, for each sequencer of the process."""
 
     def __init__(self) -> None:
         self._waiting: dict[LocalSequencer, _Requests] = {}

@@ -28,7 +28,8 @@ from restate_node.types.messages.log import AppendStatus, Store, StoredRun, Tail
 
 ANNOUNCE_AFTER_S: Final = 0.005
 ANNOUNCE_ALONE_AFTER_S: Final = 0.05
-"""For a nodeset of one. Its only reader is usually on this node, and needs no message."""
+"""The delay before the tail is announced to a nodeset of one. Its only reader is usually on this
+node, and needs no message."""
 
 
 class LocalSequencer:
@@ -53,7 +54,7 @@ class LocalSequencer:
         return self.known_tail.value.is_sealed
 
     def append(self, batch: RecordBatch, on_appended: OnAppended) -> bool:
-        """See `Loglet.append`. Batches are stored in the order of the calls."""
+        """Submit a batch, as `Loglet.append` does. Batches are stored in the order of the calls."""
         refused = self._sequencer.submit(batch, on_appended)
         if refused is None:
             self._pump()

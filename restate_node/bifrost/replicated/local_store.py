@@ -32,7 +32,10 @@ class LocalStore:
         self._now_s = context.clock.monotonic
 
     def start(self, group: Group, store: Store) -> None:
-        """See `GroupStore`. Its offsets are new, so the log server cannot confirm them at once."""
+        """Store a group, as `GroupStore` does.
+
+        Its offsets are new, so the log server cannot confirm them at once.
+        """
         self._dispatch(self._me, store, partial(self._replied, group, store, self._now_s()))
 
     def _replied(

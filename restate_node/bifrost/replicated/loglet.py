@@ -59,8 +59,8 @@ SEQUENCER_TIMEOUT_S: Final = 0.5
 READ_TIMEOUT_S: Final = 2.0
 TAIL_POLL_S: Final = 1.0
 IDLE_POLL_S: Final = TAIL_WAIT_MAX_S + TAIL_POLL_S
-"""Long enough for the log server to end the wait. It ends many at once, so an idle node wakes
-once for them all."""
+"""The timeout of a poll for the tail, long enough for the log server to end the wait. That server
+ends many waits at once, so an idle node wakes once for them all."""
 OWN_POLL_SHARE: Final = 0.75
 JOINED_BYTES_MAX: Final = 64 * 1024
 """A read joins small runs up to this size, because consumers have a fixed cost for each run."""

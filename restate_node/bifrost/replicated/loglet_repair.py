@@ -90,7 +90,7 @@ class LogletRepair:
         self._copied = 0
 
     async def to_known_tail(self) -> RepairTask:
-        """The same work for a loglet that stays open, up to its committed tail."""
+        """The repair task for a loglet that stays open, up to its committed tail."""
         tail = OLDEST_OFFSET
         request = GetLogletInfo(self._work.params.loglet_id)
         async for _, answer in ask_each(

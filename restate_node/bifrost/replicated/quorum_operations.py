@@ -92,7 +92,8 @@ class QuorumOperations:
         self._loglet = nodes.params.loglet_id
         self._read_timeout = AdaptiveReadTimeout(ROUND_TIMEOUT_S)
         self._round_timeout_s = ROUND_TIMEOUT_S
-        """The timeout doubles after it has failed a round, so that slow log servers are heard."""
+        """The timeout of a round. It doubles after it has failed a round, so that slow log servers
+        are heard."""
         self._failed_targets: set[PlainNodeId] = set()
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 

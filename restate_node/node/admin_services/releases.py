@@ -14,7 +14,7 @@ from restate_node.runtime.task_center import TaskKind
 
 
 def start_reconciler(node: NodeContext) -> None:
-    """Start it on an admin node that has joined its cluster."""
+    """Start the reconciler of releases, on an admin node that has joined its cluster."""
     parts, rng = node.parts, node.ports.stream()
     assert parts.admin is not None, "only an admin node has a reconciler"
     controller = parts.admin.controller

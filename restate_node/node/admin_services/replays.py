@@ -18,7 +18,10 @@ from restate_node.types.execution.replays import Compatibility, Journal, Verdict
 
 
 def replay_checks(node: NodeContext, transport: ServiceTransport | None = None) -> ReplayChecker:
-    """The checks of a node that is ready. By default, it reaches code as it does for calls."""
+    """Create the replay checker of a node that is ready.
+
+    By default, it reaches code as it does for calls.
+    """
     assert node.ports.services is not None, "an admin node can call services"
     return ReplayChecker(
         InvocationReader(node.parts.calls, node.cache.partition_table),
@@ -35,8 +38,9 @@ def replay_checks(node: NodeContext, transport: ServiceTransport | None = None) 
 async def fits(
     node: NodeContext, deployment: str, transport: ServiceTransport | None = None
 ) -> dict[str, Compatibility]:
-    """The answer for each open invocation of a deployment, by its id, against the code that is at
-    its address now. Changes nothing. Raises ReplayCheckError.
+    """Check each open invocation of a deployment against its current code.
+
+    Returns the verdicts by id. Changes nothing. Raises ReplayCheckError.
     """
     found: dict[str, Compatibility] = {}
 
@@ -59,9 +63,10 @@ async def pause_misfits(
     program: str = "restatectl",
     skip: Sequence[str] = (),
 ) -> list[str]:
-    """Check the open invocations of a deployment against its code, and pause those that do not
-    fit. Returns one line for each kind, with the command that helps, and one that counts those
-    that are not proven to fit. Raises ReplayCheckError.
+    """Check the open invocations of a deployment against its code, and pause those that do not fit.
+
+    Returns one line for each kind of mismatch, with the command that helps, and one that counts the
+    invocations that are not proven to fit. Raises ReplayCheckError.
 
     A pause ends the attempt at once. So a caller can keep attempts from the new code until this
     returns, and pass a `transport` that reaches the code meanwhile. `program` is `restatectl` with

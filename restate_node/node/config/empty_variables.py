@@ -23,13 +23,13 @@ _OF_SECURITY: Final = re.compile(r"cluster-secret|(auth|tls)\..*|.*\.(auth|tls)-
 
 
 def warnings(sources: Sources) -> Iterator[str]:
-    """A line for each such variable."""
+    """A warning for each empty variable that cancels a value of the file."""
     for key in _cancelled(sources):
         yield f"{_cancels(key, sources)}: remove the variable to use that value"
 
 
 def refusals(sources: Sources, options: NodeOptions) -> Iterator[str]:
-    """A line for each such variable of security, if they switch off what the file switches on."""
+    """An error for each empty variable that switches off a security setting of the file."""
     from restate_node.node.config.model import load_options
 
     keys = [key for key in _cancelled(sources) if _OF_SECURITY.fullmatch(key)]
@@ -56,7 +56,7 @@ def _cancels(key: str, sources: Sources) -> str:
 
 
 def _protections(options: NodeOptions) -> set[str]:
-    """The names of all that is switched on."""
+    """The names of the security features that these options switch on."""
     tls, auth = options.tls, options.auth
     switches: dict[str, object] = {
         "secret": options.cluster_secret,

@@ -25,7 +25,7 @@ OTHER_VARIABLES = {
     "no_proxy": "worker.invoker.no-proxy",
     "NO_PROXY": "worker.invoker.no-proxy",
 }
-"""Variables without our prefix that Restate reads; they win over the others."""
+"""Variables without our prefix that Restate reads. They win over the prefixed variables."""
 _NO_OPTIONS = frozenset(
     {
         CONFIG_VARIABLE,
@@ -38,7 +38,8 @@ _NO_OPTIONS = frozenset(
         "RESTATE_LOGGING",
     }
 )
-"""The name of the file, and what the `restate` command and SDKs read in the same shell."""
+"""Variables that are not options: the file's name, and those that the `restate` command and SDKs
+read in the same shell."""
 _NAMES = ("cluster-name", "node-name")
 _OF_KUBERNETES = re.compile(r"RESTATE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT_[0-9]+_(TCP|UDP|SCTP).*)")
 """Variables that Kubernetes sets for services whose names begin with `restate`."""
@@ -66,7 +67,7 @@ def variables(environ: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:
 
 
 def structured(text: str) -> Any:
-    """The list, table or text that a variable spells."""
+    """Parse the value of a variable as a list, a table or text."""
     try:
         value, rest = _value(text.strip())
     except (ValueError, RecursionError):
@@ -75,7 +76,10 @@ def structured(text: str) -> Any:
 
 
 def _value(text: str) -> tuple[Any, str]:
-    """The value with which the text begins, and the rest. ValueError if the value has no end."""
+    """Parse the first value of the text, and return it with the rest.
+
+    Raises ValueError if the value has no end.
+    """
     if text.startswith("["):
         return _items(text[1:], "]", _value)
     if text.startswith("{"):

@@ -15,4 +15,4 @@ class ConfigError(Exception):
 
 
 class CommandLineError(ConfigError):
-    """The arguments make no sense, whatever the files and variables say."""
+    """The command line is invalid, whatever the files and variables say."""

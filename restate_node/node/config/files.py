@@ -35,7 +35,7 @@ _WRITTEN_AS = {
 
 
 class _TomlSchema(GenerateJsonSchema):
-    """Generates a schema without nulls, which TOML lacks, and defaults, which come later."""
+    """Generates a schema without nulls, which TOML lacks. Defaults are added later."""
 
     def nullable_schema(self, schema: Any) -> dict[str, Any]:
         return self.generate_inner(schema["schema"])

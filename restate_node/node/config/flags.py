@@ -31,10 +31,10 @@ _GROUPS = {
     "Logging and tracing": "log-filter=FILTER log-format=FORMAT log-disable-ansi-codes=BOOL "
     "tracing-endpoint=URL tracing-services-endpoint=URL",
 }
-"""By the headings of `--help`, the keys that have a flag, each with the name of its value."""
+"""The keys that have a flag, each with the name of its value, by the headings of `--help`."""
 
 OF_RESTATE = ("tracing-runtime-endpoint", "tracing-json-path", "tracing-filter")
-"""Keys of Restate that have a flag there; see `restate_keys.py` for what becomes of them."""
+"""Keys that have a flag at Restate but are not options here. See `restate_keys.py`."""
 
 OLDER_NAMES = {
     "roles": ("--role",),
@@ -69,7 +69,7 @@ class Flags:
 
     overrides: Mapping[str, Any]
     defaults: Mapping[str, Any]
-    """Values of keys that are given nowhere else."""
+    """Default values for the keys that no source sets."""
     migrates_metadata: bool = False
     config_path: str | None = None
     dump: bool = False
@@ -83,7 +83,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def parse_flags(argv: Sequence[str]) -> Flags:
-    """Reads the arguments after the program's name; CommandLineError when they make no sense."""
+    """Parse the arguments after the program's name. Raises CommandLineError if they are invalid."""
     parser = _parser()
     namespace, unknown = parser.parse_known_args(list(argv))
     if unknown:  # The value of an unknown flag may be a secret.

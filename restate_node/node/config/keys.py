@@ -17,7 +17,7 @@ from restate_node.types.options.settings import Setting, secrets, walk
 
 
 def kebab(written: str) -> str:
-    """The spelling that keys are compared in."""
+    """Convert a key to kebab case, the spelling in which keys are compared."""
     return written.strip().lower().replace("_", "-")
 
 
@@ -47,7 +47,10 @@ def known_tables() -> frozenset[str]:
 
 
 def leaves(tree: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
-    """Dotted key and value of everything; an option may have a table as its value."""
+    """The dotted key and value of each leaf of the tree.
+
+    An option's value may itself be a table.
+    """
     options = known_keys() | RENAMED.keys()
     for written, value in tree.items():
         key = path + kebab(written)
@@ -67,8 +70,9 @@ def nested(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def suggestion(dotted: str) -> str:
-    """`; did you mean 'x'?` with the nearest key: one spelled alike in the same table, or the same
-    one in another table; or nothing.
+    """The text `; did you mean 'x'?` for an unknown key, or an empty text.
+
+    It names a key that is spelled alike in the same table, or the same key in another table.
     """
     table, _, name = dotted.rpartition(".")
     keys = sorted(known_keys() | known_tables())

@@ -31,7 +31,7 @@ _IS_HIDDEN: Final = (
     "--show-secrets"
 )
 _WITHOUT_BOUNDS: Final = {(RetryKind.FIXED_DELAY, "factor"), (RetryKind.NONE, "max-attempts")}
-"""A retry policy of this type ignores this key: see `resolution.settle_retries`."""
+"""The key that a retry policy of each type ignores: see `resolution.settle_retries`."""
 _CONFIG: Final = SettingsConfigDict(
     extra="forbid",
     allow_inf_nan=False,
@@ -48,7 +48,7 @@ class _Settings(BaseSettings):
     def settings_customise_sources(
         cls, settings_cls: type[BaseSettings], *_: Any, **built_in: Any
     ) -> tuple[InitSettingsSource, ...]:
-        """Our sources, of which the first wins. They come as the argument `sources`."""
+        """Return our sources, which come as the argument `sources`. The first one wins."""
         sources: Sources = built_in["init_settings"]()["sources"]
         ranked = sources.flags, sources.variables, sources.file
         return tuple(InitSettingsSource(settings_cls, nested(values)) for values in ranked)
@@ -71,14 +71,20 @@ def _fields(defaults: object, path: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def _validator(key: str, entry: OptionField) -> WrapValidator:
-    """pydantic inspects the signature of each validator, which is slow for a `partial`."""
+    """Create the validator of one option.
+
+    It uses a lambda, because pydantic is slow to inspect a `partial`.
+    """
     return WrapValidator(lambda raw, typed, info: _validate(key, entry, raw, typed, info))
 
 
 def _validate(
     key: str, entry: OptionField, raw: Any, typed: Callable[[Any], Any], info: ValidationInfo
 ) -> Any:
-    """The value of one option. `typed` is pydantic's check of its type, bounds and choices."""
+    """Parse and validate the value of one option.
+
+    `typed` is pydantic's check of its type, bounds and choices.
+    """
     about = known_options()[key]
     if entry.optional and str(raw).lower() in ("", about.unset, about.unset and "infinite"):
         return None

@@ -46,16 +46,16 @@ Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
 
 @dataclass(frozen=True, slots=True)
 class InferredOptions:
-    """What resolved options no longer show: where the node, not an operator, chose a value."""
+    """Records which values the node has chosen itself, which resolved options no longer show."""
 
     automatic_addresses: frozenset[str] = frozenset()
     """The ports that advertise loopback only until another machine joins
     (`node.identity.advertised_addresses`).
     """
     is_name_stored: bool = False
-    """The name is that of the data, and the host has another."""
+    """Whether the node's name was taken from its data, because the host has another name."""
     provisions_by_default: bool = False
-    """No source has set `auto-provision`."""
+    """Whether `auto-provision` has its default, because no source has set it."""
 
 
 NOTHING_INFERRED: Final = InferredOptions()
@@ -103,8 +103,10 @@ def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") ->
 
 
 def follow_limits(options: NodeOptions, given: Container[str]) -> NodeOptions:
-    """A dependent limit takes the value of the limit that it follows. If its own key is in `given`,
-    that value is only its upper bound. No limit exceeds what a record can hold.
+    """Set each dependent limit to the value of the limit that it follows.
+
+    If its own key is in `given`, that value is only its upper bound. No limit exceeds what a record
+    can hold.
     """
     values = {key: value for key, _, value in walk(options)}
 

@@ -65,7 +65,10 @@ MISSED: Final = ("ingress.kafka-clusters",)
 
 @dataclass(frozen=True, slots=True)
 class UnsupportedKey:
-    """Why a node must not start with this key, if it has one of `values`, or any but `allowed`."""
+    """A key with which a node must not start, and why.
+
+    It applies to `values`, or to all values but `allowed`.
+    """
 
     reason: str
     values: tuple[str, ...] = ()

@@ -28,11 +28,11 @@ class Sources:
     flags: Mapping[str, Any]
 
     def written(self) -> dict[str, Any]:
-        """All keys, with the values that won."""
+        """All keys, each with the value of the source that takes precedence."""
         return {**self.file, **self.variables, **self.flags}
 
     def origin(self, key: str) -> str:
-        """Where the value that won was written."""
+        """Where the effective value of the key was written."""
         if key in self.flags:
             return f"flag --{key}"
         if key in self.variables:
@@ -57,7 +57,7 @@ def read_sources(
 
 
 def read_text(path: str) -> str:
-    """A user's file, with `\\n` at the end of each line. Raises OSError, NotText."""
+    """Read a user's file, with `\n` at the end of each line. Raises OSError, NotText."""
     return StringIO(file_text(Path(path).read_bytes()), newline=None).read()
 
 

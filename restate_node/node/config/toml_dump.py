@@ -20,7 +20,7 @@ _EXAMPLE_UNIT = {
 }
 
 WITHOUT_EFFECT: Final = "processes"
-"""A former option. It causes a warning, so the text does not set it."""
+"""A former option that has no effect. It causes a warning, so the dump does not set it."""
 
 
 def toml_text(options: NodeOptions, header: str = "") -> str:

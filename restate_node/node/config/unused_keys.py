@@ -116,7 +116,8 @@ UNUSED: Final = {
     "the node sends no telemetry": ("disable-telemetry",),
     "the node has no thread pool of this kind": ("default-thread-*", "tokio-console-*"),
 }
-"""Reasons, and patterns of the keys that they are for. The first pattern that matches counts."""
+"""Maps each reason to the patterns of the keys that it explains. The first pattern that matches
+counts."""
 
 
 def is_unused(key: str) -> bool:

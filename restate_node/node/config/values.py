@@ -111,7 +111,7 @@ def render(setting: Setting, value: Any) -> str:
 
 
 def duration_in_one_unit(duration_ms: int) -> str:
-    """The largest unit that needs no fraction: 90000 is `90s`, 120000 is `2m`."""
+    """Format a duration in the largest unit without a fraction: 90000 is `90s`, 120000 is `2m`."""
     for unit in ("d", "h", "m", "s"):
         length_ms = _UNITS_MS[unit]
         if duration_ms and duration_ms % length_ms == 0:
@@ -120,7 +120,7 @@ def duration_in_one_unit(duration_ms: int) -> str:
 
 
 def size_in_one_unit(size_bytes: int) -> str:
-    """The largest binary unit that needs no fraction."""
+    """Format a size in the largest binary unit that needs no fraction."""
     for unit, name in (("ti", "TiB"), ("gi", "GiB"), ("mi", "MiB"), ("ki", "KiB")):
         if size_bytes and size_bytes % _BYTES[unit] == 0:
             return f"{size_bytes // _BYTES[unit]}{name}"
@@ -128,7 +128,10 @@ def size_in_one_unit(size_bytes: int) -> str:
 
 
 def parse_duration(raw: object) -> int:
-    """Whole milliseconds, from either notation of Restate, or from words in any case and order."""
+    """Parse a duration into milliseconds.
+
+    It takes both notations of Restate, and words in any case and order.
+    """
     written = raw.strip() if isinstance(raw, str) else ""
     try:
         return parse_duration_ms(written.removeprefix("+"))

@@ -22,7 +22,7 @@ logger = structlog.get_logger(__name__)
 
 ROUND_S: Final = 5.0
 FRESH_S: Final = 0.5
-"""Open pages share a document for so long."""
+"""How long collected facts are reused, so that open pages share one collection."""
 FACTS_ONLY: Final = GetFacts()
 
 
@@ -67,7 +67,10 @@ class Doctor:
             return self._recent[1]
 
     async def watch(self) -> None:
-        """Diagnose in rounds until cancelled. They also give the nodes their earlier values."""
+        """Diagnose the cluster in rounds until cancelled.
+
+        Each round also gives the nodes values to compare with later.
+        """
         await self._node.ready.until(bool)
         self._node.ports.meters.readers.append(self._read)
         findings = OpenFindings()

@@ -148,7 +148,7 @@ class LocalFactCollector:
 
 
 def option_texts(options: NodeOptions) -> dict[str, str]:
-    """All options without secrets, also those in URLs. The text of an unset one is empty."""
+    """All options as text, with secrets removed, also from URLs. An unset option is empty."""
     return {
         key: "" if value is None else without_credentials(render(about, value).strip('"'))
         for key, about, value in walk(without_secrets(options))

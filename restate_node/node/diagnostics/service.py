@@ -10,7 +10,7 @@ from restate_node.wire.pb.diagnosis_pb2 import CollectFactsRequest, CollectFacts
 
 
 class DiagnosisService:
-    """The handler."""
+    """Implements `DiagnosisSvc`: returns the facts that the doctor collects."""
 
     def __init__(self, doctor: Doctor) -> None:
         self._doctor = doctor

@@ -1,4 +1,4 @@
-"""The data directory of an embedded node: whose it is, and the ways to its sockets."""
+"""The data directory of an embedded node: checks who owns it, and links to its sockets."""
 
 from __future__ import annotations
 
@@ -40,8 +40,9 @@ def make_durable(home: Path) -> None:
 
 
 def publish_sockets(home: Path, sockets: Path, resources: ExitStack) -> None:
-    """Let the data directory lead to the sockets, if they are elsewhere. The caller MUST have
-    locked it. Raises OSError.
+    """Put symbolic links to the sockets into the data directory, if the sockets are elsewhere.
+
+    The caller MUST have locked the directory. Raises OSError.
     """
     for name in (LINK_SOCKET, FABRIC_SOCKET):
         (home / name).unlink(missing_ok=True)

@@ -3,8 +3,8 @@
     first `JOIN` ─▶ `first` ─▶ the process builds its node ─▶ `serve` ─▶ all joins are answered
                                         └─ that fails ─▶ `refuse` ─▶ all joins get the reason
 
-A node without a process that runs handlers yields to one with other options. One that is in use
-keeps its options. Only a node without any process yields to another release.
+A node without a process that runs handlers yields to a process with other options. A node that is
+in use keeps its options. Only a node without any process yields to another release.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class LinkServer:
         return self._serving.value is not None
 
     def accept(self) -> LinkConnection:
-        """The protocol for a new connection."""
+        """Create the link for a new connection."""
         link = LinkConnection(self._on_request)
         link.at_close.append(lambda: self._forget(link))
         self._links.add(link)
@@ -125,7 +125,10 @@ class LinkServer:
         self._serving.set(serving)
 
     def refuse(self, reason: str | None) -> None:
-        """Admit no further process. Without a reason they try again, and start another node."""
+        """Admit no further process.
+
+        If no reason is given, processes retry and start another node.
+        """
         self._last_answer = (NOT_NOW, "") if reason is None else (REFUSED, reason)
         for stream in self._joins:
             respond(stream, *self._last_answer)
@@ -136,7 +139,7 @@ class LinkServer:
             session.withdraw()
 
     async def outlast_leaving_workers(self) -> None:
-        """Wait for the steps of the processes that end, for at most their stop timeouts."""
+        """Wait for the steps of the processes that are ending, for at most their stop timeouts."""
         registrars = [registrar for _, registrar in self._sessions.values() if registrar.is_leaving]
         time_s = max((registrar.stop_timeout_s for registrar in registrars), default=0)
         drains = (registrar.worker.drain() for registrar in registrars if registrar.worker)

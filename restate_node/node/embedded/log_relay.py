@@ -41,7 +41,7 @@ class LogRelay(LogQueue):
                 self.report_drops()
 
     def save(self) -> None:
-        """Write the lines that no process has got to the node's own file, at the end."""
+        """At the node's end, write the lines that no process has received to the node's file."""
         self.send()
         self.report_drops()
         with suppress(OSError):

@@ -1,6 +1,6 @@
 """The configuration of an embedded node: that of `config=`, within what embedding fixes.
 
-Fixed are its name, directory, roles and addresses. So the same file can serve the node after it has
+Its name, directory, roles and addresses are fixed. So the same file can serve the node after it has
 grown into a cluster. Variables such as `RESTATE_BASE_DIR` do not apply: they are the application's.
 """
 
@@ -26,18 +26,19 @@ from restate_node.types.workers.embedding import FABRIC_SOCKET, EmbeddedOptions
 
 LOOPBACK: Final = "127.0.0.1"
 DEFAULTS: Final = {"default-num-partitions": "4", "log-filter": "warn"}
-"""One process serves all partitions, and each costs memory and time at the start."""
+"""The defaults that differ for an embedded node: one process serves all partitions, and each costs
+memory and time at the start."""
 MAPPING_NAME: Final = "config="
 LAST_RUN_FILE: Final = ".last-run"
 
 
 @dataclass(frozen=True, slots=True)
 class EmbeddedConfig:
-    """What the node runs with."""
+    """The loaded configuration of an embedded node."""
 
     loaded: LoadedConfig
     file: ConfigFile | None
-    """Only a real file, whose changes the node follows."""
+    """The configuration file whose changes the node follows. None unless `config=` names a file."""
     addresses: dict[str, ListenAddress]
 
 
@@ -61,7 +62,10 @@ def _toml(value: object) -> str:
 
 
 def load_embedded(home: Path, sockets: Path, given: EmbeddedOptions) -> EmbeddedConfig:
-    """`sockets` is the directory of the node's sockets. Raises ConfigError."""
+    """Load an embedded node's configuration.
+
+    `sockets` is the directory of its sockets. Raises ConfigError.
+    """
     own, path = f"unix:{sockets / FABRIC_SOCKET}", given.config
     fixed = {
         "config-file": path if isinstance(path, str) else MAPPING_NAME,
@@ -103,7 +107,10 @@ class _LastRun(msgspec.Struct, frozen=True):
 
 
 def remember_run(disk: Disk, given: EmbeddedOptions) -> None:
-    """Keep the options for a start by a process that only calls. A full disk keeps older ones."""
+    """Store the options, for a later start by a process that only makes calls.
+
+    On a full disk, the older options stay.
+    """
     with suppress(StoreError, OSError):
         content = msgspec.json.encode(_LastRun(given, os.getcwd()))
         if disk.read_file(LAST_RUN_FILE) != content:

@@ -105,7 +105,7 @@ class _EmbeddedServer:
         links: LinkServer,
         shutdown: ShutdownMonitor,
     ) -> None:
-        """Without options, a process that only calls has started the node."""
+        """`given` is None if a process that only makes calls has started the node."""
         self._home = home
         self._lock = lock
         self._given = given
@@ -168,7 +168,8 @@ class _EmbeddedServer:
     async def _serve(self, node: Node, hosting: ProcessHooks) -> None:
         """Serve the links. Only this user can open one, so its requests need no token.
 
-        A node that a caller has started suits no application: it lacks that one's variables.
+        A node that a mere caller has started does not suit an application, because it lacks the
+        application's environment variables.
         """
         given = self._given
         text = given and config_text(given)
@@ -190,7 +191,7 @@ class _EmbeddedServer:
 
 
 async def _wait_for_ports(config: EmbeddedConfig) -> None:
-    """Raises StartError if a port stays in use."""
+    """Wait until the node's ports are free. Raises StartError if one stays in use."""
     for name, address in config.addresses.items():
         for polls_left in reversed(range(PORT_POLLS_MAX)):
             try:

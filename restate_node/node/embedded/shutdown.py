@@ -29,7 +29,7 @@ starts another node.
 
 
 class ShutdownMonitor:
-    """The reasons to stop."""
+    """Watches for the reasons to stop an embedded node."""
 
     def __init__(self) -> None:
         self._reason = Watch[str | None](None)

@@ -66,8 +66,10 @@ class _CodeFile(msgspec.Struct):
     """A digest of each service of each version."""
 
     def replace_digest(self, service: str, former: str, digest: str) -> None:
-        """Replace a digest of 0.10.0, which covers declarations. Of the versions that it has made
-        for the settings of one code, only the first that is met gets the new digest.
+        """Replace a digest of 0.10.0, which included the declarations.
+
+        If that release made several versions of one code, only the first of them gets the new
+        digest.
         """
         named = ((name.partition("#")[0], digests) for name, digests in self.manifests.items())
         have_it = {base for base, digests in named if digests.get(service) == digest}
@@ -96,7 +98,7 @@ def read_code_file(content: bytes) -> _CodeFile:
 
 @dataclass(slots=True)
 class _Process:
-    """A process that runs handlers. `ServeRequest` explains the fields that come from there."""
+    """A process that runs handlers. `ServeRequest` describes the fields that are copied from it."""
 
     version: str
     program: str
@@ -106,13 +108,17 @@ class _Process:
     digest: str
     host_and_pid: str
     own_version: str
-    """The version of its source tree. It may have joined another one: see `_identify`."""
+    """The version of the process's source tree. The process may have joined another version: see
+    `_identify`."""
     refusal: str | None = None
-    """Why its code cannot be registered."""
+    """Why the process's code cannot be registered."""
 
 
 class VersionManager:
-    """The code of the application's deployment. Use it once the node is ready."""
+    """Chooses and registers the version of the application that runs.
+
+    Use it once the node is ready.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -239,7 +245,7 @@ class VersionManager:
         return not running.keys().isdisjoint(sources) and agree(sources, running)
 
     async def _choose(self, *, at_once: bool = False, starting: Worker | None = None) -> bool:
-        """Run the best version. With `at_once`, no absent version is expected back.
+        """Choose the best version, and run it. With `at_once`, no absent version is expected back.
 
         Returns False if a write has failed, and chooses again later. If that write was for the
         version of the `starting` process, the process is refused.

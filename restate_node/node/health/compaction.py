@@ -28,11 +28,12 @@ PAUSE_S: Final = 2.0
 PAUSE_FACTOR: Final = 20
 KEPT_SHARE: Final = 0.1
 FULL_KEPT_SHARE: Final = 0.01
-"""To free fewer deleted blobs, an automatic round does not copy all the others."""
+"""The share of a store that deleted rows may still take while the disk is full. To free less than
+that, an automatic round does not copy all the other blobs."""
 
 
 class Compactable(Protocol):
-    """An open database."""
+    """An open database that can be compacted."""
 
     @property
     def column_families(self) -> int: ...
@@ -51,7 +52,7 @@ Databases: TypeAlias = Callable[[], Mapping[str, Compactable]]
 
 
 async def _nothing() -> None:
-    """There are no buffered rows."""
+    """Flush nothing, for a node without buffered rows."""
 
 
 class Compactor:
@@ -68,7 +69,10 @@ class Compactor:
     async def compact(
         self, is_wanted: Callable[[str], bool], kept_share: float = 0.0
     ) -> dict[str, StoreError | None]:
-        """Returns the failure of each wanted database. If cancelled, the present one continues."""
+        """Compact the wanted databases, and return the error of each, or None.
+
+        If cancelled, the running compaction continues.
+        """
         await self._flush()
         wanted = {name: one for name, one in self.databases().items() if is_wanted(name)}
         failures = {name: await self._compact(one, kept_share) for name, one in wanted.items()}

@@ -31,8 +31,8 @@ logger = structlog.get_logger(__name__)
 
 PROBE_INTERVAL_S: Final = 1.0
 STEP_S: Final = 0.1
-"""A probe is timed in steps that count the same if they end late. So a node that is paused or
-overloaded does not blame its disk."""
+"""The step in which a probe is timed. A step that ends late counts the same, so a node that is
+paused or overloaded does not blame its disk."""
 
 
 class DiskMonitor:
@@ -58,8 +58,10 @@ class DiskMonitor:
         return "the disk of this node hangs or is slow: ask another node"
 
     async def before_opening(self, partition: PartitionId) -> None:
-        """Wait until the store of a partition may be opened. That blocks the process for several
-        fsyncs. So the disk must answer first, and a failing one is spared while another node leads.
+        """Wait until the store of a partition may be opened.
+
+        Opening blocks the process for several fsyncs. So the disk must answer a probe first, and on
+        a failing disk the store stays closed while another node leads.
         """
         membership = self._membership
         while self.report.is_failing and self._is_led_elsewhere(partition):

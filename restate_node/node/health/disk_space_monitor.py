@@ -37,7 +37,7 @@ MIB: Final = 1024 * 1024
 
 
 class DiskSpaceMonitor:
-    """The handle; `run` is one task."""
+    """Tracks the free space of the node's disk. `run` is its task."""
 
     def __init__(self, disk: Disk, clock: Clock) -> None:
         """Take a first look at the disk. Raises StoreError."""
@@ -50,11 +50,12 @@ class DiskSpaceMonitor:
         self._room_bytes = self._disk_bytes = 0
         self.is_low = False
         self.log_bytes: Callable[[], int] = int
-        """A node with a log server sets this to the size of its store."""
+        """Returns the size of the log store. A node with a log server sets this."""
         self.is_crowded = False
-        """The log store will soon fill the disk, or has filled it."""
+        """Whether the log store will soon fill the disk, or has filled it."""
         self.needs_trim = False
-        """The disk is crowded, and a trim gives it room: that is worth snapshots on other nodes."""
+        """Whether the disk is crowded and a trim would free enough to justify snapshots on other
+        nodes."""
         disk.remove_tree(RESERVED_FILE)
         self._poll()
 

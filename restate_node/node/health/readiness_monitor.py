@@ -30,7 +30,8 @@ logger = structlog.get_logger(__name__)
 
 POLL_S: Final = 0.25
 LOG_INTERVAL_S: Final = 30.0
-"""A usual start ends before its first line."""
+"""The interval of the log lines about a node that is not ready. A usual start ends before the
+first."""
 
 
 class ReadinessMonitor:
@@ -97,8 +98,9 @@ class ReadinessMonitor:
         return [] if self._node.partitions is None else self._node.partitions.statuses()
 
     async def _not_started(self, me: Node) -> set[PartitionId]:
-        """The replicas of which the controller has not told this node yet. It costs a read for
-        each partition, so it comes last. Raises MetadataError, CodecError.
+        """The partitions whose replicas the controller has not yet told this node to start.
+
+        It costs a read for each partition, so it comes last. Raises MetadataError, CodecError.
         """
         if not me.has_role(Role.WORKER):
             return set()

@@ -24,7 +24,7 @@ _LOG_SERVER: Final = {
 
 
 def statuses_of(node: Node) -> Statuses:
-    """The statuses at this moment."""
+    """The current statuses of the node and its roles."""
     running = NodeStatus.ALIVE if node.ready.value else NodeStatus.STARTING_UP
     role = RoleStatus.READY if node.ready.value else RoleStatus.STARTING_UP
     server = node.metadata_server

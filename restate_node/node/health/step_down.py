@@ -26,7 +26,8 @@ from restate_node.types.ids import PlainNodeId
 REPEAT_S: Final = 1.0
 """How often a demoted node steps down again: it may still win an election that was under way."""
 HAND_OVER_INTERVAL_S: Final = 5.0
-"""The metadata store takes no writes during an attempt."""
+"""The pause between attempts to hand over the metadata store's leadership. The store takes no
+writes during an attempt."""
 PEERS_POLL_S: Final = 1.0
 
 
@@ -84,7 +85,7 @@ async def leave_metadata(me: PlainNodeId, membership: Membership, server: Metada
 async def leave_partitions(
     me: PlainNodeId, membership: Membership, partitions: PartitionManager
 ) -> None:
-    """End each term whose successor gossip names. Runs until cancelled.
+    """Stop leading each partition for which gossip names a new leader. Runs until cancelled.
 
     A replica that cannot write never reads the announcement of its successor. It would go on
     calling handlers, and take the log back.

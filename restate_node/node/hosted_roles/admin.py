@@ -28,7 +28,7 @@ from restate_node.runtime.real.http.server import (
 from restate_node.runtime.task_center import TaskKind
 
 OPEN_FILES_DIVISOR: Final = 4
-"""The admin port has few clients, so its share of the open files is that much smaller."""
+"""Divides the admin port's share of the open files, since that port has few clients."""
 
 
 class AdminRole(HostedRole):

@@ -38,8 +38,10 @@ class HttpIngressRole(HostedRole):
         listener: Listener,
         members: RealProcesses | PortSharing | None = None,
     ) -> None:
-        """On a host with several members, the first one gives the processes of the others as
-        `members`. Each of those gives its share of the first one's port.
+        """Build the server.
+
+        On a host with several members, the first member passes the others' processes as `members`,
+        and each further member passes its share of the first one's port.
         """
         super().__init__(node)
         self._supervisor = node.members

@@ -1,6 +1,7 @@
 """The role `log-server`: keeps the records of replicated loglets in its log store.
 
-It starts before the node's own client of the log, which its repairs need. So those start later.
+It starts before the node's own client of the log. Its repairs need that client, so they start
+later.
 """
 
 from __future__ import annotations

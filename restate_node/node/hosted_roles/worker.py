@@ -48,9 +48,9 @@ class WorkerRole(HostedRole):
 
     partitions: PartitionManager
     snapshots: SnapshotRepository | None
-    """None without a destination for snapshots."""
+    """The snapshot repository. None without a destination for snapshots."""
     backup: BackupAgent | None
-    """None without a destination for backups."""
+    """The agent that takes backups. None without a destination for backups."""
 
     def __init__(
         self,
@@ -166,7 +166,7 @@ def report_no_partitions(node: NodeCore, log_server: LogServerRole | None) -> No
 
 
 def services_of(node: NodeCore, calls: PartitionClient) -> InvokerServices:
-    """What workers need to call services."""
+    """Build what the worker role needs to call services."""
     assert node.ports.services is not None, "a worker can call services"
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")

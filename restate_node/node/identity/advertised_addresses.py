@@ -16,7 +16,10 @@ from restate_node.types.options.node import NodeOptions
 
 
 class AdvertisedAddresses:
-    """`automatic` names the ports with such an address: `fabric`, `admin`, `ingress`."""
+    """The addresses that a node advertises.
+
+    `automatic` names the ports whose address may change: `fabric`, `admin`, `ingress`.
+    """
 
     def __init__(self, options: NodeOptions, automatic: frozenset[str]) -> None:
         self.automatic = automatic
@@ -28,7 +31,7 @@ class AdvertisedAddresses:
         return self.fabric_at(self.host)
 
     def pinned(self) -> str:
-        """What other nodes dial."""
+        """The address that other nodes dial."""
         return pinned(self.fabric(), self._options.advertised_ip)
 
     def admin(self) -> str:

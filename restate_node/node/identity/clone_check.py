@@ -19,7 +19,7 @@ from restate_node.wire.nodes import decode_nodes_configuration
 
 
 async def refuse_clone(node: NodeContext) -> None:
-    """Raises BootError, StoreError, CorruptMetadata."""
+    """Raise BootError if this node may be a clone. Also raises StoreError, CorruptMetadata."""
     if await _has_other_hosts(node):
         name = node.options.node_name
         raise BootError(
@@ -41,7 +41,10 @@ async def _has_other_hosts(node: NodeContext) -> bool:
 
 
 async def _is_other_host(node: NodeContext, address: str) -> bool:
-    """Behind NAT, as with a container's published port, a remote address can lead to this node."""
+    """Whether the address leads to another host.
+
+    Behind NAT, as with a container's published port, a remote address can lead to this node.
+    """
     if not await node.reachability.remote_routes([address]):
         return False
     return await node.forming.why_not_at(address, node.forming.process) is not None

@@ -22,12 +22,12 @@ from restate_node.version import RESTATE_VERSION, __version__
 
 MARKER_FILE: Final = ".cluster-marker"
 STORE_OF_RESTATE: Final = "db/CURRENT"
-"""Restate's server keeps all partitions in one database, we keep each in its own below `db`."""
+"""A path that only the data of Restate's server has. It keeps all partitions in one database; we
+keep each in its own below `db`."""
 OWN_LOG_STORE: Final = "log-store/rocksdict-config.json"
 OWN_STORES: Final = (OWN_LOG_STORE, "replicated-metadata-server/rocksdict-config.json")
-"""Only our stores have these files. If an operator starts Restate's server on our data, it replaces
-the marker and then stops. The data is still ours.
-"""
+"""Files that only our stores have. If an operator starts Restate's server on our data, it replaces
+the marker and then stops. These files show that the data is still ours."""
 OLDEST_FORWARD_COMPATIBLE: Final = "1.6.0"
 
 
@@ -37,8 +37,9 @@ class MarkerError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ClusterMarker:
-    """Content of the file; the field names are Restate's, but for the name of the node, which only
-    our markers have.
+    """The content of the marker file.
+
+    The field names are Restate's, except the node's name, which only our markers have.
     """
 
     cluster_name: str

@@ -59,7 +59,7 @@ REMEDY: Final = (
 
 
 class ReachabilityChecker:
-    """Both sides of the check, for one node."""
+    """Checks that a node and its cluster reach each other, and answers other nodes' checks."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class ReachabilityChecker:
         self._forming = forming
         self._moving = asyncio.Lock()
         self._warned_at: dict[str, float] = {}
-        """By address, within the last `WARNING_INTERVAL_S`."""
+        """When each address was last warned about, within the last `WARNING_INTERVAL_S`."""
         fabric.router.serve(CheckAddress, self._serve_check)
 
     # ------------------------------------------------------------ before joining
@@ -96,7 +96,10 @@ class ReachabilityChecker:
             self.own.host = routes[0].source
 
     async def announce(self, servers: Sequence[str]) -> None:
-        """Make a cluster on another machine leave loopback, so that its metadata can be read."""
+        """Ask a cluster on another machine to advertise routable addresses instead of loopback.
+
+        This node needs that to read the cluster's metadata.
+        """
         if any(map(is_loopback_address, servers)) and (contact := await self._remote_contact()):
             await self._ask(AddressCheck((contact,)))
 
@@ -178,8 +181,9 @@ class ReachabilityChecker:
         return AddressChecked(problem)
 
     async def follow_cluster(self) -> None:
-        """Leave loopback when other nodes do, and return when the last of them is removed. Runs
-        until cancelled.
+        """Advertise a routable address while other nodes do.
+
+        Go back to loopback when the last of them is removed. Runs until cancelled.
         """
         nodes = self._cache.nodes
         had_targets = False
@@ -251,7 +255,7 @@ class ReachabilityChecker:
         return [route for route in await self._routes(addresses) if not route.is_local]
 
     async def _routes(self, addresses: Sequence[str]) -> list[Route]:
-        """The routes that exist, those to other machines first."""
+        """The existing routes to these addresses, with routes to other machines first."""
         routable = (address for address in addresses if not is_loopback_address(address))
         found = await asyncio.gather(*map(self._route, routable))
         return sorted(filter(None, found), key=lambda route: route.is_local)

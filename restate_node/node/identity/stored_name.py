@@ -25,7 +25,7 @@ from restate_node.types.workers.embedding import NODE_NAME, START_LOCK
 
 
 def stored_name(options: NodeOptions) -> str | None:
-    """The name to use instead of the host's, which `options` has. Raises ConfigError."""
+    """The node name that the data has, to use instead of the host's name. Raises ConfigError."""
     base = Path(options.base_dir)
     if _has_data(base / options.node_name):
         return None
@@ -52,8 +52,9 @@ def stored_name(options: NodeOptions) -> str | None:
 
 
 def _has_data(directory: Path) -> bool:
-    """Whether its node has ever joined a cluster. An operator may have removed a corrupted
-    marker.
+    """Whether the directory's node has ever joined a cluster.
+
+    An operator may have removed a corrupted marker.
     """
     return any(os.path.exists(directory / name) for name in (MARKER_FILE, OWN_LOG_STORE))
 

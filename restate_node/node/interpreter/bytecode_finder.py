@@ -20,7 +20,8 @@ from types import CodeType
 from typing import Final
 
 _HEADER: Final = struct.Struct("<4sIII")
-"""Magic number, flags, and the modification time and size of the source."""
+"""The header of a `.pyc` file: magic number, flags, and the modification time and size of the
+source."""
 
 
 def find_bytecode_directly(package: str) -> None:
@@ -49,7 +50,10 @@ class _BytecodeFinder:
 
 
 def _current_code(source: str, cached: str) -> CodeType | None:
-    """Like Python's loader, it corrects the file name in code that was compiled elsewhere."""
+    """Load the cached bytecode if it is current.
+
+    Like Python's loader, it corrects the file name in code that was compiled elsewhere.
+    """
     try:
         status = os.stat(source)
         header = _HEADER.pack(MAGIC_NUMBER, 0, int(status.st_mtime), status.st_size)
@@ -70,5 +74,5 @@ class _CodeLoader(SourceFileLoader):
         self._unused = [code]
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """Keeps no reference: the code of a module's body takes memory, and runs only once."""
+        """Return the module's code, and keep no reference: it takes memory, and runs only once."""
         return self._unused.pop() if self._unused else super().get_code(fullname)

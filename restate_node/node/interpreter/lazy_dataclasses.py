@@ -18,7 +18,7 @@ from typing import Any
 
 
 def compile_methods_lazily() -> None:
-    """Applies to the dataclasses that this package defines from now on."""
+    """Compile methods at first use, for the dataclasses that this package defines from now on."""
     if sys.version_info < (3, 13):
         module: Any = dataclasses
         module._create_fn = partial(_create_method, module._create_fn)
@@ -52,5 +52,5 @@ class _LazyMethod:
         return self._function.__get__(instance, owner)
 
     def __call__(self, instance: object) -> Any:
-        """For `__repr__`, which `dataclasses` wraps in a function of its own."""
+        """Compile and call the method. `__repr__` needs this, because `dataclasses` wraps it."""
         return self._function(instance)

@@ -58,7 +58,7 @@ def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
 def member_processes(
     options: NodeOptions, data_plane: DataPlane, plan: MemberPlan
 ) -> RealProcesses | None:
-    """What starts the further members; None if the host has one member."""
+    """Create the launcher of the further members' processes. None if the host has one member."""
     if not plan.further:
         return None
     count, stop_s = plan.further[-1] - 1, options.shutdown_timeout_ms / 1000

@@ -32,11 +32,11 @@ logger = structlog.get_logger(__name__)
 
 STEP_PAUSE_S: Final = 0.5
 FAILURES: Final = (GrpcError, MetadataError, StoreError)
-"""The caller repeats its call later."""
+"""The errors after which the caller retries later."""
 
 
 class MemberRetirement:
-    """Retires one further member. It runs in the first."""
+    """Retires one further member. It runs in the first member's process."""
 
     def __init__(self, first: NodeCore, running: NodeParts, number: int) -> None:
         self._first = first
@@ -54,8 +54,9 @@ class MemberRetirement:
         return self._first.cache.nodes.value.by_name(self._name)
 
     async def action(self, *, is_wanted: bool) -> MemberAction:
-        """Decide by the newest nodes configuration, and mark it if it retires. Its process MUST
-        have ended. Raises FAILURES.
+        """Decide what to do with the member, by the newest nodes configuration.
+
+        Mark the member if it retires. Its process MUST have ended. Raises FAILURES.
         """
         first, kind, disk = self._first, MetadataKind.NODES_CONFIGURATION, self._first.ports.disk
         stored = await first.client.get(KEY_OF[kind])
@@ -92,11 +93,11 @@ class MemberRetirement:
                 logged = reason
 
     async def remove_if_empty(self) -> bool:
-        """Take the last step, if no other is left. Raises FAILURES."""
+        """Remove the member from the cluster, if that is the only step left. Raises FAILURES."""
         return await self._is_empty() and not (await self._ask(dry_run=False)).refusal
 
     async def delete(self) -> None:
-        """The mark goes last. Raises StoreError."""
+        """Delete the member's directory, and then its retirement mark. Raises StoreError."""
         disk = self._first.ports.disk
         await disk.discard(self._directory)
         await disk.discard(self._mark)

@@ -21,7 +21,8 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.version import __version__
 
 PORT_STEP: Final = 100
-"""Not 1, because nodes on one machine often have neighbouring ports."""
+"""The distance between the ports of two members. It is not 1, because nodes on one machine often
+have neighbouring ports."""
 _FILE: Final = re.compile(rf"{DIRECTORY_PREFIX}([1-9][0-9]?)(?:\.retiring)?")
 
 
@@ -61,7 +62,7 @@ def on_socket(options: NodeOptions) -> NodeOptions:
 
 
 def on_port(options: NodeOptions, port: int) -> NodeOptions:
-    """Move the port for nodes. The advertised one moves by the same amount."""
+    """Set the port for nodes, and shift the advertised port by the same amount."""
     url = urlsplit(str(options.advertised_address))
     advertised = (url.port or (443 if url.scheme == "https" else 80)) + port - options.bind_port
     return replace(

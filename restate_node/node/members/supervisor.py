@@ -48,7 +48,8 @@ CHECK_INTERVAL_S: Final = 0.5
 CHECK_STARTING_S: Final = 0.05
 ANSWER_TIMEOUT_S: Final = 2.0
 START_S_MAX: Final = 20.0
-"""The ports for clients open after this time, even if a member still starts."""
+"""The longest wait for further members. The ports for clients then open, even if one still
+starts."""
 POLL_AGAIN_S: Final = 2.0
 REMOVED: Final = "it was removed from the cluster: delete its data directory to start it anew"
 
@@ -72,16 +73,16 @@ class _SupervisedMember:
         self._leaving = leaving
         self._on_serving = on_serving
         self._last: MemberChecked | None = None
-        """Its answer to the last check, if it gave one."""
+        """The member's answer to the last health check, if it gave one."""
         self._settings: int | None = None
-        """The revision of its settings."""
+        """The revision of the settings that the member has."""
         self._checking = asyncio.Lock()
         self._seen = revisions(first.cache.schema, first.live.settings)
         self.kill = process.kill
         self.has_served = False
         self.has_ended = False
         self.passed = 0
-        """The connections that it got since the last check began."""
+        """The number of connections passed to the member since the last check began."""
 
     async def run(self) -> str | None:
         tasks, retiring = self._first.tasks, None
@@ -114,7 +115,7 @@ class _SupervisedMember:
         return ChildState.SERVING
 
     async def update(self) -> None:
-        """Give it the newest services and settings, and learn its state."""
+        """Give the member the newest services and settings, and read its state."""
         cache, live = self._first.cache, self._first.live
         async with self._checking:
             revision, passed, last = live.settings.revision, self.passed, self._last
@@ -133,7 +134,7 @@ class _SupervisedMember:
     async def ask(
         self, request: msgspec.Struct, answer: type[Answer], timeout_s: float = ANSWER_TIMEOUT_S
     ) -> Answer | None:
-        """The member's answer, or None."""
+        """Send a request to the member. Returns its answer, or None if there is none."""
         try:
             return await self._first.fabric.call(
                 self._process.address, request, answer, timeout_s=timeout_s
@@ -148,7 +149,10 @@ class _SupervisedMember:
         return self._last.why_not_ready
 
     def load(self) -> int | None:
-        """The number of its connections, if it serves with the newest services and settings."""
+        """The member's number of connections.
+
+        None unless it serves with the newest services and settings.
+        """
         first, last = self._first, self._last
         if last is None or not last.is_serving or self.has_ended or self._leaving is not None:
             return None
@@ -160,7 +164,7 @@ class _SupervisedMember:
 
 
 class MemberSupervisor:
-    """The further members of a host. `start_member` takes a number, and may raise OSError."""
+    """Runs the further members of a host. `start_member` takes a number, and may raise OSError."""
 
     def __init__(
         self, first: NodeCore, plan: MemberPlan, start_member: Callable[[int], ChildProcess]
@@ -267,7 +271,7 @@ class MemberSupervisor:
     async def _await_action(
         self, number: int, leaving: MemberRetirement, log: FilteringBoundLogger
     ) -> MemberAction:
-        """Returns when the member can start, or is deleted and not wanted."""
+        """Wait until the member can start, or until it is deleted and not wanted."""
         is_wanted, logged = number <= self._plan.wanted, None
         while True:
             try:

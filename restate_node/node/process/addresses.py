@@ -33,8 +33,11 @@ def unix_sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
 
 
 def socket_directory(data_directory: Path, resources: ExitStack) -> Path:
-    """The data directory, or a temporary one if that path is too long for the kernel. A container
-    with a read-only root may have none, so it is made only then. Raises StartError.
+    """The directory for unix sockets.
+
+    It is the data directory, or a temporary one if that path is too long for the kernel. A
+    container with a read-only root may have no temporary directory, so one is made only then.
+    Raises StartError.
     """
     directory = data_directory.absolute()
     if len(os.fsencode(directory / "ingress.sock")) <= SOCKET_PATH_BYTES_MAX:

@@ -41,7 +41,8 @@ EXPECTED: Final = (
 """Failures that operators can correct. Their messages say how, so the log needs no stack."""
 CANNOT_BUILD: Final = (CertificateError, ConfigError, IdentityKeyError, StoreError, MarkerError)
 TARGET: Final = "restate_core::task_center"
-"""The name of the module in Restate's server. Its operators search logs for this line."""
+"""The log target of the line about a failure, named as in Restate's server. Its operators search
+logs for this line."""
 
 
 class StartError(Exception):

@@ -56,7 +56,10 @@ from restate_node.types.options.node import NodeOptions
 
 @dataclass(frozen=True, slots=True)
 class ProcessHooks:
-    """What a process puts around its node. The events are the last steps of the start."""
+    """What a process adds to its node: ports, signals and callbacks.
+
+    The events are the last steps of the start.
+    """
 
     data_plane: DataPlane
     security: PortSecurity
@@ -69,7 +72,8 @@ class ProcessHooks:
     on_signal: Callable[[str], None] | None = None
     """What SIGTERM and SIGINT do, if they do not stop the node at once."""
     is_embedded: bool = False
-    """Its terminal belongs to its application, and its socket is only for `restatectl`."""
+    """Whether the node is embedded. Its terminal then belongs to its application, and its socket is
+    only for `restatectl`."""
     listening: asyncio.Event = field(default_factory=asyncio.Event)
     serving: asyncio.Event = field(default_factory=asyncio.Event)
 

@@ -34,9 +34,9 @@ logger = structlog.get_logger(__name__)
 
 STALL_FRAMES_MAX: Final = 4
 STALL_WARNED_MS: Final = 1000
-"""Other nodes treat a node as dead that is silent for this long. Shorter stalls are debug lines,
-because every busy machine has them. So are stalls during the start.
-"""
+"""The shortest stall of the loop that is logged as a warning: other nodes treat a node as dead that
+is silent for this long. Shorter stalls are debug lines, because every busy machine has them. So are
+stalls during the start."""
 FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
 
 
@@ -122,7 +122,7 @@ def _read_process(watchdog: LoopWatchdog) -> Readings:
 
 
 def _report_stall(serving: asyncio.Event, stall: LoopStall) -> None:
-    """One line with the innermost calls of the stack, the last one first."""
+    """Log a stall of the loop in one line, with the innermost calls of its stack first."""
     calls = [f"{file}:{line} {name}" for file, line, name in FRAME.findall(stall.stack)]
     where = {"where": " < ".join(calls[: -STALL_FRAMES_MAX - 1 : -1])} if calls else {}
     is_noticed = serving.is_set() and stall.late_ms >= STALL_WARNED_MS

@@ -15,7 +15,7 @@ def changed_keys(before: NodeOptions, after: NodeOptions) -> list[str]:
 
 
 def restart_keys(started: NodeOptions, wanted: NodeOptions) -> list[str]:
-    """The changed keys that only a start applies."""
+    """The changed keys that take effect only at a restart."""
     reloaded = set(reloaded_keys(started))
     return [key for key in changed_keys(started, wanted) if key not in reloaded]
 

@@ -26,7 +26,7 @@ logger = structlog.get_logger(__name__)
 NO_KEYS: Final = b'{"keys": []}'
 TIMEOUT_S: Final = 5.0
 PAUSE_S_MIN: Final = 5.0
-"""Tokens with unknown keys cause at most one request in this time."""
+"""The shortest pause between fetches that tokens with unknown keys cause."""
 
 
 class JwksRefresher:
@@ -36,7 +36,7 @@ class JwksRefresher:
         self._live = live
         self._failure: str | None = None
         self.has_tried = asyncio.Event()
-        """The first request has ended, or none is needed."""
+        """Set when the first request has ended, or none is needed."""
 
     def facts(self) -> JwksFacts | None:
         """What a diagnosis needs to know. None if the keys are current, or not needed."""

@@ -37,7 +37,7 @@ class Settings(msgspec.Struct, frozen=True):
     key_set: bytes = b""
     """The public keys of the OIDC provider. Empty while they are not known."""
     is_provider_down: bool = False
-    """The last request for those keys has failed."""
+    """Whether the last request for the provider's keys has failed."""
 
 
 class LiveSettings:
@@ -46,14 +46,16 @@ class LiveSettings:
     def __init__(self, options: NodeOptions, clock: Clock, meters: Meters) -> None:
         self.settings = Watch(Settings(options))
         self.options = options
-        """Those of `settings`."""
+        """The options of the current `settings`."""
         self.authenticators = Authenticators(clock, meters)
         self.lacks_key = False
-        """A token has named a key that the key set lacks. The task that fetches keys resets it."""
+        """Whether a token has named a key that the key set lacks. The task that fetches keys resets
+        it."""
         self._unknown = UnknownCredentialCache()
         self._followers: list[Callable[[NodeOptions], None]] = []
         self.handler_defaults = self.part(HandlerDefaults.of)
-        """One object for all callers: the schema caches resolved handlers for each object."""
+        """The defaults of handlers, as one object for all callers: the schema caches resolved
+        handlers for each object."""
         self._configure_authenticators()
 
     def follow(self, apply: Callable[[NodeOptions], None]) -> None:

@@ -3,7 +3,7 @@
     a file has changed, and then stayed the same for a second ─┬▶ read ─▶ check ─▶ apply
     SIGHUP ────────────────────────────────────────────────────┘
 
-The second protects from a file that is half written, which is often valid TOML. Polling also works
+That wait protects from a file that is half written, which is often valid TOML. Polling also works
 for the links that Kubernetes replaces, and on network file systems. A file that is mounted by
 itself cannot be replaced from outside: the log and `doctor` report that.
 
@@ -62,7 +62,10 @@ class ConfigFile:
     environ: Mapping[str, str]
 
     def load(self, text: str) -> LoadedConfig:
-        """Variables and flags still win. Random ports are 0, so they never count as changed."""
+        """Load the configuration with this text as the file.
+
+        Variables and flags still win. Random ports are 0, so they never count as changed.
+        """
         return load_config(self.argv, self.environ, lambda _: text, loopback=loopback_host())
 
 
@@ -90,7 +93,7 @@ class Reloader:
         self._rejection: str | None = None
         """Why the configuration file is not in force."""
         self.rejected: tuple[str, ...] = ()
-        """The same for all files."""
+        """Why each rejected file is not in force, the configuration file included."""
 
     def ask(self) -> None:
         """Reload at once, even if nothing has changed."""
@@ -168,7 +171,7 @@ class Reloader:
             self.rejected = tuple(filter(None, (self._rejection, *rejected)))
 
     def _read_configuration(self, running: NodeOptions, is_asked: bool) -> None:
-        """Sets `_wanted`. Raises ConfigError."""
+        """Read the configuration file into `_wanted`. Raises ConfigError."""
         if self._file is None:
             return
         try:
@@ -243,13 +246,16 @@ def _or_last_good(
 
 
 def _provider(options: NodeOptions) -> tuple[str, tuple[str, ...]] | None:
-    """What identifies the provider. Fetched keys stay valid while it is the same."""
+    """The URL and algorithms of the OIDC provider.
+
+    Fetched keys stay valid while these are the same.
+    """
     jwt = options.auth.jwt
     return None if jwt.jwks_url is None else (jwt.jwks_url, jwt.algorithms)
 
 
 def _lowered_modes(wanted: NodeOptions, running: NodeOptions) -> list[str]:
-    """The keys of the ports that would check less."""
+    """The `auth-mode` keys that the wanted options would weaken."""
     rank, keys = list(AuthMode).index, ("admin.auth-mode", "ingress.auth-mode")
     ports = zip(keys, wanted.auth_modes, running.auth_modes, strict=True)
     return [key for key, new, old in ports if rank(new) < rank(old)]

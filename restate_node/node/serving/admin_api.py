@@ -45,7 +45,8 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.version import RESTATE_VERSION, __version__
 
 OPERATOR_CHARACTERS_MAX = 128
-"""Of the name that `restatectl` claims: each invocation that it changes stores it."""
+"""The longest operator name that `restatectl` may claim. Each invocation that it changes stores the
+name."""
 
 
 def admin_api(node: Node, authenticator: Authenticator | None = None) -> AsgiApplication:

@@ -34,17 +34,20 @@ READS: Final = re.compile(
     r"|ClusterHealth)(?![a-z])"
 )
 RELAY: Final = "CallAdminApi"
-"""The route that it carries writes the event."""
+"""The method that relays an admin request. It is not audited here, because the admin route writes
+the event."""
 POLLED: Final = frozenset({"RetireNode"})
-"""One command repeats these until the work is done. Only the first call gets an event."""
+"""The methods that one command repeats until the work is done. Only the first call gets an
+event."""
 POLL_PAUSE_S_MAX: Final = 5.0
 ITEMS_MAX: Final = ACTED_ON_AT_ONCE_MAX
 DEPTH_MAX: Final = 4
 _SINGLE: Final = (Message, bytes, str, int, float)
-"""The values of fields that are not repeated. Descriptors say that only since protobuf 6."""
+"""The value types of protobuf fields that are not repeated. Descriptors tell that only since
+protobuf 6."""
 _SECRET: Final = re.compile(r"secret|token|password|credential")
 SENDER_NAME: ContextVar[str] = ContextVar("sender_name")
-"""What the sender of a relayed request has proved."""
+"""The authenticated identity of the sender of a relayed request."""
 
 
 class ControlAudit:
@@ -56,7 +59,7 @@ class ControlAudit:
         self._polled: tuple[object, float] = None, -math.inf
 
     def around(self, handler: AnyHandler) -> AnyHandler:
-        """The same handler, with an event for each change."""
+        """Wrap a handler, so that each change writes an audit event."""
         name = handler.method.name
         if READS.match(name):
             return handler
@@ -110,7 +113,7 @@ class ControlAudit:
 
 
 def claims_of(sender: RequestSender) -> dict[str, str]:
-    """What `restatectl` says about itself."""
+    """The user and command that `restatectl` reports, which the node cannot verify."""
     claimed = {"user": sender.user, "command": sender.command}
     return {key: text[:TEXT_CHARACTERS_MAX] for key, text in claimed.items() if text}
 

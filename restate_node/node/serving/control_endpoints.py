@@ -72,7 +72,7 @@ def _advertised(node: Node) -> list[NamedAddress]:
 
 
 def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, PageHandler]:
-    """Plain HTTP on the fabric port."""
+    """The plain HTTP pages of the fabric port, by path."""
 
     def build_metrics() -> PageHandler:
         from restate_node.node.serving.metrics import page_of
@@ -105,7 +105,7 @@ def _why_not_ready(node: Node) -> str | None:
 
 
 def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Lazy[Sequence[AnyHandler]]:
-    """gRPC on the fabric port."""
+    """The gRPC methods of the fabric port, built at first use."""
 
     def build() -> Sequence[AnyHandler]:
         from restate_node.node.serving.grpc_table import grpc_handlers

@@ -35,7 +35,7 @@ def ingress_api(node: NodeContext, authenticator: Authenticator | None = None) -
     live.follow(fit_series)
 
     def body_bytes_max() -> int:
-        """A body travels in one record, beside the headers that came with it."""
+        """The size limit of a request body. It must fit into one record, with its headers."""
         room_bytes = node.record_limit.bytes_max - RECORD_OVERHEAD_BYTES
         return max(0, min(live.options.ingress.request_size_limit_bytes, room_bytes))
 
@@ -70,7 +70,10 @@ def ingress_api(node: NodeContext, authenticator: Authenticator | None = None) -
 
 def _stream_routes(node: NodeContext) -> StreamRoutes:
     def readers_max() -> int:
-        """The members of a host share the limit of requests, and calls need their part of it."""
+        """The limit of stream readers.
+
+        The members of a host share the limit of requests, and calls need their part of it.
+        """
         requests_max = node.live.options.ingress.concurrent_api_requests_limit
         return int(requests_max * READERS_SHARE_MAX) // (node.options.members or 1)
 

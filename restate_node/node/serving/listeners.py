@@ -42,7 +42,7 @@ class ClientPorts:
 
 
 def tcp_addresses(options: NodeOptions) -> dict[str, ListenAddress]:
-    """The TCP ports to open. That for workers has no socket, so `listen-mode` leaves it open."""
+    """The TCP ports to open. The workers' port has no unix socket, so it ignores `listen-mode`."""
     listeners = {"fabric": options, "admin": options.admin, "ingress": options.ingress}
     addresses = {
         port: ListenAddress(listeners[port].bind_ip or options.bind_ip, listeners[port].bind_port)
@@ -55,7 +55,7 @@ def tcp_addresses(options: NodeOptions) -> dict[str, ListenAddress]:
 
 
 def why_no_socket(options: NodeOptions, port: str) -> str | None:
-    """Why a port cannot be only a socket. Clients must find that one in the data directory."""
+    """Why a port cannot be only a unix socket, which clients must find in the data directory."""
     path = socket_address(options, port).removeprefix(SOCKET_SCHEME)
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
         return None

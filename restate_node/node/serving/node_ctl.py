@@ -143,11 +143,11 @@ class Addresses(msgspec.Struct, frozen=True):
 
 
 Provision = Callable[[ClusterConfiguration], Awaitable[bool]]
-"""Found the cluster; False when it exists already. Raises MetadataError."""
+"""Provisions the cluster. Returns False if it exists already. Raises MetadataError."""
 
 
 class NodeCtl:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Implements `NodeCtlSvc`, with one method for each call. Errors are GrpcErrors."""
 
     def __init__(
         self,
@@ -249,7 +249,10 @@ class NodeCtl:
     async def provision_cluster(
         self, request: messages.ProvisionClusterRequest
     ) -> messages.ProvisionClusterResponse:
-        """Found the cluster. A dry run only returns the configuration, even if a cluster exists."""
+        """Provision the cluster.
+
+        A dry run only returns the configuration, even if a cluster exists.
+        """
         wanted = self._wanted(request)
         if not request.dry_run:
             await self._found(wanted)
@@ -264,7 +267,7 @@ class NodeCtl:
     async def trigger_compaction(
         self, request: messages.TriggerCompactionRequest
     ) -> messages.TriggerCompactionResponse:
-        """Returns when the deleted rows of the chosen databases take no more space.
+        """Compact the chosen databases, and return when their deleted rows take no more space.
 
         Cancellation-safe: a running compaction continues to its end.
         """

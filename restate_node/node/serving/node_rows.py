@@ -43,7 +43,7 @@ from restate_node.worker_pool.worker import Worker
 NO_END: Final = (1 << 64) - 1
 """The end of a reader that follows the log without end."""
 SLOTS_MAX: Final = (1 << 32) - 1
-"""Of the column. A worker may name any number."""
+"""The largest number of slots that the column holds. A worker may name any number."""
 
 Values = list[dict[str, Any]]
 
@@ -74,7 +74,7 @@ class LocalRowReader:
         }
 
     def answer(self, _: Peer, request: ReadNodeRows, reply: Reply) -> None:
-        """A handler of the router."""
+        """Answer a `ReadNodeRows` request."""
         known = self._makers.get(request.table)
         if known is None:
             text = f"table {request.table!r} is not known to this release"

@@ -92,7 +92,7 @@ class PortSecurity:
         ]
 
     def warn_if_open(self, live: LiveSettings) -> None:
-        """Warn now, and when a reload leads to it, if this port leads around the tokens."""
+        """Warn, now and after each reload, if the port for nodes lets callers bypass the tokens."""
         was_open = False
 
         def poll(options: NodeOptions) -> None:
@@ -142,7 +142,7 @@ class PortSecurity:
         return is_admitted
 
     def name_of(self, caller: RequestSender) -> str:
-        """What an admitted caller of the control plane has proved, for the audit trail."""
+        """The authenticated identity of a caller of the control plane, for the audit trail."""
         if caller.is_local:
             return "socket"
         if caller.has_tls and self._tls.require_client_auth:

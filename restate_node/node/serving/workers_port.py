@@ -29,7 +29,7 @@ from restate_node.types.workers.link import MAGIC
 
 SPEAK_FIRST_AFTER_MS: Final = 1000
 FILES_PART: Final = 3
-"""Workers may use a third of the open files."""
+"""Divides the limit of open files: workers may use a third of them."""
 WRONG_PORT: Final = b"this is the port for workers: send calls to the ingress port\n"
 
 

@@ -6,8 +6,8 @@
       └────┴───────────────────────────────────────────────────────┘
 
 Waiting is quiet, and endless without an `initialization-timeout`: a node that was started before
-its cluster is not an error. A refusal is: another cluster, another name, an id that is taken, a
-node that was removed, a role that it must not drop.
+its cluster is not an error. A refusal is an error: another cluster, another name, an id that is
+taken, a node that was removed, a role that it must not drop.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ from restate_node.wire.storage_codec import CodecError, decode_version
 logger = structlog.get_logger(__name__)
 
 REASON_PAUSE_S: Final = 2.0
-"""While the other nodes start, the reason to wait changes with each poll."""
+"""The least time between two log lines about the reason to wait, which changes with each poll while
+the other nodes start."""
 FEATURES: Final = ("controlled-idempotent-sharding",)
 
 
@@ -310,6 +311,6 @@ def _check_still_mine(configuration: NodesConfiguration, me: GenerationalNodeId)
 
 
 def goal(options: NodeOptions) -> FormationState:
-    """Whether this node provisions a cluster by itself if there is none."""
+    """The formation state to aim for: a candidate if this node may provision a cluster."""
     founds = options.auto_provision and Role.METADATA_SERVER in options.roles
     return FormationState.CANDIDATE if founds else FormationState.LOOKING

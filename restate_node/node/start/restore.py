@@ -69,16 +69,16 @@ class AlreadyProvisioned(BackupError):
 
 
 class PendingRestore(msgspec.Struct, frozen=True):
-    """All that remains to be done once the cluster with this fingerprint exists."""
+    """The steps of a restore that remain once the cluster with this fingerprint exists."""
 
     fingerprint: int
     stores: dict[PartitionId, str]
     objects: list[tuple[str, bytes]]
-    """For the metadata store, in this order."""
+    """The objects to write to the metadata store, in this order."""
 
 
 class Restorer:
-    """Founds a cluster from a backup, on this node."""
+    """Provisions a cluster from a backup, on this node."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -87,7 +87,10 @@ class Restorer:
     # ------------------------------------------------------------ before the node has joined
 
     def begin(self) -> asyncio.Task[None] | None:
-        """Do what the options ask of a new node. The caller cancels the task when it has joined."""
+        """Start the restore or check that the options ask of a new node.
+
+        The caller cancels the task when it has joined.
+        """
         node = self._node
         if node.options.restore_from is not None and node.belongs_to_cluster():
             logger.info("restore-from ignored", reason="this node belongs to a cluster")
@@ -135,8 +138,9 @@ class Restorer:
     # ------------------------------------------------------------ the restore
 
     async def restore(self, order: RestoreSpec, progress: Progress) -> RestoreSummary:
-        """Returns when the cluster is founded. Raises FAILURES. A cancellation before that leaves
-        the node as it was.
+        """Restore the backup, and return when the cluster is provisioned.
+
+        Raises FAILURES. A cancellation before that leaves the node as it was.
         """
         node = self._node
         if node.belongs_to_cluster() or node.forming.is_founding:
@@ -167,8 +171,9 @@ class Restorer:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
     def _obstacle(self) -> str | None:
-        """Why a peer keeps this node from founding a cluster. New nodes tell each other of such a
-        peer, so one restart after another does not help.
+        """Why a peer keeps this node from provisioning a cluster, or None.
+
+        New nodes tell each other of such a peer, so one restart after another does not help.
         """
         node = self._node
         if (peer := node.forming.node_with_cluster) is None or node.belongs_to_cluster():
@@ -279,7 +284,10 @@ class Restorer:
         return [(key, blob) for key, blob in objects.items() if blob is not None]
 
     async def _former_summary(self, order: RestoreSpec) -> RestoreSummary:
-        """The same order succeeds again, as long as its cluster was not released."""
+        """The summary of an earlier restore.
+
+        The same order succeeds again until its cluster is released.
+        """
         node = self._node
         if node.forming.is_founding or node.cache.nodes.value.restored_from is not None:
             await node.ready.until(bool)

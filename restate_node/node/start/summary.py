@@ -1,4 +1,4 @@
-"""The block that ends a start on a terminal: where the node is, and what to type next."""
+"""The text that a started node prints on a terminal: its addresses, and what to type next."""
 
 from __future__ import annotations
 

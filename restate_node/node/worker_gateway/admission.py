@@ -64,7 +64,7 @@ class AdmissionRequest:
 
 
 class AdmissionController:
-    """The rules of one node's port."""
+    """Authenticates and authorizes workers on one node's port, and registers their services."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -86,7 +86,10 @@ class AdmissionController:
     def authorize(
         self, credentials: Credentials, application: str, services: frozenset[str] = frozenset()
     ) -> Principal:
-        """The owner of the token, if it may serve these. Raises AdmissionError."""
+        """The owner of the token, if it may serve this application and these services.
+
+        Raises AdmissionError.
+        """
         caller = self.identify(credentials)
         if (denial := caller.denial_to_serve(application, services)) is not None:
             raise self.refused(caller.name, credentials, denial)
@@ -98,7 +101,10 @@ class AdmissionController:
         return AdmissionError(denial.status, denial.reason)
 
     async def admit(self, candidate: AdmissionRequest) -> Worker:
-        """Register its services. The caller adds the worker to the pool. Raises AdmissionError."""
+        """Register the candidate's services.
+
+        The caller adds the worker to the pool. Raises AdmissionError.
+        """
         credentials, application = candidate.credentials, candidate.application
         name = self.authorize(credentials, application).name
         try:
@@ -132,7 +138,10 @@ class AdmissionController:
     async def _register(
         self, candidate: AdmissionRequest, caller: Principal, found: Deployment
     ) -> None:
-        """A known version needs no metadata server, so its workers can return while none runs."""
+        """Register the deployment.
+
+        A known version needs no metadata server, so its workers can return while none runs.
+        """
         granted = caller.takeovers(candidate.application)
         registration = WorkerRegistration(
             candidate.application,

@@ -22,7 +22,10 @@ NO_ADMIN: Final = "this node lacks the role admin: connect to nodes that have it
 
 
 class LinkApis:
-    """The interfaces of a node that is ready. Callers abort the stream afterwards."""
+    """The APIs that a ready node offers on links.
+
+    The caller aborts the stream after each request.
+    """
 
     def __init__(self, node: Node, authenticator: Authenticator) -> None:
         self.node = node
@@ -63,7 +66,7 @@ class LinkApis:
         respond(stream, page.status, page.body)
 
     async def declarations(self, scope: Scope, stream: LinkStream) -> None:
-        """See `answer_declarations`."""
+        """Answer a request for the limits and schedules to store. See `answer_declarations`."""
         if not self.refuses(scope, stream, AccessRole.READ):
             await answer_declarations(stream, self.node.cache.schema.value, self._rules)
 

@@ -30,7 +30,7 @@ RETRY_S: Final = 2.0
 
 
 class CompatibilityChecker:
-    """The way into the pool for the workers of one node."""
+    """Adds workers to the pool of one node, after a compatibility check if they need one."""
 
     def __init__(self, node: Node, program: str = "restatectl") -> None:
         """`program` is `restatectl` with the flags that reach this node."""
@@ -45,7 +45,7 @@ class CompatibilityChecker:
         return bool(self._waiting)
 
     def add(self, worker: Worker) -> None:
-        """Add it to the pool, at once or after the check. Idempotent."""
+        """Add the worker to the pool, at once or after the check. Idempotent."""
         if worker.is_in_pool or worker in self._waiting:
             return
         if self._unchecked(worker):
@@ -55,7 +55,7 @@ class CompatibilityChecker:
             self._node.workers.local.add(worker)
 
     def cancel(self, worker: Worker) -> None:
-        """The worker leaves. Idempotent."""
+        """Forget a worker that leaves while it waits for the check. Idempotent."""
         if (task := self._waiting.pop(worker, None)) is not None:
             task.cancel()
 

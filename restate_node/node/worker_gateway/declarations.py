@@ -23,7 +23,10 @@ REQUEST_BYTES_MAX: Final = 4096
 
 
 async def answer_declarations(stream: LinkStream, schema: Schema, rules: RuleStore) -> None:
-    """Raises StreamBroken, BodyTooLarge, and DecodeError."""
+    """Answer a worker's request for declarations.
+
+    Raises StreamBroken, BodyTooLarge, and DecodeError.
+    """
     body = await stream.receive_all(REQUEST_BYTES_MAX)
     request = msgspec.json.decode(body, type=DeclarationsRequest)
     service = schema.service(request.service)

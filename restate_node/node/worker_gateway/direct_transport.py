@@ -26,11 +26,11 @@ class DirectTransport:
         self._connection = connection
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """See the port."""
+        """Open an exchange on the connection. See `ServiceTransport.open`."""
         return self._connection.open(address, head)
 
     async def close(self) -> None:
-        """See the port. The connection has another owner."""
+        """Do nothing, because the connection has another owner."""
 
 
 async def discover_worker(connection: WorkerConnection, uri: str) -> Deployment:

@@ -40,7 +40,7 @@ from restate_node.worker_pool.worker import Worker, WorkerInfo
 logger = structlog.get_logger(__name__)
 
 JOIN_BYTES_MAX: Final = 32 * 1024
-"""For the head with the token, and again for the body."""
+"""The size limit of a join: once for its head with the token, and once for its body."""
 IDLE_POLL_S: Final = 0.1
 
 
@@ -83,7 +83,7 @@ class LinkHandler:
             self._stalls.tick(worker, is_heard=not silent_s)
 
     async def move(self) -> None:
-        """See `ConnectionHandler`. The process repeats its open calls on its next link."""
+        """Ask the process to connect to another node, where it repeats its open calls."""
         assert self._session is not None, "the link has joined"
         worker = self._session.withdraw()
         self.link.open("POST", paths.MOVE).finish()
@@ -176,7 +176,10 @@ class LinkHandler:
         self._port.remove_worker(worker)
 
     async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
-        """Two polls in a row cover a call that is on its way between partitions."""
+        """Answer when the application is idle.
+
+        Two polls in a row cover a call that is on its way between partitions.
+        """
         if self.worker is None and self._port.apis.refuses(scope, stream, AccessRole.READ):
             return
         node, idle_polls = self._node, 0
@@ -189,7 +192,10 @@ class LinkHandler:
         respond(stream, 200)
 
     def _own_services(self) -> tuple[str, ...] | None:
-        """Those of all versions of the application. None if the process has named none."""
+        """The services of all versions of the application.
+
+        None if the process has named no application.
+        """
         if self._joining is None or not self._joining.application:
             return None
         found = application_named(self._node.cache.schema.value, self._joining.application)

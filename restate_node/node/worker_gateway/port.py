@@ -44,7 +44,7 @@ MOVE_S_MAX: Final = 60.0
 
 
 class ConnectionHandler(Protocol):
-    """One connection."""
+    """One connection on the workers' port: a link or a tunnel."""
 
     @property
     def unanswered_address(self) -> str | None:
@@ -53,24 +53,30 @@ class ConnectionHandler(Protocol):
 
     @property
     def worker(self) -> Worker | None:
-        """None unless it serves."""
+        """The worker of this connection. None unless it serves handlers."""
         ...
 
     def tick(self) -> None:
-        """Check its token and its silence. Called each second, once it has authenticated."""
+        """Check the connection's token and silence.
+
+        Called each second, once it has authenticated.
+        """
         ...
 
     async def move(self) -> None:
-        """Ask it to connect elsewhere, and wait until its attempts have ended."""
+        """Ask the client to connect to another node, and wait until its attempts have ended."""
         ...
 
     def close(self) -> None:
-        """End the connection. Its attempts have not failed. It then calls `forget`."""
+        """End the connection, and then call `WorkersPort.forget`.
+
+        Its attempts do not count as failed.
+        """
         ...
 
 
 class WorkersPort:
-    """The port of a node that is ready."""
+    """Owns the connections on the workers' port of a node that is ready."""
 
     def __init__(self, node: Node, clients_max: int = CLIENTS_MAX) -> None:
         self.node = node
@@ -80,7 +86,7 @@ class WorkersPort:
         self._clients_max = clients_max
         self._unauthenticated = ConnectionSlots[ConnectionHandler](UNAUTHENTICATED_MAX)
         self._ticks: dict[ConnectionHandler, int] = {}
-        """Of each unauthenticated connection."""
+        """The age of each unauthenticated connection, in ticks."""
         self._clients: dict[ConnectionHandler, None] = {}
         self._moving: set[ConnectionHandler] = set()
         self._is_stopping = False
@@ -137,7 +143,7 @@ class WorkersPort:
             logger.info("worker has left", **_described(worker))
 
     def forget(self, client: ConnectionHandler) -> None:
-        """Its connection has ended. Idempotent."""
+        """Forget a client whose connection has ended. Idempotent."""
         address = client.unanswered_address
         if client in self._ticks and address is not None and not self._is_stopping:
             is_late = self._ticks[client] > AUTH_TICKS_MAX

@@ -67,11 +67,11 @@ class WorkerRegistrar(Protocol):
     async def register(
         self, process: LinkedProcess, offer: ServeRequest
     ) -> tuple[Worker, ServeResponse]:
-        """Discover and register its services. Raises AdmissionError."""
+        """Discover and register the services of a process. Raises AdmissionError."""
         ...
 
     def withdraw(self, worker: Worker) -> None:
-        """Give it no further attempts."""
+        """Give the worker no further attempts."""
         ...
 
     async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
@@ -308,8 +308,9 @@ class LinkSession:
         respond(stream, 200)
 
     def _at_shutdown(self, worker: Worker) -> PreemptionReason:
-        """How soon the attempts of a stopping worker must end. An embedded application continues on
-        its next code, so it only finishes its running steps.
+        """How a stopping worker's attempts are preempted.
+
+        An embedded application continues on its next code, so it only finishes its running steps.
         """
         if worker.process is None:
             return PreemptionReason.NOW

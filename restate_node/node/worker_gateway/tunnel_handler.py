@@ -42,15 +42,17 @@ logger = structlog.get_logger(__name__)
 
 LATE_REFUSALS_MAX: Final = 1024
 DRAIN_MS_MAX: Final = 120_000
-"""The SDK for TypeScript closes a draining tunnel after this time."""
+"""The longest drain of a tunnel. The SDK for TypeScript closes a draining tunnel after this
+time."""
 VERDICT_CHARACTERS_MAX: Final = 512
 _FINAL_VERDICTS: Final = {400: BAD_NAME, 401: UNAUTHORIZED, 403: UNAUTHORIZED}
-"""An operator can remove the cause of any other refusal while the worker runs."""
+"""The verdicts after which an SDK does not dial again. An operator can remove the cause of any
+other refusal while the worker runs."""
 
 
 @dataclass(frozen=True, slots=True)
 class _AuthenticatedWorker:
-    """A worker that has authenticated. It is the same in its next handshake."""
+    """Identifies a worker that has authenticated, also in its next handshake."""
 
     token: str
     application: str
@@ -105,7 +107,9 @@ class TunnelHandler:
             self._drain_before(owner.expires_at_ms, worker)
 
     def _drain_before(self, expires_at_ms: int, worker: Worker) -> None:
-        """An SDK reads its token only when it dials. If it returns with the same one, it keeps that
+        """Drain the tunnel before its token expires.
+
+        An SDK reads its token only when it dials. If it returns with the same one, it keeps that
         tunnel for half of the remaining time.
         """
         drain_ms = min(DRAIN_MS_MAX, (expires_at_ms - worker.origin.since_ms) // 2)
@@ -180,7 +184,10 @@ class TunnelHandler:
         return caller
 
     async def _serve(self, caller: _AuthenticatedWorker) -> None:
-        """Raises AdmissionError."""
+        """Discover and register the tunnel's services, and add its worker.
+
+        Raises AdmissionError.
+        """
         tunnel, credentials, uri = self.tunnel, self._credentials, CONNECTED + caller.name
         tunnel.accept(uri, caller.name)
         now_ms = self._node.clock.unix_ms()

@@ -142,7 +142,10 @@ class WavePhase(Enum):
 
 
 class AppendWave:
-    """The waves of one group. Each method is one event and returns what to do."""
+    """The state machine that stores one group in waves.
+
+    Each method takes an event, and returns effects.
+    """
 
     __slots__ = (
         "_back_off_ms",

@@ -161,7 +161,7 @@ class LogletState:
         self.loglet = loglet
         self.sequencer = kept.sequencer
         self.sealed = kept.sealed
-        """The seal is durable."""
+        """Whether the seal is durable."""
         self.trim_point = kept.trim_point
         """The last offset that was trimmed."""
         self.known_global_tail = kept.known_global_tail
@@ -174,7 +174,7 @@ class LogletState:
         """From here to the staged tail, no record is missing."""
         self.disabled = False
         self._seal_pending = False
-        """The seal is staged: it rejects the sequencer's stores, but is not promised yet."""
+        """Whether a seal is staged: it rejects the sequencer's stores, but is not promised yet."""
 
     @property
     def seal_pending(self) -> bool:

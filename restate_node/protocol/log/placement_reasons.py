@@ -16,7 +16,7 @@ from restate_node.types.nodes import NodesConfiguration
 def log_inputs(
     chain: Chain, configuration: ProviderConfiguration, nodes: NodesConfiguration
 ) -> dict[str, str]:
-    """The configuration, the tail segment, and the states of the log servers."""
+    """Describe the configuration, the tail segment, and the states of the log servers."""
     inputs = {
         "provider": configuration.kind.value,
         "replication": str(configuration.replication),

@@ -127,7 +127,7 @@ class NodesetChecker:
             for scope, factor in factors
         )
         self.flood = tuple(sorted(self.writable)) if self.write_quorum(self.writable) else ()
-        """All nodes that accept stores. Empty if they are no write quorum."""
+        """All nodes that accept stores, or none if they cannot form a write quorum."""
 
     def write_quorum(self, nodes: Iterable[PlainNodeId]) -> bool:
         """Whether `nodes` have enough copies in enough places."""

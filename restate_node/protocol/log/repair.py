@@ -86,7 +86,7 @@ class RepairScope(msgspec.Struct, frozen=True):
     writable: tuple[PlainNodeId, ...]
     """Log servers that may receive copies, in order of preference. Includes silent ones."""
     is_proven: bool = False
-    """The tail is valid even if its records cannot get a write quorum any more."""
+    """Whether the tail is valid even if its records cannot get a write quorum any more."""
 
 
 def plan_repair(

@@ -76,8 +76,9 @@ def next_move(
     before: Lsn | None = None,
     follows_replication: bool = True,
 ) -> RereplicationPlan | None:
-    """The move of the newest segment that needs one and begins below `before`. Older segments can
-    wait, because they are trimmed first.
+    """Plan the move of the newest segment that needs one and begins below `before`.
+
+    Older segments can wait, because they are trimmed first.
 
     Without `follows_replication`, only nodes that have left cause a move.
     """

@@ -49,13 +49,14 @@ class SequencerOptions:
     """Limits of one sequencer."""
 
     window_records_max: int = 65_536
-    """Records waiting or in flight."""
+    """The most records that may be waiting or in flight."""
     window_bytes_max: int = 32 * 1024 * 1024
-    """Bytes waiting or in flight. A larger batch is accepted if the window is empty."""
+    """The most bytes that may be waiting or in flight. A larger batch is accepted if the window is
+    empty."""
     group_bytes_max: int = 1024 * 1024
-    """Bytes of one group. A larger batch forms its own group."""
+    """The size limit of one group. A larger batch forms its own group."""
     groups_in_flight_max: int = 4
-    """Groups that are stored at the same time."""
+    """The most groups that are stored at the same time."""
 
     def validate(self) -> None:
         """Check the limits. Raises ValueError with the limit to change."""
@@ -71,7 +72,7 @@ class SequencerPhase(Enum):
 
     OPEN = "open"
     SEALED = "sealed"
-    """Acknowledges nothing any more."""
+    """The sequencer acknowledges nothing any more."""
 
 
 class OffsetAssigned(msgspec.Struct, Generic[Token], frozen=True):
@@ -117,7 +118,7 @@ class InDoubtAppends(Generic[Token]):
 
 
 class Sequencer(Generic[Token]):
-    """Order, window and releases of one loglet."""
+    """Assigns the offsets of one loglet, limits its window, and releases batches in order."""
 
     __slots__ = (
         "_committed",

@@ -167,8 +167,10 @@ def _simple_steps(
     tail: LogletOffset,
     answers: Mapping[PlainNodeId, Checksums],
 ) -> tuple[CopyStep, ...] | None:
-    """Steps for the usual case, at a twentieth of the cost: each node has the whole window or
-    nothing, and all copies agree. Returns None if each offset must be checked.
+    """Plan the copy steps of the usual case, at a twentieth of the cost.
+
+    In that case, each node has the whole window or nothing, and all copies agree. Returns None if
+    each offset must be checked.
     """
     sums = {node: _sums(answer, start, tail) for node, answer in answers.items()}
     holders = tuple(node for node, one in sums.items() if one)

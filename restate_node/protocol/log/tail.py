@@ -122,7 +122,8 @@ class NeedsRepair(msgspec.Struct, frozen=True):
     first: LogletOffset
     tail: LogletOffset
     is_proven: bool = False
-    """Nothing at or above the tail was or will be acknowledged, even if the copies fail."""
+    """Whether it is certain that nothing at or above the tail was or will be acknowledged, even if
+    the copies fail."""
     only: frozenset[PlainNodeId] | None = None
     """Under a lowered replication, the log servers whose copies are enough. Otherwise None."""
 

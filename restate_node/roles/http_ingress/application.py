@@ -493,8 +493,8 @@ def _refused_for(error: Exception, request: IngressRequest) -> IngressError:
 
 
 async def _send_in_pieces(body: bytes, send: Send) -> None:
-    """A large body goes in pieces, so that its memory is in use until the client has nearly all.
-    Raises TimeoutError if the client takes nothing.
+    """Send a large body in pieces, so that its memory counts as used until the client has nearly
+    all. Raises TimeoutError if the client takes nothing.
     """
     for start in range(0, len(body), PIECE_BYTES_MAX):
         end = start + PIECE_BYTES_MAX

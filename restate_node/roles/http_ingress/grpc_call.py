@@ -23,15 +23,16 @@ def is_grpc(scope: Scope) -> bool:
 
 
 class GrpcCall:
-    """Reading and writing raise ClientDisconnected, also if the client does not read its
-    responses.
+    """One streaming gRPC call.
+
+    Reading and writing raise ClientDisconnected, also if the client does not read its responses.
     """
 
     def __init__(self, receive: Receive, send: Send) -> None:
         self._receive = receive
         self._send = send
         self.is_half_closed = False
-        """The client has sent its last byte."""
+        """Whether the client has sent its last byte."""
 
     async def begin(self) -> None:
         """Send the headers of the response."""

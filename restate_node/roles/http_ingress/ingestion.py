@@ -62,7 +62,8 @@ from restate_node.wire.ingestion import (
 logger = structlog.get_logger(__name__)
 
 MESSAGE_TIMEOUT_S: Final = 60.0
-"""For the first message, and for the rest of any message: a part of one holds memory."""
+"""The timeout for the first message, and for the rest of any message: a partial message holds
+memory."""
 BACKLOG_PAUSE_S: Final = 0.25
 BACKLOG_ATTEMPTS_MAX: Final = 240
 MESSAGES_PER_TURN_MAX: Final = 512
@@ -135,7 +136,7 @@ class IngestionService:
 
 
 class _IngestionStream:
-    """One stream."""
+    """One ingestion stream, with its reader and its writer."""
 
     def __init__(
         self,
@@ -169,7 +170,9 @@ class _IngestionStream:
         self._logger = logger
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Raises ClientDisconnected. Cancellation is safe: the producer repeats what is
+        """Serve the stream until it ends.
+
+        Raises ClientDisconnected. Cancellation is safe: the producer repeats what is
         unacknowledged.
         """
         has_left = False
@@ -203,7 +206,10 @@ class _IngestionStream:
     # ------------------------------------------------------------ from the producer
 
     async def _read(self) -> None:
-        """Never returns: at the end it discards input, and notices if the client disconnects."""
+        """Read the producer's messages.
+
+        It never returns: after the end it discards input, and notices if the client disconnects.
+        """
         try:
             await self._read_requests()
         except StreamError as error:
@@ -277,7 +283,7 @@ class _IngestionStream:
     # ------------------------------------------------------------ to the partitions
 
     async def _write(self) -> None:
-        """Returns when all records that the reader has accepted are committed."""
+        """Write the accepted records to their leaders. Returns when all of them are committed."""
         while True:
             await self._changes.until(lambda stream: stream.has_round or not self._is_reading)
             if not self._stream.has_round:

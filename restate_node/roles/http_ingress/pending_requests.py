@@ -1,4 +1,4 @@
-"""The clients that wait for the answer of a leader, and the three ways in which they get none.
+"""Tracks the clients that wait for a leader's answer. A wait can end without one in three ways:
 
     no leader answers in time ─▶ 503, and how to find the outcome
     this node stops           ─▶ 503, and how to ask another node

@@ -14,19 +14,22 @@ _ADMITTED: Final = (metrics.INGRESS_REQUESTS, "admitted")
 
 
 class RequestMetrics:
-    """The ingress calls it twice for each request."""
+    """Counts and times requests. The ingress calls it at the start and the end of each."""
 
     def __init__(self, meters: Meters, clock: Clock) -> None:
         self._meters = meters
         self._clock = clock
 
     def admitted(self) -> float:
-        """Returns the time for `answered`."""
+        """Count an admitted request, and return its start time for `answered`."""
         self._meters.counts[_ADMITTED] += 1
         return self._clock.monotonic()
 
     def answered(self, began_s: float, call: CallPath | None, response: IngressResponse) -> None:
-        """`call` is None unless the request names a registered handler."""
+        """Record a response and its latency.
+
+        `call` is None unless the request names a registered handler.
+        """
         meters = self._meters
         status = "completed" if response.status < 400 else _error(response)
         if call is None:

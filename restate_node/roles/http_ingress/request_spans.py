@@ -15,7 +15,7 @@ from restate_node.types.execution.trace_context import InvocationTrace, parse_sp
 
 
 class RequestSpans(msgspec.Struct, frozen=True):
-    """Only an ingress with a tracer has it."""
+    """Creates the span `ingress` for each call. Only an ingress with a tracer has one."""
 
     tracer: Tracer
     rng: Random

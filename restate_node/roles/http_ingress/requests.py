@@ -29,9 +29,9 @@ KNOWN_QUERY_BYTES_MAX: Final = 256
 _IDEMPOTENCY_KEY: Final = b"idempotency-key"
 _LIMIT_KEY: Final = b"x-restate-limit-key"
 _RESERVED: Final = b"x-restate-"
-"""Restate sets headers with this prefix for handlers. Clients cannot forge them."""
+"""The prefix of the headers that Restate sets for handlers. Clients cannot forge them."""
 _INGRESS_PATH: Final = "x-restate-ingress-path"
-"""Tells a handler the path of its call."""
+"""The header that tells a handler the path of its call."""
 _NOT_PASSED_ON: Final = frozenset(
     (
         b"connection",
@@ -70,7 +70,7 @@ class IngressRequest:
     def __init__(self, scope: Scope, auth: AuthContext | None = None) -> None:
         self._scope = scope
         self.auth = auth
-        """None while no port checks tokens."""
+        """The result of authenticating the request. None while no port checks tokens."""
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()
         self._query: bytes = scope["query_string"]
@@ -79,7 +79,7 @@ class IngressRequest:
         self.headers: Mapping[bytes, bytes] = dict(reversed(scope["headers"]))
         """The first value of each header, by its name in lower case."""
         self.call: CallPath | None = None
-        """Set once the handler is known to exist."""
+        """The call that the path names. Set once the handler is known to exist."""
 
     @property
     def client(self) -> tuple[str, int] | None:
@@ -189,7 +189,7 @@ class RequestBody:
         self._waited_s = 0.0
         """The time spent waiting for the client, over all reads."""
         self.is_complete = False
-        """Everything was read."""
+        """Whether the whole body has been read."""
 
     async def read(self, piece_bytes: int | None = None) -> bytes:
         """The next piece, of at least this size unless it is the last; the rest without a size.
@@ -238,7 +238,7 @@ def _parse_query(query: bytes) -> Mapping[str, str]:
 
 
 _known_query = lru_cache(KNOWN_QUERIES_MAX)(_parse_query)
-"""Clients send few different queries."""
+"""A cache of parsed query strings, since clients send few different ones."""
 
 
 def _text(value: bytes) -> str:

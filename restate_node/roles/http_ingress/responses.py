@@ -47,7 +47,7 @@ class IngressResponse(msgspec.Struct, frozen=True, gc=False):
         return len(self.body) if self.large is None else self.large[1].size_bytes
 
     def with_result(self, invocation: RawInvocationId, large: LargeValue | None) -> IngressResponse:
-        """The same with a large result as its body, if there is one."""
+        """A copy of this response with the large result as its body, if there is one."""
         return self if large is None else replace(self, body=b"", large=(invocation, large))
 
 

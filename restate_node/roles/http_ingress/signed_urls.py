@@ -46,7 +46,7 @@ class StreamUrlSigner:
         self._key: bytes | None = None
 
     async def sign(self, invocation: RawInvocationId, valid_ms: int) -> tuple[str, int]:
-        """The path, and when it expires."""
+        """Sign an address for the invocation's stream. Returns the path, and when it expires."""
         expires_ms = self._clock.unix_ms() + valid_ms
         signature = await self._signature(invocation, str(expires_ms))
         return f"{ADDRESSES}{id_text(invocation)}/{expires_ms}.{signature}", expires_ms

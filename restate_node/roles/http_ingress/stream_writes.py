@@ -51,9 +51,9 @@ _HALF: Final = re.compile(
     rb"\\(?:(?=ud[89ab][0-9a-f]{2}(?!\\ud[c-f]))|(?<!\\ud[89ab]..\\)(?=ud[c-f][0-9a-f]{2}))",
     re.IGNORECASE,
 )
-"""The backslash in the escape of half a surrogate pair."""
+"""Matches the backslash in the JSON escape of half a surrogate pair."""
 _MASK, _BACKSLASH = b"\xff", b"\xfe"
-"""UTF-8 has neither."""
+"""Placeholder bytes that never occur in UTF-8."""
 
 
 async def submit_write(
@@ -112,12 +112,15 @@ def _parse(body: bytes) -> tuple[StreamWrite, Amendment | None, bool]:
 
 
 def _with_masked_halves(body: bytes) -> bytes:
-    """A model may divide an emoji between two chunks. That is JSON, but msgspec rejects it."""
+    """Mask the escapes of surrogates, since msgspec rejects a lone one.
+
+    An LLM may split an emoji between two chunks, which is valid JSON.
+    """
     return _HALF.sub(_MASK, body.replace(b"\\\\", _BACKSLASH)).replace(_BACKSLASH, b"\\\\")
 
 
 def _is_too_large(chunk: bytes) -> bool:
-    """A text counts without its quotes and escapes."""
+    """Whether a chunk exceeds the size limit. A text counts without its quotes and escapes."""
     if len(chunk) <= CHUNK_BYTES_MAX:
         return False
     with suppress(*UNDECODABLE):

@@ -44,7 +44,7 @@ from restate_node.types.texts.durations import parse_duration_ms
 from restate_node.types.texts.timestamps import moment_text
 
 SLOW_S_MAX: Final = 30.0
-"""A reader that takes nothing for so long is disconnected."""
+"""How long a reader may take no data before it is disconnected."""
 VALID_DEFAULT: Final = "1h"
 VALID_DAYS_MAX: Final = 30
 
@@ -61,7 +61,10 @@ class StreamContext:
 
 
 class StreamRoutes:
-    """Those of one ingress. Its methods raise IngressError, AccessDenied and ClientDisconnected."""
+    """Serves the stream routes of one ingress.
+
+    Its methods raise IngressError, AccessDenied and ClientDisconnected.
+    """
 
     def __init__(self, context: StreamContext) -> None:
         self._context = context
@@ -78,7 +81,10 @@ class StreamRoutes:
     async def read(
         self, invocation: RawInvocationId, name: InvocationName, request: IngressRequest
     ) -> IngressResponse:
-        """The events. An invocation that is named by a key may still come."""
+        """Answer with the events of an invocation's stream.
+
+        An invocation that is named by a key need not exist yet.
+        """
         allow(request, "GET")
         self._check_format()
         reading, events = await self._begin(invocation, request, not isinstance(name, bytes))
@@ -87,7 +93,10 @@ class StreamRoutes:
         return self._response(request, reading, events)
 
     async def sign(self, invocation: RawInvocationId, request: IngressRequest) -> IngressResponse:
-        """A signed address. The caller has checked the right to attach."""
+        """Answer with a signed address of the stream.
+
+        The caller has checked the right to attach.
+        """
         allow(request, "POST")
         self._check_format()
         valid_ms = _valid_ms(request.parameter("expires-in") or VALID_DEFAULT)
@@ -154,7 +163,10 @@ class StreamRoutes:
         receive: Receive,
         send: Send,
     ) -> None:
-        """`first` is emptied, so that a reader that waits holds no page."""
+        """Send the events as the response's body.
+
+        `first` is emptied, so that a reader that waits holds no page.
+        """
         try:
             with suppress(ClientDisconnected, TimeoutError):
                 async with asyncio.timeout(None) as deadline:
@@ -187,7 +199,7 @@ class _Body:
     timeouts: Timeouts
     on_slow: Callable[[], None]
     is_stuck: bool = False
-    """The last piece has not left."""
+    """Whether the last piece is still unsent."""
 
     async def add(self, events: bytes, *, is_last: bool = False) -> None:
         piece = self.encoder.encode(events) + (self.encoder.finish() if is_last else b"")

@@ -69,7 +69,8 @@ from restate_node.wire import journal_codec
 
 MEMORY_TIMEOUT_S: Final = 60.0
 OUTCOMES_PER_BODY: Final = 4
-"""An outcome needs a quarter of the memory of other payloads: it goes from a store to a client."""
+"""Divides the memory that is reserved for an outcome. It needs a quarter of that of other payloads,
+since it only goes from a store to a client."""
 _UUID_BITS: Final = 128
 _SEED_BITS: Final = 64
 _Answer = TypeVar("_Answer", SubmitReply, AttachReply)
@@ -85,14 +86,15 @@ class CallRequest(msgspec.Struct, frozen=True, gc=False):
     idempotency_key: str | None = None
     delay_ms: int | None = None
     scope: str | None = None
-    """Only if `InvocationClient.has_scopes`."""
+    """The scope of the call. Set it only if `InvocationClient.has_scopes`."""
     limit_key: str | None = None
     ticket: bytes | None = None
-    """Replaces the random numbers of this node, so that the client can repeat the request."""
+    """The client's ticket, which replaces the random numbers of this node, so that the client can
+    repeat the request."""
 
 
 class PieceReader(Protocol):
-    """The rest of a large argument."""
+    """Reads the rest of a large argument in pieces."""
 
     async def read(self, piece_bytes: int, /) -> bytes:
         """The next piece; empty at the end."""
@@ -226,7 +228,7 @@ class InvocationClient:
         return replace(answer, outcome=Success(b"".join(pieces)), large=None)
 
     def no_room(self, invocation: Invocation) -> str | None:
-        """Why its partition takes no new work; None if it does."""
+        """Why the invocation's partition takes no new work; None if it does."""
         return self._calls.no_room(partition_key_of_id(invocation.id))
 
     async def submit(self, invocation: Invocation, *, wait: bool) -> SubmitReply:
@@ -260,9 +262,10 @@ class InvocationClient:
         return self._send_and_attach(invocation, memory)
 
     async def _send_and_attach(self, invocation: Invocation, memory: Reservation) -> SubmitReply:
-        """Each round of a waiting submission sends the argument again. So a large argument is first
-        submitted without waiting, and its memory is free afterwards if callers keep no reference to
-        `invocation`.
+        """Submit an invocation without waiting, and then attach to it.
+
+        Each round of a waiting submission would send a large argument again. This way its memory is
+        free afterwards, if callers keep no reference to `invocation`.
         """
         submitted = await self.send(invocation)
         number, seed, kind = invocation.id, invocation.random_seed, invocation.target.kind

@@ -22,7 +22,7 @@ from restate_node.wire.pb import log_server_pb2 as messages
 
 
 class LogServerSvc:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Implements `LogServerSvc`, with one method for each call. Errors are GrpcErrors."""
 
     def __init__(self, server: LogServer) -> None:
         self._server = server

@@ -15,7 +15,8 @@ from restate_node.runtime.watch import Watch
 logger = structlog.get_logger(__name__)
 
 ROWS_MAX: Final = 1024
-"""The scrubber reports further rows when these are restored."""
+"""The most corrupted rows that are tracked. The scrubber reports further rows when these are
+restored."""
 ADVICE: Final = "the node restores the records from other log servers; check its disk"
 
 
@@ -33,7 +34,7 @@ class CorruptionTracker:
         """Why the database cannot read a part of its files."""
         self.changes: Watch[None] = Watch(None)
         self.found = 0
-        """How often new corruption was found."""
+        """How many times new corruption was found."""
         self._obstacle: str | None = None
 
     def __bool__(self) -> bool:
@@ -62,7 +63,10 @@ class CorruptionTracker:
         self.changes.touch()
 
     def note_repair(self, obstacle: CorruptionRepairError | None) -> None:
-        """A round of repairs has ended. `obstacle` is the first reason why corruption remains."""
+        """Record the end of a round of repairs.
+
+        `obstacle` is the first reason why corruption remains.
+        """
         text = None if obstacle is None else str(obstacle)
         if text is not None and text != self._obstacle:
             logger.warning("log store not repaired", reason=text)

@@ -25,7 +25,7 @@ PAUSE_S: Final = 1.0
 async def delete_dropped_segments(
     logs: Watch[Logs], store: LogStore, delete: Callable[[DeleteRange], None]
 ) -> None:
-    """Follow the chains until cancelled."""
+    """Delete the records of segments as they leave the chains. Runs until cancelled."""
     done: dict[LogId, SegmentIndex] = {}
     while True:
         revision = logs.revision

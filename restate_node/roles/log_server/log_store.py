@@ -96,7 +96,7 @@ class Put(msgspec.Struct, frozen=True):
 
     @property
     def value(self) -> bytes:
-        """Head and body, joined anew each time."""
+        """The row's value: head and body, joined anew at each call."""
         return self.head + self.body
 
     @property
@@ -214,7 +214,7 @@ class LogStore:
         return self._runs(loglet, window, self._run)
 
     def sound_runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
-        """The same runs, without corrupted ones."""
+        """The runs of the window, as from `runs`, but without the corrupted ones."""
         return self._runs(loglet, window, self.sound_run)
 
     def _runs(

@@ -74,7 +74,8 @@ READ_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit for the size of an answer. Only a single larger run may exceed it."""
 CHECKSUMS_MAX: Final = 2048
 CHECKED_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The records that are summed at a time. More would hold the loop for too long."""
+"""The most bytes of records that are checksummed at a time. More would hold the loop for too
+long."""
 
 
 Waited = TypeVar("Waited", LogletOffset, Status)

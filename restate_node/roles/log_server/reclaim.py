@@ -35,13 +35,14 @@ logger = structlog.get_logger(__name__)
 
 PAUSE_S: Final = 10.0
 ROWS_PER_RECORD: Final = 4
-"""A merge may read so many rows for each trimmed record,"""
+"""The rows that a merge may read for each trimmed record."""
 ROWS_PER_S: Final = 1_000
-"""and so many for each second that it has waited."""
+"""The further rows that a merge may read for each second that it has waited."""
 WAIT_S_MAX: Final = 1800.0
 URGENT_PAUSE_S: Final = 2.0
 URGENT_KEPT_SHARE: Final = 0.2
-"""Most other records will soon be trimmed, too, so a copy of them must free this much."""
+"""The share of the store that trimmed records may keep in an urgent merge. Most other records will
+soon be trimmed, too, so copying them must free at least this much."""
 _LAST_KEY: Final = b"\xff" * 16
 
 
@@ -75,7 +76,10 @@ class SpaceReclaimer:
         self._noted = asyncio.Event()
 
     def note(self, deleted: DeleteRange, records: int = 0) -> None:
-        """These rows are deleted. `records` counts the newly trimmed ones, if that is known."""
+        """Record that these rows are deleted.
+
+        `records` counts the newly trimmed ones, if that is known.
+        """
         if deleted.start < deleted.end:
             self._records += records
             self._noted.set()

@@ -31,11 +31,12 @@ from restate_node.types.nodes import Node, StorageState
 
 BUSY_PAUSE_S: Final = 0.2
 BUSY_ATTEMPTS_MAX: Final = 100
-"""A busy database may need this long, because it has just received all records of a server."""
+"""How often a write to a busy database is tried. It may stay busy for long, because it has just
+received all records of a server."""
 
 
 class RepairStateError(Exception):
-    """The server could not be changed; one line that says what to do."""
+    """The log server could not be changed. The message is one line that says what to do."""
 
 
 class RepairTarget:

@@ -45,7 +45,7 @@ NEW_COPY: Final = f"{DIRECTORY}-new"
 DAMAGED: Final = f"{DIRECTORY}-damaged"
 
 Pages: TypeAlias = Iterator[tuple[str, Rows]]
-"""Rows with their family. They are read only when they are asked for."""
+"""Pages of rows, each with its column family. They are read lazily."""
 
 
 async def rewrite(
@@ -122,7 +122,10 @@ async def _write(copy: KeyValueStore, family: str, rows: Rows) -> None:
 
 
 def _swap(disk: Disk, writer: Writer) -> None:
-    """Of several corrupted stores in a row, the first one is kept. Raises StoreError."""
+    """Replace the store with the finished copy.
+
+    Of several corrupted stores in a row, the first one is kept. Raises StoreError.
+    """
     try:
         disk.rename(NEW_COPY, COMPLETE_COPY)
         disk.rename(DIRECTORY, NEW_COPY if disk.exists(DAMAGED) else DAMAGED)

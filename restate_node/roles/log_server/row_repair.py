@@ -53,7 +53,10 @@ NO_WRITES: Final = "the log store takes no writes now: see the log of the node"
 
 
 class RowRepair:
-    """One round of repairs. It asks a server that does not answer only once."""
+    """Restores corrupted rows from other log servers, for one round.
+
+    It asks a server that does not answer only once.
+    """
 
     def __init__(
         self,
@@ -153,7 +156,9 @@ class RowRepair:
             raise _no_copy(segment, first)
 
     async def _read(self, segment: ReplicatedSegment, lost: OffsetRange) -> Records:
-        """An answer that has the first lost record, or says that it was trimmed."""
+        """Read from other servers, until one has the first lost record or says that it was
+        trimmed.
+        """
         loglet = segment.params.loglet_id
         request = GetRecords(loglet, lost.first, lost.tail, READ_BYTES_MAX, beyond_global_tail=True)
         for peer in segment.params.nodeset:

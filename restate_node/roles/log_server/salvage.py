@@ -29,13 +29,12 @@ PAGE_BYTES_MAX: Final = 1024 * 1024
 PROBES_PER_STEP: Final = 128
 MISSES_MAX: Final = 1024
 PROBES_MAX: Final = 16 * 1024
-"""The offsets after a corrupted one are tried one by one: until `MISSES_MAX` in a row have no row,
-and at most this many. Later ones are skipped in growing steps.
-"""
+"""The most offsets after a corrupted one that are tried one by one. The search stops earlier when
+`MISSES_MAX` in a row have no row. Later offsets are skipped in growing steps."""
 
 
 class SalvageReader:
-    """The rows of one loglet."""
+    """Reads the rows of one loglet from a database with corrupted files."""
 
     def __init__(
         self, store: KeyValueStore, loglet: LogletId, trim_point: LogletOffset, *, is_gapless: bool

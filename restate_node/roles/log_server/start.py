@@ -46,7 +46,7 @@ class StartMode(Enum):
 
     WHOLE = "whole"
     AWAITING_REPAIR = "awaiting-repair"
-    """Its data was lost. It accepts only repairs."""
+    """The log server has lost its data, and accepts only repairs."""
 
 
 async def prepare(
@@ -135,8 +135,9 @@ async def _set_state(
 async def update_me_with_retries(
     cache: MetadataCache, client: MetadataClient, clock: Clock, change: Callable[[Node], Node]
 ) -> None:
-    """`update_me`. If the metadata store has no leader, as during the start of a cluster, wait for
-    it.
+    """Call `update_me`, with retries.
+
+    If the metadata store has no leader, as during the start of a cluster, wait for one.
     """
     while True:
         try:

@@ -57,19 +57,23 @@ ANSWER_S_MAX: Final = 2.0
 UPLOAD_S_MAX: Final = 5.0
 POLL_S_MAX: Final = 5.0
 STALLED_MS: Final = 40_000
-"""On a full disk, a trim waits so long for uploads that do not advance."""
+"""How long a trim on a full disk waits for uploads that do not advance."""
 EARLIER_RELEASE: Final = "the backup begins when all nodes are upgraded"
 
 
 class BackupAgent:
-    """Implements `BackupGuard`."""
+    """Runs the backup on one worker node, and uploads if it is its turn.
+
+    Implements `BackupGuard`.
+    """
 
     def __init__(self, context: BackupContext) -> None:
         self.context = context
         self.uploader: Uploader | None = None
         self.scheduler: BackupScheduler | None = None
         self._verifier: VerificationScheduler | None = None
-        """These three exist while this node uploads."""
+        """The verification scheduler. Like the two attributes above, it exists only while this node
+        uploads."""
         self._uploading: list[asyncio.Task[None]] = []
         self._heard = BackupStatus(is_unread=True)
         self._started_s = self._advanced_s = context.worker.clock.monotonic()

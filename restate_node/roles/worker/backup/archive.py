@@ -67,18 +67,18 @@ ARCHIVE_FAILURES: Final = (BackupError, ObjectStoreError)
 
 
 class ClaimFiles(NamedTuple):
-    """What the two files of the claim say."""
+    """The content of a destination's claim file and of its copy."""
 
     claim: OwnershipClaim | None
     condition: PutCondition
-    """For replacing it."""
+    """The condition under which the claim may be replaced."""
     damage: str | None = None
-    """What is wrong with one of them."""
+    """What is wrong with one of the two files, if anything."""
     is_copied: bool = False
 
 
 class Archive:
-    """One destination. Its owner closes it."""
+    """The files of all backups at one destination. Its owner closes it."""
 
     def __init__(self, open_objects: OpenObjects, url: str) -> None:
         """Prepare the client, without connecting. Raises BackupError."""
@@ -222,13 +222,13 @@ class _MemoryTarget:
 
 
 def described(stem: str, content: bytes) -> SnapshotFile:
-    """A file whose name ends with its digest, so that no other content ever replaces it."""
+    """Describe a file. Its name ends with its digest, so that no other content ever replaces it."""
     digest = sha256(content).hexdigest()
     return SnapshotFile(f"{stem}-{digest[:DIGEST_CHARACTERS]}", len(content), digest)
 
 
 def number_text(number: int) -> str:
-    """The beginning of a name."""
+    """Format the number of an increment as the beginning of a file's name."""
     return f"{number:0{NUMBER_DIGITS}}"
 
 

@@ -37,9 +37,10 @@ from restate_node.types.messages.backups import BackupListing
 from restate_node.types.texts.time_parsing import moment_text
 
 QUESTIONS_MAX: Final = 32
-"""With more new increments than that, a listing is cheaper."""
+"""The most increments that are asked for one by one. With more new ones, a listing is cheaper."""
 UNREADABLE_MAX: Final = 256
-"""After this many in a row, all earlier increments count as unreadable, as in an archive."""
+"""After this many unreadable increments in a row, all earlier ones count as unreadable, too, as in
+an archive storage class."""
 
 
 @dataclass(slots=True)
@@ -169,7 +170,10 @@ async def _end_before(history: ClusterArchive, series: int) -> LastIncrement:
 
 
 async def _with_history(catalog: Catalog, history: ClusterArchive, known: int) -> Catalog:
-    """Full backups are read first: the increments that they need were written before them."""
+    """Add a history to the catalog.
+
+    Its full backups are read first: the increments that they need were written before them.
+    """
     fulls, damaged = await _read_fulls(history)
     end = head = await find_end(history, known)
     bases: list[BaseBackup] = []
@@ -195,7 +199,7 @@ async def _with_history(catalog: Catalog, history: ClusterArchive, known: int) -
 
 
 async def _read_fulls(history: ClusterArchive) -> tuple[list[FullBackup], list[UnusableBackup]]:
-    """Those that can be read, oldest first, and what is wrong with the others."""
+    """The full backups that can be read, oldest first, and what is wrong with the others."""
     fulls: list[FullBackup] = []
     damaged: list[UnusableBackup] = []
     names = [file.key async for file in history.names("full")]

@@ -79,7 +79,7 @@ class _InFlightRequests(Generic[Request, Result]):
 
 
 class CheckpointService:
-    """The copies of one worker node. Its methods raise RpcFailure."""
+    """Uploads or hashes copies of one worker node's stores. Its methods raise RpcFailure."""
 
     def __init__(
         self, context: BackupContext, processor: Callable[[PartitionId], PartitionProcessor]

@@ -25,7 +25,10 @@ from restate_node.types.options.backup import BackupOptions
 
 @dataclass(frozen=True, slots=True)
 class BackupContext:
-    """Exists only on a worker node with a `backup.destination`."""
+    """What the parts of a node's backup share.
+
+    Only a worker node with `backup.destination` has it.
+    """
 
     live_options: Watch[BackupOptions]
     archive: Archive

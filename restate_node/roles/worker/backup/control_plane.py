@@ -38,7 +38,7 @@ from restate_node.wire.pb import backup_pb2 as messages
 
 
 class BackupSvc:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Implements `BackupSvc`, with one method for each call. Errors are GrpcErrors."""
 
     def __init__(self, agent: BackupAgent) -> None:
         self._agent = agent
@@ -118,7 +118,7 @@ class BackupSvc:
 
     @asynccontextmanager
     async def _proving(self) -> AsyncGenerator[None]:
-        """Make the uploader look at once at a backup that cannot even be opened."""
+        """If the block cannot even open the backup, make the uploader check it at once."""
         try:
             yield
         except BackupError:

@@ -40,15 +40,16 @@ from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 logger = structlog.get_logger(__name__)
 
 ALONE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A smaller round is not worth the additional files and requests."""
+"""Up to this size, the uploader uploads a round alone. Sharing it is not worth the additional files
+and requests."""
 READING_S_MAX: Final = 4.0
-"""A leader then answers with what it has."""
+"""How long a leader reads its share. It then answers with what it has."""
 SHARE_S_MAX: Final = 10.0
 RECEIPT_BYTES: Final = 16
 
 
 class UploadCoordinator:
-    """The side of the uploader."""
+    """Splits a round among the leaders, and collects their files. It runs on the uploader."""
 
     def __init__(self, context: BackupContext) -> None:
         self._context = context
@@ -101,7 +102,10 @@ class UploadCoordinator:
             raise BackupError(f"it has read only {share.record_bytes} bytes in its time")
 
     async def _collect(self, receipt: SnapshotFile) -> None:
-        """The claim proves too little: a former destination and a copy have it, too."""
+        """Check that the leader's receipt is at our destination.
+
+        The claim would prove too little: a former destination and a copy have it, too.
+        """
         history = self._context.history
         try:
             await history.read_file("records", receipt)
@@ -114,7 +118,7 @@ class UploadCoordinator:
 
 
 async def upload_share(context: BackupContext, _: Peer, request: UploadRecords) -> RecordsUploaded:
-    """The side of a leader. Raises RpcFailure."""
+    """Upload a leader's share of a round, for the uploader. Raises RpcFailure."""
     records = RecordFiles(context, request.number, request.after, request.ends)
     until_s = context.worker.clock.monotonic() + READING_S_MAX
     try:

@@ -95,7 +95,10 @@ async def _copy_stores(
 async def _check_files(
     history: ClusterArchive, name: str, stores: tuple[StoreCheckpoint, ...]
 ) -> None:
-    """Leaders may write to another bucket than this node, or an expiry may have come between."""
+    """Check that the stores' files are in the archive.
+
+    Leaders may write to another bucket than this node, or an expiry may have come between.
+    """
     present = {file.key: file.size_bytes async for file in history.names("stores", f"{name}/")}
     for store in stores:
         if any(present.get(f"{store.directory}/{f.name}") != f.size_bytes for f in store.files):
