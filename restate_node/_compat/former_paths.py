@@ -135,7 +135,8 @@ def _add_former_names(module: ModuleType) -> None:
         for former, current in _renamed_in(module).items():
             owner, _, name = former.rpartition(".")
             if owner:
-                setattr(getattr(module, owner), name, _FormerAttribute(former, current))
+                moved = MOVED_NAMES.get(f"{path}.{owner}", owner).rpartition(".")[2]
+                setattr(vars(module)[moved], name, _FormerAttribute(former, current))
     if path in _WITH_FORMER_NAMES:
         vars(module)["__getattr__"] = partial(_by_former_name, module)
     if "__path__" in vars(module):

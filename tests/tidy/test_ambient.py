@@ -71,7 +71,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/runtime/log_queue.py": "it bounds the waits for a real output",
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
-    "restate_node/node/process/main.py": "the one seed of a real node comes from the machine",
+    "restate_node/node/process/build.py": "the one seed of a real node comes from the machine",
     "restate_node/client/connection/cluster_dialer.py": "it shuffles addresses",
     "restate_node/client/api/bootstrap.py": "it draws the id of its process",
     "restate_node/client/host/temporary_worker.py": "it watches processes, without a loop",

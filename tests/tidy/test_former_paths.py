@@ -108,10 +108,14 @@ def test_a_leftover_folder_does_not_hide_a_moved_package(tmp_path: Path) -> None
 
 
 def test_a_program_runs_by_its_former_path() -> None:
-    """Goal: `python -m` works with a former path. How: ask such a program for its help."""
-    command = [sys.executable, "-m", PACKAGE + "application.api.worker_cli", "--help"]
+    """Goal: `python -m` works with a former path. How: a row for `restatectl`, and its help."""
+    code = (
+        "import runpy; from restate_node._compat.moved_modules import MOVED; MOVED['old'] = 'ctl';"
+        "runpy.run_module('restate_node.old', run_name='__main__', alter_sys=True)"
+    )
+    command = [sys.executable, "-c", code, "--help"]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60)
-    assert ended.returncode == 0 and "usage:" in ended.stdout, ended.stderr
+    assert ended.returncode == 0 and "status" in ended.stdout, ended.stderr
 
 
 @pytest.mark.parametrize(("former", "current"), MOVED_NAMES.items())

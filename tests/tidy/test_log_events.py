@@ -14,7 +14,7 @@ OTHER_NAMES_OF_A_CAUSE = frozenset({"error", "cause", "why", "because", "problem
 SENTENCES = {
     "restate_node/node/__main__.py": 3,  # errors of the start and of the configuration, as quoted
     "restate_node/node/embedded/process.py": 1,  # the same warnings about the configuration
-    "restate_node/node/process/main.py": 1,  # Restate's line for a failed task
+    "restate_node/node/process/errors.py": 1,  # Restate's line for a failed task
     "restate_node/roles/log_server/start.py": 1,  # Restate's line for lost data
     "restate_node/roles/worker/replica/processor.py": 1,  # Restate's lines for a trim gap
 }

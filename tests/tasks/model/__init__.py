@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from restate_node.client.api import declarations
-from restate_node.node.serving.http_ports import ADMIN_MODULE
+from restate_node.node.serving.lazy_admin_api import ADMIN_MODULE
 from restate_node.tasks import job_log, node_calls
 from tests.embedding.test_embedded_versions import use_embedded_sessions
 from tests.tasks.model.rules import Rules

@@ -2,7 +2,7 @@
 
 Many shells and services allow 1,024, and let a process raise that up to a hard limit. Stores,
 services and other nodes need files too. So each port bounds its idle connections by a part of the
-limit, see `node.serving.http_ports`.
+limit, see `node.hosted_roles.admin`.
 """
 
 from __future__ import annotations
