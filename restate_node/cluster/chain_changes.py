@@ -1,4 +1,4 @@
-"""Which chains have changed, so that the change of one log costs the others nothing.
+"""Tracks which log chains have changed, so that the change of one log costs the others nothing.
 
 The chains of all logs are one object. A node that has an older version fetches only the chains that
 have changed since, and a reader wakes only for its own chain.

@@ -24,7 +24,10 @@ POLL_S: Final = 0.5
 
 
 async def follow_links(me: PlainNodeId, metadata: MetadataCache, membership: Membership) -> None:
-    """Demote and restore this node, until cancelled. It sleeps while all links work."""
+    """Demote this node when its links break, and undo that when they recover.
+
+    It sleeps while all links work.
+    """
     timer, loop = DemotionTimer(), asyncio.get_running_loop()
     while True:
         serving = {node.id for node in membership.alive.value}

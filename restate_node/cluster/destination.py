@@ -51,13 +51,15 @@ from restate_node.types.workers.embedding import APPLICATION_URI
 CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
 KEY_HEADER: Final = "x-restate-service-key"
 KEY_CHARACTERS_MAX: Final = 1024
-"""Longer keys are left out of the request's headers: servers limit these, and answer 431."""
+"""The longest object key in a request's headers. Longer keys are left out: servers limit headers,
+and answer 431."""
 QUOTED_KEY_BYTES_MAX: Final = 2048
-"""The same for the quoted key. Netty allows 8 KiB of headers, and the signature repeats the key."""
+"""The size limit of the percent-encoded key in a header. Netty allows 8 KiB of headers, and the
+signature repeats the key."""
 BODY_SHOWN_MAX: Final = 300
 
 _UNAVAILABLE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)
-"""A proxy answers with these if it cannot reach the service."""
+"""The statuses with which a proxy answers if it cannot reach the service."""
 
 
 class Destination:
@@ -96,8 +98,10 @@ class Destination:
         trace: Headers = (),
         dispatch: DispatchInfo | None = None,
     ) -> RequestHead:
-        """The request. The key lets proxies route all calls of an object to one instance; the
-        signature covers it. SDKs continue the trace in the spans of their handlers.
+        """Build the head of the attempt's request.
+
+        The key lets proxies route all calls of an object to one instance; the signature covers it.
+        SDKs continue the trace in the spans of their handlers.
         """
         own: Headers = (("x-restate-invocation-id", id_text(invocation)),)
         quoted = quote(key, safe="") if 0 < len(key) <= KEY_CHARACTERS_MAX else ""
@@ -167,7 +171,7 @@ class DestinationResolver:
         self._defaults: HandlerDefaults = defaults.value
         self._schema = schema.value
         self._found: dict[tuple[str, str, PinnedDeployment | None], Destination] = {}
-        """Destinations in `_schema`. The number of its handlers bounds them."""
+        """A cache of the destinations in `_schema`. The number of its handlers bounds it."""
 
     def find(self, target: Target, pinned: PinnedDeployment | None) -> Destination | AttemptFailure:
         """The destination in the pinned deployment, or else in that of `Schema.home_of`."""

@@ -1,4 +1,4 @@
-"""Finds the cluster of a starting node, or decides when to found one.
+"""Finds the cluster of a starting node, or decides when to provision one.
 
     look ──▶ `peer_discovery` asks ──▶ `protocol.formation` ──▶ JoinCluster or BootstrapCluster
       ▲                                        │
@@ -49,10 +49,12 @@ from restate_node.types.messages.formation import (
 from restate_node.types.nodes import MetadataServerState, Role
 
 ROUND_S_MAX: Final = 5.0
-"""The result of a longer round is outdated, because this process was stopped meanwhile."""
+"""The longest valid round of discovery. The result of a longer one is outdated, because this
+process was stopped meanwhile."""
 BACKOFF: Final = Backoff(first_s=0.1, longest_s=1.0, factor=1.5)
 ORDER_S_MAX: Final = ABSENT_AFTER_S + 2
-"""Longer than the wait for a silent rival, shorter than the timeout of the tools."""
+"""How long an operator's order to provision may wait: longer than the wait for a silent rival,
+shorter than the timeout of the tools."""
 MEET_TIMEOUT_S: Final = 2.0
 SERVERS_MAX: Final = 16
 KNOWN_MAX: Final = 128
@@ -70,7 +72,8 @@ class StartingNode(msgspec.Struct, frozen=True):
     """Returns whether its data belongs to a cluster. None while that is unknown."""
     defers: bool = False
     awaits_operator: bool = False
-    """See `protocol.formation` for both."""
+    """Whether this is an admin node with `auto-provision` off. `protocol.formation` explains this
+    field and `defers`."""
 
 
 class RestoreOrigin(msgspec.Struct, frozen=True):
@@ -82,7 +85,10 @@ class RestoreOrigin(msgspec.Struct, frozen=True):
 
 
 class ProvisionCommand(msgspec.Struct, frozen=True):
-    """An operator's order to found a cluster. `done` tells whether this node has founded it."""
+    """An operator's order to provision a cluster.
+
+    `done` tells whether this node has provisioned it.
+    """
 
     wanted: ClusterConfiguration
     done: asyncio.Future[bool]
@@ -97,11 +103,11 @@ class ClusterFormation:
     ) -> None:
         self.order: ProvisionCommand | None = None
         self.objection: str | None = None
-        """Why this node must not found a cluster without an order."""
+        """Why this node must not provision a cluster without an order."""
         self.is_restoring = False
-        """While set, only the restore may found a cluster here."""
+        """Whether a restore runs. Meanwhile only the restore may provision a cluster here."""
         self.is_founding = False
-        """Set for good when this node has decided to found the cluster."""
+        """Whether this node has decided to provision the cluster. Once set, it stays set."""
         self.contact: str | None = None
         """Where another process of the cluster has answered in the last round."""
         self._starter = starter
@@ -128,13 +134,17 @@ class ClusterFormation:
 
     @property
     def node_with_cluster(self) -> PeerInfo | None:
-        """Another node that had a cluster when it was last heard of. This node founds none then."""
+        """Another node that had a cluster when it was last heard of.
+
+        This node provisions none then.
+        """
         others = (other.who for other in self._known.values())
         return next((who for who in others if who.standing >= FormationState.FOUNDING), None)
 
     async def poll(self) -> JoinCluster | BootstrapCluster | Wait | WrongCluster:
-        """Ask all addresses, and decide. After `BootstrapCluster` the node MUST found the
-        cluster.
+        """Ask all addresses, and decide.
+
+        After `BootstrapCluster` the node MUST provision the cluster.
         """
         while True:
             me, started = self._introduction(), self._clock.monotonic()
@@ -181,10 +191,11 @@ class ClusterFormation:
     async def found(
         self, wanted: ClusterConfiguration, origin: RestoreOrigin | None = None
     ) -> bool:
-        """Found the cluster by an operator's order. Returns False if it already exists. Raises
-        MetadataUnavailable.
+        """Provision the cluster by an operator's order.
 
-        Cancellation withdraws the order, unless this node is already founding the cluster.
+        Returns False if it already exists. Raises MetadataUnavailable.
+
+        Cancellation withdraws the order, unless this node is already provisioning the cluster.
         """
         if self._starter.belongs():
             return False
@@ -210,13 +221,16 @@ class ClusterFormation:
             self.order.done.set_result(has_founded)
 
     def present_objection(self) -> str | None:
-        """Why a backup keeps this node from founding a cluster now."""
+        """Why a backup keeps this node from provisioning a cluster now."""
         if self.order is not None:
             return None
         return "this node restores a backup" if self.is_restoring else self.objection
 
     def _note_addresses(self, me: PeerInfo) -> None:
-        """Voters at new addresses must reach each other before they can register them."""
+        """Note the new addresses of peers.
+
+        Voters must reach each other before they can register them.
+        """
         met = {name: other.who for name, other in self._known.items() if other.in_person}
         for who in {**met, me.name: me}.values():
             entry = self._cache.nodes.value.by_name(who.name)

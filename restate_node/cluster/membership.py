@@ -121,7 +121,7 @@ class Membership:
         self.out_of_reach: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
         """The nodes that this node can call neither directly nor through a third node."""
         self.links: Watch[tuple[BrokenLink, ...]] = Watch(())
-        """The value of `broken_links`."""
+        """A watch of the broken links between living nodes. See `broken_links`."""
         self.demoted: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
         """The living nodes that have given up their work because of their broken links."""
         self.disks = Watch(NodesByDiskHealth())

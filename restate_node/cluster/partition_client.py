@@ -42,7 +42,7 @@ _Route: TypeAlias = tuple[Partition | None, GenerationalNodeId | None]
 """The partition of a key, and its leader if that is alive."""
 
 FAILED_ATTEMPTS_MAX: Final = 3
-"""A handler that fails, or rejects a request, would do so again."""
+"""The most tries of a request whose handler fails or rejects it, since it would do so again."""
 LEADERS_MOVE_S: Final = 3.0
 """Within this time, partitions and logs leave a node with a full disk, if there are others."""
 _PERSISTENT: Final = (RpcCode.FAILED, RpcCode.MALFORMED, RpcCode.FORBIDDEN)
@@ -80,7 +80,7 @@ class LeaderTimeout(Exception):
     def __init__(self, reason: str = "", code: RpcCode | None = None) -> None:
         super().__init__(reason)
         self.code = code
-        """That of the last failure."""
+        """The code of the last failure."""
 
 
 class OutcomeUnknown(Exception):
@@ -109,7 +109,7 @@ class PartitionClient:
         self.pausing_count = 0
         """Calls that wait before their next attempt, because no leader has accepted them."""
         self.awaited = Watch(Counter[PartitionId]())
-        """Their number for each partition that has any."""
+        """The number of such waiting calls, for each partition that has any."""
 
     def start(self, tasks: TaskCenter) -> None:
         """Start the task that ends a round when its leader is gone."""
@@ -293,8 +293,9 @@ class _RetryState(msgspec.Struct, gc=False):
 
 
 def _round_lengths_s(mean_s: float) -> Iterator[float]:
-    """Thousands of calls may begin in the same moment. Their rounds differ in length, so that they
-    do not hold the loop together a second time.
+    """Varying lengths for the rounds of calls.
+
+    Thousands may begin in the same moment, and must not hold the loop together a second time.
     """
     return cycle(mean_s * (0.75 + step * 97 % 256 / 512) for step in range(256))
 

@@ -44,7 +44,7 @@ class StoreGenerations:
         self._stores: dict[str, int] = {}
         self._required = self._read(FILE)
         self.is_new = not self._required
-        """No earlier process has started its stores in this directory."""
+        """Whether no earlier process has started its stores in this directory."""
         self._writing = asyncio.Lock()
         self.outdated = asyncio.Event()
         """Set once `outdate_all` has ended."""
@@ -72,8 +72,9 @@ class StoreGenerations:
             await self._record(store, generation)
 
     async def record_start(self, stores: Iterable[str], generation: int) -> None:
-        """Steps 1 and 2, for those of the stores that exist. A store that is behind stays behind.
-        Waits while the disk is full. Raises StoreError.
+        """Record the generation in the existing stores, and then beside them.
+
+        A store that is behind stays behind. Waits while the disk is full. Raises StoreError.
         """
         async with self._writing:
             for store in stores:

@@ -14,7 +14,7 @@ from restate_node.types.execution.streams import HEARTBEAT
 from restate_node.types.messages.streams import StreamPage
 
 OPENING: Final = b"retry: 1000\n\n"
-"""A browser connects again after a second."""
+"""The first bytes of an event stream. They tell a browser to connect again after a second."""
 
 
 async def next_events(calls: PartitionClient, reading: StreamCursor) -> bytes:

@@ -63,5 +63,8 @@ def response_headers(start: Message) -> list[tuple[str, str]]:
 
 @lru_cache(maxsize=HEADERS_CACHED_MAX)
 def _decoded(name: bytes, value: bytes) -> tuple[str, str]:
-    """Most responses have the same headers."""
+    """Decode a response header.
+
+    The result is cached, since most responses have the same headers.
+    """
     return str(name, "latin-1").lower(), str(value, "latin-1")

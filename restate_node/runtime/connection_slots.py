@@ -26,7 +26,7 @@ class ConnectionSlots(Generic[Connection]):
         assert slots_max > 0
         self._slots_max = slots_max
         self._idle: dict[Connection, None] = {}
-        """The one that has been idle longest is the first."""
+        """The idle connections, the longest idle first."""
         self._busy: dict[Connection, None] = {}
 
     def __len__(self) -> int:

@@ -33,11 +33,12 @@ _WITH_REASONS: Final = tuple(
         "roles.worker.snapshots",
     )
 )
-"""These do not look into payloads, so their reasons quote none."""
+"""The loggers whose field `reason` is kept. They do not look into payloads, so their reasons quote
+none."""
 
 
 class LogBuffer:
-    """A processor of structlog, which leaves the event as it is."""
+    """Keeps the last log lines. It is a processor of structlog, and leaves the event as it is."""
 
     def __init__(self) -> None:
         self._lines = deque[str](maxlen=LINES_MAX)
@@ -48,7 +49,7 @@ class LogBuffer:
         return event
 
     def texts(self) -> tuple[str, ...]:
-        """The oldest first."""
+        """The kept lines, oldest first."""
         return tuple(self._lines.copy())
 
 
@@ -67,4 +68,4 @@ def _line(module: str, event: EventDict) -> str:
 
 
 RECENT_LINES: Final = LogBuffer()
-"""One for the process, as the log itself."""
+"""The buffer of this process. Like the log itself, it is global."""

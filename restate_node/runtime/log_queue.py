@@ -26,11 +26,13 @@ from itertools import count
 from typing import Final, NamedTuple, TextIO, TypeAlias
 
 QUEUED_CHARACTERS_MAX: Final = 4 * 1024 * 1024
-"""For the newest lines, and again for older audit records."""
+"""The size limit of the queue of newest lines, and again of the reserve of older audit records."""
 WRITE_BYTES_MAX: Final = getattr(select, "PIPE_BUF", 512)
-"""The members of a host share their output, and a pipe may interleave longer writes."""
+"""The size limit of one write. The members of a host share their output, and a pipe may interleave
+longer writes."""
 WRITES_PER_REPORT: Final = 64
-"""A reader that never catches up must learn of dropped lines, too."""
+"""The most writes between two reports of dropped lines: a reader that never catches up must learn
+of them, too."""
 WAIT_S_MAX: Final = 0.015
 WAIT_SHARE_MAX: Final = 0.05
 DRAIN_S_MAX: Final = 2.0
@@ -54,7 +56,7 @@ class _LineBuffer:
         self._characters = 0
 
     def push(self, line: LogLine) -> list[LogLine]:
-        """Returns the old lines that no longer fit."""
+        """Add a line, and return the old lines that no longer fit."""
         self.lines.append(line)
         self._characters += len(line.text)
         evicted: list[LogLine] = []
@@ -98,7 +100,7 @@ class LogQueue(io.StringIO):
             return self._oldest.pop() if self._oldest.lines else None
 
     def count_dropped(self, lines: Iterable[LogLine]) -> None:
-        """These lines will never reach the reader."""
+        """Count lines that will never reach the reader."""
         with self._changed:
             for line in lines:
                 self.dropped += 1
@@ -125,7 +127,7 @@ class LogWriter(LogQueue):
         self._writing: list[LogLine] = []
         self._is_stopped = False
         self._waited_until_s = -math.inf
-        """Earlier waits have used the share of all time before this."""
+        """The time up to which earlier waits have used their allowed share of all time."""
         run = copy_context().run
         threading.Thread(target=run, args=(self._run,), name="log writer", daemon=True).start()
 
@@ -169,7 +171,7 @@ class LogWriter(LogQueue):
                 self.report_drops()
 
     def _next_batch(self) -> str:
-        """Several lines share a write, because each write waits for the interpreter lock."""
+        """Take several lines for one write, because each write waits for the interpreter lock."""
         with self._changed:
             self._writing = []
             self._changed.notify_all()
@@ -183,7 +185,7 @@ class LogWriter(LogQueue):
             return "".join(line.text for line in self._writing)
 
     def _write(self, text: str) -> bool:
-        """False if the stream fails, as a closed terminal or a full disk does."""
+        """Write the text. False if the stream fails, as a closed terminal or a full disk does."""
         try:
             _write_unbuffered(self._stream, text)
         except (OSError, ValueError):
@@ -192,7 +194,10 @@ class LogWriter(LogQueue):
 
 
 def _write_unbuffered(stream: TextIO, text: str) -> None:
-    """A blocked write to the stream itself would hold a lock that Python needs for its exit."""
+    """Write to the stream's descriptor.
+
+    A blocked write to the stream itself would hold a lock that Python needs for its exit.
+    """
     try:
         descriptor = stream.fileno()
     except (AttributeError, io.UnsupportedOperation):

@@ -112,7 +112,7 @@ _COMMENT_OR_PICTURE: Final = re.compile(r"^(?:<!--(?s:.*?)-->\n+|(?:!\[|<img ).*
 
 
 class UnknownTopic(Exception):
-    """The message names topics that exist."""
+    """The manual has no such topic. The message names topics that exist."""
 
 
 class Section(NamedTuple):
@@ -123,17 +123,17 @@ class Section(NamedTuple):
 
     @property
     def anchor(self) -> str:
-        """As in links to the section."""
+        """The section's anchor, as in links to it."""
         return re.sub(r"[^\w -]", "", self.title.lower()).replace(" ", "-")
 
 
 def page_files() -> dict[str, Path]:
-    """By the name of the page."""
+    """The files of the manual, by the name of the page."""
     return {path.stem: path for path in sorted(MANUAL.glob("*.md"))}
 
 
 def sections(text: str) -> Iterator[Section]:
-    """Those of a page. The first one is the whole page."""
+    """The sections of a page. The first one is the whole page."""
     headings = [found for found in _HEADING_OR_CODE.finditer(text) if found[1]]
     for number, heading in enumerate(headings, 1):
         ends = (later.start() for later in headings[number:] if len(later[1]) <= len(heading[1]))

@@ -19,20 +19,20 @@ from restate_node.runtime.transfer_limiter import TransferLimiter
 
 COPIES: Final = 5
 SMALL_BYTES: Final = 64 * 1024
-"""Payloads up to here are not counted."""
+"""Payloads up to this size are not counted."""
 LENT_PART: Final = 4
-"""Loans take at most one in this many bytes of the budget."""
+"""Divides the budget: loans take at most this fraction of it."""
 
 
 class MemoryBudget:
-    """One per node."""
+    """Limits the memory of large payloads. Each node has one."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self.pieces = TransferLimiter()
         self._taken_bytes = self._lent_bytes = 0
         self._exempt: Reservation | None = None
-        """May exceed the budget, until it has given everything back."""
+        """The one reservation that may exceed the budget, until it has given everything back."""
         self._waiting: dict[asyncio.Future[None], tuple[Reservation, int]] = {}
 
     @property
@@ -40,11 +40,11 @@ class MemoryBudget:
         return self._taken_bytes
 
     def share(self) -> Reservation:
-        """A new share, which holds nothing yet."""
+        """Create a reservation, which holds nothing yet."""
         return Reservation(self)
 
     def take_now(self, share: Reservation, size_bytes: int) -> bool:
-        """False if the share has to wait for its turn."""
+        """Take memory without waiting. False if the reservation has to wait for its turn."""
         is_turn = not self._waiting and self._fits(size_bytes)
         if is_turn or self._may_exceed(share):
             self._add(share, size_bytes)
@@ -52,7 +52,7 @@ class MemoryBudget:
         return False
 
     async def take(self, share: Reservation, size_bytes: int) -> None:
-        """Waits for the share's turn. Cancellation-safe."""
+        """Wait for the reservation's turn, and take the memory. Cancellation-safe."""
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting[granted] = (share, size_bytes)
         try:
@@ -116,18 +116,19 @@ class MemoryBudget:
 
 
 class Reservation:
-    """What one request or run holds."""
+    """The share of the memory budget that one request or run holds."""
 
     __slots__ = ("_budget", "is_waiting", "payload_bytes", "size_bytes")
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
         self.payload_bytes = 0
-        """As counted by `hold`."""
+        """The size of the payload, as given to `hold`."""
         self.size_bytes = 0
-        """What it holds of the budget."""
+        """The bytes of the budget that this reservation holds."""
         self.is_waiting = False
-        """Stays true after a cancelled wait: then the caller knows that memory was missing."""
+        """Whether the reservation waits for memory. It stays true after a cancelled wait, so the
+        caller knows that memory was missing."""
 
     async def hold(self, payload_bytes: int) -> None:
         """Hold memory for a payload of this total size. Waits while others need the memory."""

@@ -35,7 +35,7 @@ class Meters:
         self.readers: list[Callable[[], Readings]] = []
         """Called for each scrape, for components that the node itself does not know."""
         self.samplers: list[Callable[[], None]] = []
-        """Called once a second."""
+        """Callbacks that sample values, called once a second."""
         self._services: set[str] = set()
         self._handlers: set[tuple[str, str]] = set()
 

@@ -124,7 +124,7 @@ class Route:
     source: str
     """The IP address from which it connects."""
     is_local: bool
-    """The destination is this machine."""
+    """Whether the destination is this machine."""
 
 
 class Transport(Protocol):
@@ -137,7 +137,10 @@ class Transport(Protocol):
         ...
 
     async def route(self, address: str) -> Route | None:
-        """None if no network leads there, or only loopback. Raises Unreachable like `resolve`."""
+        """How this machine reaches the address.
+
+        None if no network leads there, or only loopback. Raises Unreachable like `resolve`.
+        """
         ...
 
     async def connect(
@@ -182,7 +185,8 @@ class StoreOptions:
 
     families: tuple[str, ...]
     write_ahead_log: bool = True
-    """Without one, only `flush` makes writes durable: right where another log can replay them."""
+    """Whether the store has a write-ahead log. Without one, only `flush` makes writes durable:
+    right where another log can replay them."""
     write_buffer_bytes: int = 16 * 1024 * 1024
     blob_files: bool = False
     """Keep long rows in files of their own, which compactions do not write again."""
@@ -211,14 +215,15 @@ class KeyValueStore(Protocol):
 
     @property
     def lost_writes(self) -> bool:
-        """Writes that were synced before this opening are missing: the disk lost them. The next
-        opening says so again, until the owner has written and synced.
+        """Whether the disk has lost writes that were synced before this opening.
+
+        The next opening says so again, until the owner has written and synced.
         """
         ...
 
     @property
     def size_bytes(self) -> int:
-        """About how much of the disk it takes. 0 while it is closed."""
+        """The approximate size of the store on the disk. 0 while it is closed."""
         ...
 
     def get(self, family: str, key: bytes) -> bytes | None: ...
@@ -264,8 +269,9 @@ class KeyValueStore(Protocol):
         ...
 
     def sync(self) -> Awaitable[None]:
-        """Await it: every earlier `write` is durable; concurrent callers share one fsync. Raises
-        StoreError.
+        """Make every earlier `write` durable.
+
+        Concurrent callers share one fsync. Raises StoreError.
 
         Cancellation-safe: the writes stay, and may become durable all the same.
         """
@@ -312,7 +318,7 @@ class DiskSpace:
     """The size and free space of the file system that holds a data directory."""
 
     free_bytes: int
-    """What this process may still write."""
+    """The bytes that this process may still write."""
     size_bytes: int
 
 
@@ -336,9 +342,8 @@ call that it was given to returns: its memory is used again.
 """
 
 Pieces: TypeAlias = Generator[Piece]
-"""Content in order. Made on the loop; it blocks, so it is driven on threads, by one at a time.
-Closed when done.
-"""
+"""The content of a file, in order. The iterator is made on the loop, but blocks, so one thread at a
+time drives it. Close it when done."""
 
 Result = TypeVar("Result")
 
@@ -426,7 +431,7 @@ class Disk(Protocol):
 # ---------------------------------------------------------------- objects
 
 SMALL_OBJECT_BYTES_MAX = 16 * 1024 * 1024
-"""Size of an object that is read or put whole."""
+"""The size limit of an object that is read or put whole."""
 
 
 class ObjectStoreError(Exception):

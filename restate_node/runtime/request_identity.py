@@ -54,7 +54,7 @@ class NullSigner:
 
 
 def base58(data: bytes) -> str:
-    """Digits without 0, O, I and l; each leading zero byte is a `1`."""
+    """Encode in base58, whose digits omit 0, O, I and l. Each leading zero byte is a `1`."""
     number, digits = int.from_bytes(data, "big"), ""
     while number:
         number, digit = divmod(number, len(_ALPHABET))

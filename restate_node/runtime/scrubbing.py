@@ -16,12 +16,12 @@ from typing import Final
 from restate_node.runtime.ports import Clock, KeyValueStore
 
 BUSY_SHARE: Final = 0.0075
-"""Of one scrubber. Both scrubbers of a node together stay below 2 % of a core."""
+"""The share of a core that one scrubber uses. Both scrubbers of a node together stay below 2 %."""
 PAGE_ROWS_MAX: Final = 1024
 PAGE_BYTES_MAX: Final = 512 * 1024
 PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 3.0
-"""A page also takes long when the process was not running."""
+"""The longest pause after a page. A page also takes long when the process was not running."""
 _LAST_KEY: Final = b"\xff" * 16
 
 

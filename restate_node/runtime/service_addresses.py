@@ -48,7 +48,7 @@ LOCAL_NAT64: Final = ip_network("64:ff9b:1::/48")
 IPV4_BY_PREFIX: Final = ((6, 7, 9, 10), (7, 9, 10, 11), (9, 10, 11, 12), (12, 13, 14, 15))
 """Which bytes are the IPv4 address for prefixes of 48, 56, 64 and 96 bits (RFC 6052)."""
 ISATAP: Final = (bytes.fromhex("00005efe"), bytes.fromhex("02005efe"))
-"""In the middle of an address, before the IPv4 address that it stands for (RFC 5214)."""
+"""The ISATAP marker in an IPv6 address, before the IPv4 address that it stands for (RFC 5214)."""
 
 PORTS: Final = {"http": 80, "https": 443}
 
@@ -61,11 +61,11 @@ class ServiceUri:
     host: str
     port: int
     authority: str
-    """For `:authority` and `host`."""
+    """The host and port, for the headers `:authority` and `host`."""
     prefix: str
     """Path before the path of every request, without a slash at the end."""
     query: str = ""
-    """After the path of every request, with its question mark."""
+    """The query that follows the path of every request, with its question mark."""
     authorization: str = ""
     """The credentials in the address, as the value of an Authorization header."""
 

@@ -44,10 +44,11 @@ from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.execution import schema as registered
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
-"""Names in lower case, in the order of the wire; a name may occur more than once."""
+"""HTTP headers, in the order of the wire. Names are in lower case, and may occur more than once."""
 
 BEFORE_HTTP_2: Final = "before it spoke HTTP/2"
-"""Part of the detail of an error, if a connection has ended before the peer's settings."""
+"""The text in an error's detail that shows that a connection has ended before the peer's
+settings."""
 
 
 class HttpVersion(Enum):
@@ -55,7 +56,8 @@ class HttpVersion(Enum):
 
     HTTP_1_1 = "HTTP/1.1"
     HTTP_2 = "HTTP/2.0"
-    """With prior knowledge over `http://`; offered alone by ALPN over `https://`."""
+    """HTTP/2: with prior knowledge over `http://`, and as the only offer of ALPN over
+    `https://`."""
     NEGOTIATED = "negotiated"
     """HTTP/2 with prior knowledge over `http://`; over `https://` what ALPN agrees on."""
 
@@ -70,9 +72,9 @@ class EndpointAddress(msgspec.Struct, frozen=True, cache_hash=True):
     assume_role_arn: str | None = None
     """The role with which a function is called; None uses the node's own permissions."""
     unpacks_zstd: bool = False
-    """A function that takes compressed requests, and may compress its responses."""
+    """Whether the function takes compressed requests, and may compress its responses."""
     is_for_checks: bool = False
-    """Such exchanges share no connection with calls."""
+    """Whether the exchanges are for checks of code, and so share no connection with calls."""
 
 
 def address_of(deployment: registered.Deployment) -> EndpointAddress:
@@ -91,17 +93,17 @@ class DispatchInfo(msgspec.Struct, frozen=True):
     holder: str = ""
     """The process with a lease on the invocation. No other may get the attempt."""
     is_suspect: bool = False
-    """A worker has crashed during an earlier attempt."""
+    """Whether a worker has crashed during an earlier attempt."""
     is_isolated: bool = False
-    """The attempt needs a worker that runs no other suspect."""
+    """Whether the attempt needs a worker that runs no other suspect of a crash."""
     has_waited: bool = False
-    """The attempt has had its turn once, so it goes to the front of the queue."""
+    """Whether the attempt has had its turn once, so that it goes to the front of the queue."""
     is_cancelled: bool = False
     """The invocation is cancelled. Its attempt probably needs no thread, and so does not wait
     behind its handler's backlog.
     """
     is_resumed: bool = False
-    """Its invocation has begun earlier. Such attempts take turns with the oldest ones."""
+    """Whether the invocation has begun earlier. Such attempts take turns with the oldest ones."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):
@@ -150,7 +152,7 @@ class FailureCause(Enum):
     TOO_LARGE = "too large"
     DENIED = "not allowed"
     BUSY = "busy"
-    """A retry may succeed."""
+    """The service is busy. A retry may succeed."""
     FAILED = "the function failed"
     ABORTED = "aborted"
     LEFT = "left"
@@ -160,7 +162,8 @@ class FailureCause(Enum):
     DISCONNECTED = "disconnected"
     """The link of a worker with leases is lost. It has crashed, unless it reconnects in time."""
     DISCONNECTED_SHARED = "disconnected with several suspects"
-    """The same, while it ran several invocations that are suspected of crashing workers."""
+    """The link of a worker was lost while it ran several invocations that are suspected of crashing
+    workers."""
     NOT_EMBEDDED = "not embedded"
     """The deployment is that of an embedded application, and this node is an ordinary one."""
 
@@ -209,7 +212,7 @@ class Exchange(Protocol):
         ...
 
     def finish(self) -> None:
-        """The request body is complete, once what is queued has left. Idempotent."""
+        """End the request body, once what is queued has left. Idempotent."""
         ...
 
     async def response(self) -> ResponseHead:

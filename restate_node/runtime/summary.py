@@ -18,7 +18,8 @@ from restate_node.types.monitoring.metric import QUANTILES
 
 WINDOW_S: Final = 15
 WINDOWS: Final = 5
-"""The newest is incomplete, so quantiles cover at least a minute."""
+"""The number of time windows that are kept. The newest is incomplete, so quantiles cover at least a
+minute."""
 PENDING_MAX: Final = 2100
 STRIDE: Final = 7
 """Of a full list, only every seventh value goes into a bucket, because sorting is the main cost.
@@ -38,7 +39,7 @@ class Distribution(NamedTuple):
 
 
 class _RecentValues:
-    """The values of `WINDOW_S`."""
+    """The values that were observed during one window of `WINDOW_S`."""
 
     __slots__ = ("buckets", "highest")
 
@@ -57,7 +58,7 @@ class _RecentValues:
 
 
 class Summary:
-    """One series. Its owner calls `age` every `WINDOW_S`."""
+    """The count, sum and quantiles of one series. Its owner calls `age` every `WINDOW_S`."""
 
     __slots__ = ("_events", "_pending", "_total", "_windows")
 
@@ -79,7 +80,7 @@ class Summary:
         self._windows.append(_RecentValues())
 
     def read(self) -> Distribution:
-        """The quantiles are 0 if the windows are empty."""
+        """The current distribution. The quantiles are 0 if the windows are empty."""
         self._settle()
         buckets = sorted(item for window in self._windows for item in window.buckets.items())
         bounds, counts = zip(*(buckets or [(0.0, 0)]), strict=True)

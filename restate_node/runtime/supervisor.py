@@ -24,7 +24,8 @@ from restate_node.types.backoff import Backoff
 RESTART: Final = Backoff(first_s=0.1, longest_s=30.0)
 SILENT_S_MAX: Final = 60.0
 CHECK_S_MAX: Final = 2.5
-"""A longer check means that the parent itself did not run, so only this much of it counts."""
+"""The longest time that counts for one check. A longer check means that the parent itself did not
+run."""
 
 
 class ChildState(Enum):
@@ -54,7 +55,7 @@ class SupervisedProcess(Protocol):
 
 
 class Supervisor:
-    """`noun` begins the log events, as in `member ended`."""
+    """Keeps one child process running. `noun` begins the log events, as in `member ended`."""
 
     def __init__(self, noun: str, logger: FilteringBoundLogger, rng: Random) -> None:
         self._noun = noun

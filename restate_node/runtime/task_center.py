@@ -31,20 +31,23 @@ logger = structlog.get_logger(__name__)
 
 
 STAGE_SECONDS_MIN: Final = 0.2
-"""What a stage gets even if a former one used up the time."""
+"""The time that a stage of the shutdown gets even if a former one used up the time."""
 
 
 class FailurePolicy(Enum):
     """What an exception that leaves a task means."""
 
     SHUT_DOWN = "shut down"
-    """The node cannot do its job without it: stop with this cause."""
+    """The node cannot work without the task, and stops with this cause."""
     REPORT = "report"
-    """Log it. The code that started the task handles the failure."""
+    """The exception is logged. The code that started the task handles the failure."""
 
 
 class TaskKind(Enum):
-    """(stage of the shutdown, policy). Stages are stopped in ascending order."""
+    """The kind of a task: its stage of the shutdown, and its failure policy.
+
+    Stages are stopped in ascending order.
+    """
 
     BOOT = (-1, FailurePolicy.SHUT_DOWN)
     INGRESS = (0, FailurePolicy.SHUT_DOWN)
@@ -94,7 +97,7 @@ class TaskCenter:
     def __init__(self, *, tasks_max: int = 20_000) -> None:
         self._tasks: dict[asyncio.Task[Any], _TaskInfo] = {}
         self._tasks_max = tasks_max
-        """Limits only tasks of the kind REQUEST, whose callers get an error and retry. Other
+        """The limit for tasks of the kind REQUEST, whose callers get an error and retry. Other
         tasks must run, so their owners limit their number."""
         self._request_count = 0
         self._started = 0

@@ -29,7 +29,7 @@ from restate_node.runtime.log_queue import LogLine, LogQueue
 from restate_node.runtime.terminal import visible
 
 AUDIT_LOGGER: Final = "restate_node.access.audit"
-"""Its lines of the level `info` are the audit records."""
+"""The name of the logger whose lines of the level `info` are the audit records."""
 _LEVELS: Final = logging.getLevelNamesMapping()
 _COLOURS: Final[Mapping[str, str]] = {
     "error": "\x1b[31m",
@@ -53,7 +53,8 @@ _EVENTS_WITH_ERROR: Final = frozenset((
     "synced mark not written",
     "task failed",
 ))  # fmt: skip
-"""Release 0.2.0 gave the cause of these in the field `error`, which users' filters may match."""
+"""The events whose cause release 0.2.0 gave in the field `error`, which users' filters may
+match."""
 
 
 class LineFormat(Enum):
@@ -126,7 +127,7 @@ def log_queue() -> LogQueue | None:
 
 
 def report_drops(lines: int, audit_records: int) -> None:
-    """See `ReportDrops`."""
+    """Log how many lines, and how many audit records among them, were dropped."""
     logger = structlog.get_logger("restate_node")
     logger.error("log lines dropped", total=lines, audit_records=audit_records)
 
@@ -162,7 +163,10 @@ class _OutputLogger(structlog.WriteLogger):
         self.queue = stream if isinstance(stream, LogQueue) else None
 
     def msg(self, message: str) -> None:
-        """Drop a line that cannot be written: a closed terminal must not make the caller fail."""
+        """Write a line, or drop it if that fails.
+
+        A closed terminal must not make the caller fail.
+        """
         with suppress(OSError):
             super().msg(message)
 

@@ -18,7 +18,8 @@ from typing import Final
 
 _HANDLER: Final = "restate-plain"
 _OBEYED: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-"""Control characters, line ends, and marks that reverse the direction of what follows."""
+"""The characters that terminals obey: control characters, line ends, and marks that reverse the
+direction of what follows."""
 _SHORT: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
 _PLAIN: Final = {
     **dict.fromkeys("─═", "-"),

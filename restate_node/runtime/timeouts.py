@@ -17,7 +17,10 @@ OnExpiry: TypeAlias = Callable[[], None]
 
 
 class Timeouts:
-    """A callback has at most one timeout, and identifies it."""
+    """Schedules callbacks with cheap timeouts.
+
+    A callback has at most one timeout, and identifies it.
+    """
 
     __slots__ = ("_is_sweep_due", "_loop", "_new", "_timers")
 
@@ -28,7 +31,10 @@ class Timeouts:
         self._is_sweep_due = False
 
     def set(self, delay_s: float, callback: OnExpiry) -> None:
-        """Call it after the delay. Its former timeout MUST have expired or be cancelled."""
+        """Call the callback after the delay.
+
+        Its former timeout MUST have expired or be cancelled.
+        """
         if delay_s <= SWEEP_S:
             self._timers[callback] = self._loop.call_later(delay_s, self._expire, callback)
             return
@@ -38,7 +44,7 @@ class Timeouts:
             self._loop.call_later(SWEEP_S, self._sweep)
 
     def cancel(self, callback: OnExpiry) -> None:
-        """Cancel its timeout, if it has one."""
+        """Cancel the callback's timeout, if it has one."""
         if self._new.pop(callback, None) is None and callback in self._timers:
             self._timers.pop(callback).cancel()
 

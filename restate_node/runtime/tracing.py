@@ -61,7 +61,10 @@ class Tracer(Protocol):
 
     @property
     def is_paused(self) -> bool:
-        """The receiver fails, and spans would be dropped. Callers act as without a tracer."""
+        """Whether the receiver fails, so that spans would be dropped.
+
+        Callers then act as without a tracer.
+        """
         ...
 
     @property

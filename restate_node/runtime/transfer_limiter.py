@@ -13,11 +13,15 @@ from typing import Final
 
 PIECES_MAX: Final = 8
 SLOT_S_MAX: Final = 0.25
-"""A piece that waits longer, for a log or a leader, gives its slot to the next one."""
+"""The longest time that a piece holds a slot. If it waits longer, for a log or a leader, it gives
+its slot to the next one."""
 
 
 class TransferLimiter:
-    """Slots are given in order. A node has one for clients' requests, and one for the rest."""
+    """Limits the pieces that move at a time, and gives slots in order.
+
+    A node has one for clients' requests, and one for the rest.
+    """
 
     def __init__(self) -> None:
         self._slots = asyncio.Semaphore(PIECES_MAX)

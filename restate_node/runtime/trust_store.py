@@ -20,7 +20,7 @@ from restate_node.types.texts.text_files import plain_pem
 
 
 def with_usual_trust(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Set these rules in a context, and return it."""
+    """Apply this module's rules of trust to a TLS context, and return it."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -21,7 +21,7 @@ class Waiters:
         return bool(self._futures)
 
     def wait(self) -> Awaitable[None]:
-        """Ends at the next `wake`. Cancellation-safe: `wake` skips a cancelled future."""
+        """Wait for the next `wake`. Cancellation-safe: `wake` skips a cancelled future."""
         future: asyncio.Future[None] = get_running_loop().create_future()
         self._futures.append(future)
         return future

@@ -21,7 +21,7 @@ class Watch(Generic[T]):
 
     def __init__(self, value: T) -> None:
         self.value = value
-        """Only `set` may change it."""
+        """The current value. Only `set` may change it."""
         self.revision = 0
         """Grows with every change; pass it to `changed` to not miss one."""
         self._waiters: dict[asyncio.Future[None], None] = {}
@@ -47,8 +47,9 @@ class Watch(Generic[T]):
         return self.value
 
     async def next_change(self, other: Watch[Any]) -> None:
-        """Return once this or the other has changed. It costs a third of `first_change`.
-        Cancellation-safe.
+        """Wait until this watch or the other one has changed.
+
+        It costs a third of `first_change`. Cancellation-safe.
         """
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters[waiter] = other._waiters[waiter] = None

@@ -38,9 +38,8 @@ _NEEDS: Final = {
         _CONTEXT + "create_poll_or_cancel_coroutine": "do_progress receive tasks",
     },
 }
-"""What happens without a group of hooks; its functions, and names that they must use. Each group
-needs those before it.
-"""
+"""For each group of hooks: what happens without it, its functions, and the names that they must
+use. Each group needs those before it."""
 
 
 def missing_guarantees(sdk: object) -> list[str]:

@@ -21,12 +21,12 @@ _PLAIN_VALUES: Final = (
     *("LOAD_CONST", "LOAD_SMALL_INT", "BUILD_", "FORMAT_"),
     *("LIST_EXTEND", "DICT_UPDATE", "COMPARE_OP", "UNARY_"),
 )
-"""The beginnings of the names of instructions that produce no awaitable."""
+"""The name prefixes of the bytecode instructions that produce no awaitable."""
 _ASYNC: Final = "write it as `async def`, and run blocking code as a step, with ctx.run_typed"
 
 
 def why_never_succeeds(application: object) -> str | None:
-    """One line for the first such handler of the application, with the remedy."""
+    """An error line, with the remedy, for the first handler that can never succeed."""
     for name, service in getattr(endpoint_of(application), "services", {}).items():
         for handler in service.handlers.values():
             if (reason := _fault_of(f"{name}/{handler.name}", handler)) is not None:
@@ -57,7 +57,10 @@ def _fault_of(name: str, handler: Any) -> str | None:
 
 
 def _returns_only_plain_values(function: FunctionType) -> bool:
-    """The instruction before a return makes its value, unless a jump leads to the return."""
+    """Whether the bytecode returns only values that cannot be awaited.
+
+    The instruction before a return makes its value, unless a jump leads to the return.
+    """
     if function.__code__.co_flags & inspect.CO_ITERABLE_COROUTINE:
         return False
     instructions = list(dis.get_instructions(function))

@@ -28,10 +28,16 @@ class WaitsChanged(Exception):
 
 
 class Poller(Protocol):
-    """The SDK, for one attempt. A target is what the SDK waits for: a future, or a combination."""
+    """The SDK's polling, for one attempt.
+
+    A target is what the SDK waits for: a future, or a combination.
+    """
 
     def poll_any(self, targets: list[Any]) -> Awaitable[None]:
-        """Wait until one is complete. Raises WaitsChanged, and what ends or cancels the handler."""
+        """Wait until one of the targets is complete.
+
+        Raises WaitsChanged, and what ends or cancels the handler.
+        """
         ...
 
     def is_complete(self, target: Any) -> bool: ...
@@ -46,7 +52,7 @@ class Poller(Protocol):
 
 
 class OrderedWaits:
-    """Those of one attempt."""
+    """Resumes the waiting coroutines of one attempt in the order of its journal."""
 
     def __init__(self, poller: Poller) -> None:
         self._poller = poller
@@ -73,7 +79,7 @@ class OrderedWaits:
             raise
 
     def note_activity(self) -> None:
-        """A coroutine is on its way to a wait."""
+        """Record that a coroutine is on its way to a wait."""
         self._quiet_turns = 0
         self._poller.interrupt()
 

@@ -55,12 +55,15 @@ _SERIALIZED: Final = SimpleNamespace(serialize=bytes)
 
 _sdk: Any = None
 _plain: Final = SimpleNamespace()
-"""The functions of the SDK that hooks have replaced."""
+"""The original functions of the SDK that hooks have replaced."""
 
 
 @cache
 def number_steps() -> list[str]:
-    """The SDK MUST be loaded. Returns the guarantees that are missing with it."""
+    """Patch the SDK so that steps have positions.
+
+    The SDK MUST be loaded. Returns the guarantees that are missing with it.
+    """
     global _sdk
     _sdk = sys.modules.get(MODULE)
     if NUMBERS not in (lost := missing_guarantees(_sdk)):
@@ -150,13 +153,20 @@ async def _run_step(
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """The SDK logs a failed step as an error of its state machine, without the user's code."""
+    """Whether to log a record of the SDK.
+
+    It logs a failed step as an error of its state machine, without the user's code, and that record
+    is dropped.
+    """
     attempt = ATTEMPT.get()
     return attempt is None or not (attempt.has_failed_step and record.exc_info)
 
 
 def _has_attempt_finished(event: object) -> bool:
-    """A `def` step may poll this event to learn of a cancellation, which waits for the step."""
+    """Replace `ServerTeardownEvent.is_set`.
+
+    A `def` step may poll this event to learn of a cancellation, which waits for the step.
+    """
     step = STEP.get()
     is_hosted = step is not None and not step.is_over and step.attempt.host is not None
     return should_stop() if is_hosted else _plain.is_set(event)
@@ -255,7 +265,10 @@ async def _take(context: Any, handle: int) -> Any:
 
 
 async def _outlast_steps(context: Any, attempt: HookedAttempt) -> None:
-    """The node learns of the attempt's end at once, and the handler only after its steps."""
+    """Wait for the attempt's steps.
+
+    The node learns of the attempt's end at once, and the handler only after its steps.
+    """
     if attempt.host is not None:
         await context.take_and_send_output()
         await attempt.host.outlast_steps()
@@ -266,7 +279,10 @@ def _sleep(context: Any, delta: timedelta, *arguments: Any, **named: Any) -> Any
 
 
 def _call(*arguments: Any, **named: Any) -> Any:
-    """The fourth argument is the user's value. Of the later ones, only the delay is a duration."""
+    """Replace the SDK's `do_raw_call`, to treat a negative delay as none.
+
+    The fourth argument is the user's value. Of the later ones, only the delay is a duration.
+    """
     if named.get("send_delay"):
         named["send_delay"] = _unless_negative(named["send_delay"])
     return _plain.do_raw_call(*arguments[:4], *map(_unless_negative, arguments[4:]), **named)
@@ -277,7 +293,10 @@ def _unless_negative(value: object) -> object:
 
 
 def _take_output(machine: Any) -> bytes | None:
-    """After a cancelled attempt, an SDK before 1.0 would send empty output without end."""
+    """Replace `VMWrapper.take_output`.
+
+    After a cancelled attempt, an SDK before 1.0 would send empty output without end.
+    """
     return _plain.take_output(machine) or None
 
 
@@ -298,7 +317,10 @@ def _await_future(future: Any) -> Any:
 
 
 class _SdkPoller:
-    """See `Poller`. Before SDK 1.0, a target is a list of handles, of which any one suffices."""
+    """The `Poller` of the real SDK.
+
+    Before SDK 1.0, a target is a list of handles, of which any one suffices.
+    """
 
     def __init__(self, context: Any, attempt: HookedAttempt) -> None:
         self._context = context

@@ -31,7 +31,8 @@ LOGGERS: Final = (
     "restate.sessions._driver",
     step_context.logger.name,
 )
-"""They log a traceback for each failed attempt, and for each replay that a check ends."""
+"""The SDK's loggers that write a traceback for each failed attempt, and for each replay that a
+check ends."""
 _IN_URLS: Final = "%/?:@!$&'()*+,;="
 HIDDEN_CODEC: Final = (
     "the call was not sent, because middleware hides whether the application has a journal codec: "
@@ -72,7 +73,7 @@ class Serdes:
 
 @dataclass(frozen=True, slots=True)
 class _EscapingClient:
-    """Older releases leave it to their HTTP library to escape the keys in a path."""
+    """A client that escapes the keys in a path. Older SDKs leave that to their HTTP library."""
 
     http: Any
 
@@ -81,8 +82,9 @@ class _EscapingClient:
 
 
 def prepare() -> str | None:
-    """Call this before an application gets requests. Returns one line with the remedy, if this
-    process has loaded an SDK from before `OLDEST`.
+    """Prepare the SDK, before an application gets requests.
+
+    Returns one line with the remedy, if this process has loaded an SDK from before `OLDEST`.
     """
     if "restate" not in sys.modules:
         return None
@@ -141,7 +143,7 @@ async def new_client(
 
 
 def lacks_services(application: object) -> bool:
-    """Whether it is an application of this SDK, and has none."""
+    """Whether the application is one of this SDK, and has no services."""
     return getattr(endpoint_of(application), "services", None) == {}
 
 
@@ -179,18 +181,18 @@ def serdes_of(application: object, service: str, handler: str) -> Serdes | None:
 
 
 def is_terminal(error: object) -> bool:
-    """Whether it is a `TerminalError`."""
+    """Whether the error is the SDK's `TerminalError`."""
     return isinstance(error, getattr(sys.modules.get("restate"), "TerminalError", ()))
 
 
 def names_retry_time(error: object) -> bool:
-    """Whether it is a `RetryableError` with `retry_after`."""
+    """Whether the error is the SDK's `RetryableError` with `retry_after`."""
     kind = getattr(sys.modules.get("restate.exceptions"), "RetryableError", ())
     return isinstance(error, kind) and getattr(error, "retry_after", None) is not None
 
 
 def terminal_failure(error: Any) -> tuple[int, str] | None:
-    """Status and message, if that is all of a `TerminalError`."""
+    """The status and message of a `TerminalError`, if it carries nothing else."""
     has_more = getattr(error, "metadata", None)
     return (error.status_code, str(error.message)) if is_terminal(error) and not has_more else None
 
@@ -264,8 +266,9 @@ def loop_of_steps(context: object) -> AbstractEventLoop | None:
 
 
 def clock_patches(convert_ms: Callable[[int], int], clock: object) -> list[Patch]:
-    """What passes the duration of each sleep and delayed call through `convert_ms`, and puts
-    `clock` in the place of the module `time`. Empty if the SDK is not loaded.
+    """The patches that pass each sleep and call delay through `convert_ms`, and replace `time`.
+
+    Empty if the SDK is not loaded.
     """
     machine = getattr(sys.modules.get("restate.vm"), "VMWrapper", None)
     wanted: list[Patch] = [

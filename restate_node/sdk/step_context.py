@@ -27,7 +27,7 @@ class RunningStep:
     is_over = False
     failure: Exception | None = None
     raised: Exception | None = None
-    """Its failure, or its terminal error."""
+    """The exception that the step has raised, terminal or not."""
 
     def __init__(self, context: Any, handle: int, attempt: HookedAttempt) -> None:
         self.context = context
@@ -42,14 +42,15 @@ class HookedAttempt:
     host: StepHost | None = None
     task: asyncio.Task[Any] | None = None
     context: Any = None
-    """Both while its handler runs."""
+    """The SDK's context of the attempt. Like the attribute above, it is set only while the handler
+    runs."""
     waits: OrderedWaits | None = None
-    """Only once its handler waits for several things."""
+    """The scheduler of the handler's waits. Set only once the handler waits for several things."""
     has_ordered_polls = False
     is_polling = False
     polling_since_s = 0.0
     has_failed_step = False
-    """The failure of a step has ended it."""
+    """Whether the failure of a step has ended the attempt."""
     abandoned: tuple[int, ...] = ()
     """The handles of waits that were cancelled, as by `asyncio.timeout`."""
 
@@ -57,10 +58,13 @@ class HookedAttempt:
         self.has_positions = has_positions
         self.loop: Any = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
         self.steps: dict[int, tuple[Any, str]] = {}
-        """Position or None, and name, by handle."""
+        """The position (or None) and the name of each step, by its handle."""
 
     def note_handler_error(self, error: Exception) -> None:
-        """It will be retried. Its steps go on, except those for which its own timeout is over."""
+        """Record a handler's error, which will be retried.
+
+        Its steps go on, except those for which its own timeout is over.
+        """
         assert self.host is not None, "other steps end with the attempt"
         if not _is_timeout(error):
             _warn_of_blocks(type(error).__name__)
@@ -69,7 +73,11 @@ class HookedAttempt:
             self.host.cancel_step(self.steps[handle][0])
 
     def note_wait_during_poll(self, file: str, line: int) -> None:
-        """A task that only begins may meet the handler's first poll, which is harmless."""
+        """Warn if a coroutine begins to wait during another's poll, so that a replay may reorder
+        them. A new task that meets the handler's first poll is harmless.
+
+        That is harmless for a new task that meets the handler's first poll.
+        """
         if self.has_ordered_polls:
             is_unordered = bool(self.waits)
         else:
@@ -96,7 +104,10 @@ def should_stop() -> bool:
 
 
 def attempt_of(context: object) -> HookedAttempt | None:
-    """None for a session, and for an attempt that has begun before the hooks."""
+    """The hooks' state for a context.
+
+    None for a session, and for an attempt that has begun before the hooks.
+    """
     attempt = getattr(getattr(context, "vm", None), "hooked", UNSEEN)
     return attempt if attempt is not UNSEEN and hasattr(context, "create_run_coroutine") else None
 

@@ -29,7 +29,7 @@ from restate_node.types.execution.step_codes import (
 
 REPORTED_CHARACTERS_MAX: Final = 4096
 on_last_attempt: Final[list[Callable[[Exception], None]]] = []
-"""These get the error of a step that has no attempt left."""
+"""Callbacks that get the error of a step that has no attempt left."""
 
 Function: TypeAlias = Callable[..., Any]
 

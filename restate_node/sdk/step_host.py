@@ -20,7 +20,7 @@ class StepCall(NamedTuple):
     """How many steps the handler has begun before."""
     name: str
     work: Callable[[], Awaitable[bytes]]
-    """For a `def` step it only waits for one job of the loop's executor."""
+    """Runs the step. For a `def` step, it only waits for one job of the loop's executor."""
     is_async: bool
 
 
@@ -28,9 +28,10 @@ class StepHost(Protocol):
     """Runs the steps of one attempt, and keeps them beyond it."""
 
     def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
-        """The handler begins. All attempts of one invocation have the same seed. The `encode` of
-        the codec applies to results. Unless `is_cancellable`, the handler itself decides what a
-        cancellation stops.
+        """Record that the handler begins.
+
+        All attempts of one invocation have the same seed. The `encode` of the codec applies to
+        results. Unless `is_cancellable`, the handler itself decides what a cancellation stops.
         """
         ...
 
@@ -39,19 +40,19 @@ class StepHost(Protocol):
         ...
 
     def forget_step(self, position: int) -> None:
-        """The journal has its outcome, or it has failed and must run again."""
+        """Forget a step whose outcome is in the journal, or that has failed and must run again."""
         ...
 
     async def report_error(self, context: object, error: StepError) -> None:
-        """A step has no attempt left."""
+        """Report the error of a step that has no attempt left."""
         ...
 
     def cancel_step(self, position: int) -> None:
-        """The handler has failed after it gave up waiting for the step."""
+        """Cancel a step for which the handler gave up waiting before it failed."""
         ...
 
     async def stop_steps(self) -> None:
-        """The invocation is cancelled. Stop the running steps, and wait for their ends."""
+        """Stop the running steps of a cancelled invocation, and wait for their ends."""
         ...
 
     async def outlast_steps(self) -> None:
@@ -59,8 +60,9 @@ class StepHost(Protocol):
         ...
 
     async def outlast_threads(self) -> None:
-        """The handler's task is cancelled, as at the end of its loop. Wait for the `def` steps that
-        go on without its attempt.
+        """Wait for the `def` steps that go on without the attempt.
+
+        Call it when the handler's task is cancelled, as at the end of its loop.
         """
         ...
 
@@ -81,4 +83,4 @@ class StepHost(Protocol):
 
 
 STEP_HOST: Final = ContextVar[StepHost | None]("step host", default=None)
-"""Set for the attempts that come on a link."""
+"""The `StepHost` of the current attempt. Set for the attempts that come on a link."""

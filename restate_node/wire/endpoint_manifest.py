@@ -60,7 +60,7 @@ SERVICES_MAX: Final = 10_000
 HANDLERS_MAX: Final = 10_000
 """The maximum number of handlers in one service."""
 LEVELS_MAX: Final = 100
-"""The nesting of a service's description. Deeper parts of a JSON schema allow any value."""
+"""The deepest nesting of a service's description. Deeper parts of a JSON schema allow any value."""
 _LEVELS_AROUND_SERVICE: Final = 2
 
 _CONTENT_TYPE = re.compile(r"application/vnd\.restate\.endpointmanifest\.v([0-9]{1,3})\+json")
@@ -108,7 +108,7 @@ class _Output(msgspec.Struct, rename="camel"):
 
 @with_durations(_Count, COMMON_NAMES)
 class _CommonOptions(msgspec.Struct, rename="camel", kw_only=True):
-    """Common to services and handlers."""
+    """The options that services and handlers have in common."""
 
     documentation: str | None = None
     metadata: _Words | None = None
@@ -162,7 +162,7 @@ def parse_manifest(content_type: str | None, body: bytes) -> Manifest:
 
 
 def parse_manifest_in_steps(content_type: str | None, body: bytes) -> Steps[Manifest]:
-    """Like `parse_manifest`."""
+    """Parse a manifest like `parse_manifest`, in steps between which the loop may run."""
     _check_content_type(content_type)
     return (yield from _build(_decode(body, _Manifest, "the endpoint manifest")))
 
@@ -287,7 +287,10 @@ def _default_kind(service: ServiceType, handlers: list[_Handler]) -> TargetKind:
 
 
 def _input(shape: _Handler) -> InputRules:
-    """Without a description, any input is accepted. Without a content type, there is no body."""
+    """The input rules of a handler.
+
+    Without a description, any input is accepted. Without a content type, there is no body.
+    """
     if shape.input is None:
         return InputRules()
     declared = shape.input
@@ -348,5 +351,5 @@ def _overrides(shape: _CommonOptions) -> Overrides:
 
 
 def _duration_ms(declared: int | None) -> int | None:
-    """SDKs write "unlimited" as the largest number that they have."""
+    """Convert a declared duration. SDKs write "unlimited" as the largest number that they have."""
     return None if declared is None else min(declared, DURATION_MS_MAX)

@@ -28,9 +28,9 @@ FlexValue: TypeAlias = (
 )
 
 DEPTH_MAX = 32
-"""Levels of nesting."""
+"""The deepest nesting that the reader accepts."""
 VALUES_MAX = 4_000_000
-"""Values in one buffer, keys included."""
+"""The most values in one buffer, keys included."""
 
 _NULL, _INT, _UINT, _FLOAT, _KEY, _STRING = range(6)
 _INDIRECT_INT, _INDIRECT_UINT, _INDIRECT_FLOAT, _MAP, _VECTOR = range(6, 11)

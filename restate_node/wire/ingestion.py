@@ -30,7 +30,7 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 PATH: Final = f"/{pb.DESCRIPTOR.package}.IngestionSvc/Ingest"
 LAST_RECORDS_PATH: Final = f"/{pb.DESCRIPTOR.package}.IngestionSvc/LastRecords"
 PRODUCERS_MAX: Final = 1000
-"""In one request for last records."""
+"""The most producers in one request for last records."""
 
 _HEAD: Final = struct.Struct(">?I")
 HEAD_BYTES: Final = _HEAD.size

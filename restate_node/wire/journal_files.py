@@ -36,7 +36,7 @@ from restate_node.wire.service_values import parse
 
 VERSION: Final = 1
 LINE_BYTES_MAX: Final = 3 * JOURNAL_BYTES_MAX // 2
-"""Base64 adds a third."""
+"""The longest line of a journal file. Base64 adds a third to the journal's size."""
 _WITH_HEADERS: Final = {
     MessageType.INPUT_COMMAND: pb.InputCommandMessage,
     MessageType.CALL_COMMAND: pb.CallCommandMessage,
@@ -46,11 +46,11 @@ _KINDS: Final = {kind.name.lower(): kind for kind in TargetKind}
 
 
 class BadJournalFile(ValueError):
-    """The text is one line, and says what to do."""
+    """A file of journals cannot be read. The text is one line, and says what to do."""
 
 
 class _FileHeader(msgspec.Struct):
-    """All versions begin with these fields."""
+    """The fields with which each version of the file begins."""
 
     format: Literal["restate-node-journal"]
     version: Annotated[int, msgspec.Meta(ge=1)]
@@ -83,7 +83,7 @@ class _Line(_FileHeader, kw_only=True):
 
 
 def encode_journal(journal: Journal) -> bytes:
-    """One line, with its end."""
+    """Encode a journal as one line, with its line break."""
     target = journal.target
     line = _Line(
         "restate-node-journal",

@@ -61,7 +61,7 @@ _NO_SPAN: Final = {
     },
     "cause": None,
 }
-"""Calls carry no trace; tools insist on the field."""
+"""An empty span context. Calls carry no trace, but tools insist on the field."""
 CREDENTIALS: Final = frozenset(("authorization", "proxy-authorization", "cookie"))
 STEP_BYTES: Final = 64 * 1024
 """Bytes of a payload per step. Each byte becomes a number in the text, which takes 35 ns."""
@@ -267,7 +267,10 @@ def shown_headers(headers: Iterable[Header]) -> list[dict[str, str]]:
 
 
 def _target(call: does.Call, kind: TargetKind | None) -> dict[str, Any]:
-    """If the handler is not registered (any longer), the call itself determines the kind."""
+    """Describe the target of a call.
+
+    If the handler is not registered (any longer), the call itself determines the kind.
+    """
     if kind is None:
         kind = TargetKind.OBJECT_EXCLUSIVE if call.key else TargetKind.SERVICE
     target: dict[str, Any] = {"name": call.service, "handler": call.handler, "scope": call.scope}

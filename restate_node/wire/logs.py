@@ -41,7 +41,8 @@ from restate_node.wire.storage_codec import (
 )
 
 REMEMBERED_PARAMS_MAX: Final = 4096
-"""A new version of the object repeats almost all segments, and their parameters cost the most."""
+"""The size of the cache of segment parameters. A new version of the object repeats almost all
+segments, and their parameters cost the most."""
 
 
 class _ReplicatedParams(msgspec.Struct):

@@ -78,7 +78,8 @@ class _NodesConfiguration(msgspec.Struct):
     modified_at: U63 | UnsetType | None = UNSET
     features: list[str] = msgspec.field(default_factory=list[str])
     held_since_ms: U63 | UnsetType = UNSET
-    """0 after a release, because a missing field means no change (`with_dropped_fields`)."""
+    """When the cluster's hold began. It is 0 once the hold is released, because a missing field
+    means no change (`with_dropped_fields`)."""
     restored_from: int | UnsetType = UNSET
 
 
@@ -95,7 +96,7 @@ class _ReleaseEntry(msgspec.Struct):
 
 
 class _Releases(msgspec.Struct):
-    """The part that all releases can read."""
+    """The part of the nodes configuration that all releases can read."""
 
     nodes: list[tuple[int, _ReleaseEntry | str]]
 
@@ -109,7 +110,7 @@ def decode_nodes_configuration(data: bytes) -> NodesConfiguration:
 
 
 def _newer_release(data: bytes) -> str | None:
-    """The reason, if the cluster has nodes of a newer release."""
+    """The reason for a failed decoding, if the cluster has nodes of a newer release."""
     try:
         entries = [entry for _, entry in decode_shape(data, _Releases).nodes]
     except CodecError:

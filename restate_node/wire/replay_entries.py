@@ -49,12 +49,15 @@ def unreadable_step() -> Entry:
 
 
 def label(kind: int, name: str | None) -> str:
-    """`Sleep`, `Run 'charge'`."""
+    """A short name for a command, such as `Sleep` or `Run 'charge'`."""
     return f"{command_type(kind)} {name[:NAME_CHARACTERS_MAX]!r}" if name else command_type(kind)
 
 
 def label_of(command: Entry) -> str:
-    """The same, with the key or the callee if the command has one. Raises MalformedMessage."""
+    """The short name of a command, with its key or callee if it has one.
+
+    Raises MalformedMessage.
+    """
     if command.kind >= FIRST_CUSTOM or command.kind == MessageType.INPUT_COMMAND:
         return label(command.kind, None)
     match service_commands.meaning(command):

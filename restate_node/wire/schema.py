@@ -107,13 +107,16 @@ class _InputRules(msgspec.Struct):
 
 
 class _Preload(msgspec.Struct, rename="pascal"):
-    """Restate also writes "All", which `enable_lazy_state` already expresses."""
+    """The stored setting for preloading state.
+
+    Restate also writes "All", which `enable_lazy_state` already expresses.
+    """
 
     partial: list[str]
 
 
 class _CommonOptions(msgspec.Struct, omit_defaults=True):
-    """Common to services and handlers."""
+    """The options that services and handlers have in common."""
 
     state_preload_policy: _Preload | str | None = None
 
@@ -260,7 +263,7 @@ def decode_schema(data: bytes, cache: ServiceCache | None = None) -> Schema:
 
 
 def decode_schema_in_steps(data: bytes, cache: ServiceCache) -> Steps[Schema]:
-    """Like `decode_schema`."""
+    """Decode a schema like `decode_schema`, in steps between which the loop may run."""
     yield from pause_if_large(data)
     text = data if is_json(data) else encode_shape(decode_shape(data, _FullSchema))
     outline = decode_shape(text, _RawSchema)
@@ -279,7 +282,7 @@ def encode_schema(schema: Schema, cache: ServiceCache | None = None) -> bytes:
 
 
 def encode_schema_in_steps(schema: Schema, cache: ServiceCache) -> Steps[bytes]:
-    """Like `encode_schema`."""
+    """Encode a schema like `encode_schema`, in steps between which the loop may run."""
     assert schema.problem is None, "a schema that could not be read must not be written"
     deployments = schema.deployments.values()
     yield from cache.encode_new(one for known in deployments for one in known.services.values())

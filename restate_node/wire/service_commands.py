@@ -65,7 +65,9 @@ def meaning(entry: Entry) -> Meaning:
 
 @lru_cache(maxsize=_CACHED_MAX)
 def _read_once(read: Callable[[bytes], Meaning], payload: bytes) -> Meaning:
-    """A leader checks a command, proposes it, and applies it a moment later."""
+    """Decode with a cache: a leader checks a command, proposes it, and applies it a moment
+    later.
+    """
     return read(payload)
 
 
@@ -105,7 +107,7 @@ def _header(name: str, value: str) -> bytes:
 
 
 _known_header = lru_cache(maxsize=_CACHED_MAX)(_header)
-"""A client usually sends the same headers with each call."""
+"""A cache of encoded headers: a client usually sends the same ones with each call."""
 
 
 def argument(entry: Entry) -> tuple[bytes, tuple[Header, ...]]:

@@ -52,9 +52,8 @@ from restate_node.wire.service_values import (
 MESSAGE_CHARACTERS_MAX: Final = 8 << 10
 STACKTRACE_CHARACTERS_MAX: Final = 32 << 10
 NAME_CHARACTERS_MAX: Final = 1 << 10
-"""Failures are shown, stored and written to the log, so the server limits their size, whatever an
-SDK sends.
-"""
+"""The longest name in a failure. Failures are shown, stored and written to the log, so the server
+limits their size, whatever an SDK sends."""
 
 _STATE_ENTRY = tag_of(pb.StartMessage.STATE_MAP_FIELD_NUMBER)
 _STATE_KEY = tag_of(pb.StartMessage.StateEntry.KEY_FIELD_NUMBER)
@@ -239,7 +238,8 @@ _RECORDED: dict[int, Callable[[Entry], object]] = {
     MessageType.GET_EAGER_STATE_COMMAND: service_commands.state_name,
     MessageType.GET_EAGER_STATE_KEYS_COMMAND: service_commands.state_names,
 }
-"""These commands have no effect. Replicas decode them later, at a failure or a restart."""
+"""The decoders of commands that have no effect. Replicas decode these later, at a failure or a
+restart."""
 _BEHAVIORS: dict[int, FailureBehavior] = {behavior.value: behavior for behavior in FailureBehavior}
 _COMBINATORS: dict[int, Combinator] = {combinator.value: combinator for combinator in Combinator}
 _ERROR_CODES = {

@@ -18,7 +18,8 @@ _HEADER = struct.Struct(">HHI")
 HEADER_BYTES: Final = _HEADER.size
 REQUESTED_ACK: Final = 0x8000
 LARGE_FRAMES_MAX: Final = 8
-"""In one portion. Decoding costs much for each frame, and little for each further byte."""
+"""The most large frames in one portion. Decoding costs much for each frame, and little for each
+further byte."""
 
 
 def encode_head(kind: int, payload_bytes: int, flags: int = 0) -> bytes:

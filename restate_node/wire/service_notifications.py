@@ -39,7 +39,7 @@ from restate_node.wire.service_values import (
 _VALUE = tag_of(pb.NotificationTemplate.VALUE_FIELD_NUMBER)
 _COMPLETION_ID = bytes([pb.NotificationTemplate.COMPLETION_ID_FIELD_NUMBER << 3])
 _SMALL_IDS = {_COMPLETION_ID + varint(number): CompletionId(number) for number in range(128)}
-"""By the first two bytes of their notifications."""
+"""The small completion ids, by the first two bytes of their notifications."""
 
 
 def completion(kind: MessageType, completion: int, outcome: Outcome | None) -> Entry:
@@ -94,7 +94,10 @@ def notification_id(entry: Entry) -> NotificationId:
 
 
 def outcome(entry: Entry) -> Outcome | None:
-    """Its value or failure; None when it has neither: void, an invocation id, names of state."""
+    """The value or failure of a notification.
+
+    None if it has neither: void, an invocation id, names of state.
+    """
     message = _read(entry)
     match message.WhichOneof("result"):
         case "value":

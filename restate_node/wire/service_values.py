@@ -120,7 +120,7 @@ def read_invocation(text: str) -> RawInvocationId:
 
 
 def read_failure(message: pb.Failure) -> Failure:
-    """A terminal error."""
+    """Convert a protobuf failure, which is a terminal error."""
     metadata = tuple((item.key, item.value) for item in message.metadata)
     return Failure(message.code, message.message, metadata)
 
@@ -134,5 +134,5 @@ def write_failure(failure: Failure) -> pb.Failure:
 
 
 def read_headers(messages: Iterable[pb.Header]) -> tuple[Header, ...]:
-    """Headers in order."""
+    """Convert protobuf headers, in order."""
     return tuple(Header(message.key, message.value) for message in messages)

@@ -37,7 +37,7 @@ from restate_node.types.partitions import KeyRange
 from restate_node.wire.storage_codec import U16, U32, U63, CodecError, built, u64
 
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Size of either file."""
+"""The size limit of `metadata.json` and of `latest.json`."""
 
 _VERSION: Final = re.compile(r"V1(?:\+format\.([1-9][0-9]{0,8}))?")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -25,9 +25,10 @@ from restate_node.wire.flexbuffers import FlexError, read_flexbuffer
 from restate_node.wire.unknown_fields import keep_unknown
 
 BLOB_BYTES_MAX = 64 * 1024 * 1024
-"""Size of one metadata object."""
+"""The size limit of one metadata object."""
 LEVELS_MAX = 128
-"""Readers may drop what is nested deeper. Only releases up to 0.9.0 have written such objects."""
+"""The nesting beyond which readers may drop values. Only releases up to 0.9.0 have written such
+objects."""
 
 _FLEXBUFFERS = 2
 _JSON = 5
@@ -36,7 +37,8 @@ _LENGTH_BYTES = 4
 U16 = Annotated[int, msgspec.Meta(ge=0, le=(1 << 16) - 1)]
 U32 = Annotated[int, msgspec.Meta(ge=0, le=(1 << 32) - 1)]
 U63 = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-"""LSNs and timestamps never reach the top bit; keys and fingerprints may: see `u64`."""
+"""An unsigned number of 63 bits. LSNs and timestamps never reach the top bit; keys and fingerprints
+may: see `u64`."""
 
 NodeNumber = Annotated[PlainNodeId, msgspec.Meta(ge=0, le=(1 << 32) - 1)]
 

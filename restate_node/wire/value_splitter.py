@@ -5,7 +5,7 @@
     header | fields | reference | fields        and the pieces
 
 Both correct the lengths around the value, so all code between them sees valid, small messages. The
-cutter passes on unchanged what it does not understand: the session accepts or rejects that.
+splitter passes on unchanged what it does not understand: the session accepts or rejects that.
 
 Driven by the attempts of the invoker.
 """
@@ -75,7 +75,7 @@ class _PartialValue:
 
 
 class ValueSplitter:
-    """A filter for the stream of one attempt."""
+    """Replaces large values with references in the frames of one attempt."""
 
     def __init__(self, message_bytes_max: int, new_reference: Callable[[], Reference]) -> None:
         """Messages above the limit pass unchanged."""

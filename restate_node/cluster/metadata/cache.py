@@ -80,7 +80,7 @@ class MetadataCache:
         self.is_held = Watch(False)
         """Whether the cluster is on hold."""
         self.hold_listeners: list[Callable[[], None]] = []
-        """Called when that has changed, before any other task runs."""
+        """Called when `is_held` has changed, before any other task runs."""
         self.address_listeners: list[Callable[[PlainNodeId], None]] = []
         """Called when `address_of` has changed for that node."""
         self.known_services = ServiceCache()
@@ -88,7 +88,8 @@ class MetadataCache:
         self._versions = MetadataVersions()
         self._blobs: dict[MetadataKind, tuple[Version, bytes]] = {}
         self._new_addresses: dict[GenerationalNodeId, str] = {}
-        """By the generation whose registered address they replace."""
+        """Addresses that nodes have announced but not registered, by the generation whose
+        registered address they replace."""
 
     # ------------------------------------------------------------ identity of this node
 

@@ -227,7 +227,7 @@ class MetadataClient:
                 raise AssertionError("a write was answered like a provisioning")
 
     def _share(self, deadline: float) -> float:
-        """Timeout for one request of an update."""
+        """The timeout for one request of an update."""
         return min(REQUEST_TIMEOUT_S, max(0.0, deadline + self._grace_s - self._clock.monotonic()))
 
     async def _pause_before(self, attempt: int, deadline: float, lost: PreconditionNotMet) -> None:

@@ -42,7 +42,10 @@ HEDGE_AFTER_S: Final = 1.0
 
 
 class HedgedRequest:
-    """It starts no task, so its caller may stop at any time. Deadlines are monotonic seconds."""
+    """One hedged request to the metadata servers.
+
+    It starts no task, so its caller may stop at any time. Deadlines are monotonic seconds.
+    """
 
     def __init__(
         self,
@@ -84,7 +87,10 @@ class HedgedRequest:
         await self._wait(seconds, lambda _: False)
 
     def outcome(self) -> ServerResponse:
-        """Raises MetadataUnavailable if no server has returned a result."""
+        """The response to the request.
+
+        Raises MetadataUnavailable if no server has returned a result.
+        """
         if self.response is None:
             is_read = isinstance(self._operation, ReadValue | ReadVersion)
             raise self._state.error(is_write=not is_read)

@@ -34,9 +34,9 @@ from restate_node.types.execution.progress import Completed, Suspended
 
 class AttemptState(Enum):
     CONNECTING = auto()
-    """It waits for a connection, or for the slot of a worker."""
+    """The attempt waits for a connection, or for the slot of a worker."""
     OPENING = auto()
-    """It reads the journal."""
+    """The attempt reads the journal."""
     RUNNING = auto()
     SUSPENDING = auto()
     """The SDK was asked to suspend."""
@@ -45,7 +45,7 @@ class AttemptState(Enum):
     RELEASED = auto()
     """The service may forget the invocation."""
     ABORTED = auto()
-    """A worker keeps its steps, and a lease on the invocation."""
+    """The attempt has ended, but a worker keeps its steps, and a lease on the invocation."""
 
 
 CONNECTING, OPENING, RUNNING, SUSPENDING, COMPLETED, RELEASED, ABORTED = AttemptState
@@ -62,24 +62,26 @@ AttemptEnd: TypeAlias = Completed | Suspended | Interrupted | AttemptFailure
 
 
 class AttemptMachine:
-    """Only its methods set its fields."""
+    """The state machine of one attempt. Only its methods set its fields."""
 
     state = CONNECTING
     session: Session | None = None
-    """From RUNNING until `close`. It is large, and its attempt may be kept for longer."""
+    """The conversation with the SDK, from RUNNING until `close`. It is large, and its attempt may
+    be kept for longer."""
     has_runner = False
-    """Its steps run on a worker that keeps them beyond the attempt."""
+    """Whether the steps run on a worker that keeps them beyond the attempt."""
     awaiting: AwaitPoint | None = None
     """What the handler waits for, if its SDK reports it."""
     entries_read = 0
     """How many entries of the journal were sent to the SDK."""
     _replayed = 0
-    """How many of these were in the replay."""
+    """How many of the sent entries were in the replay."""
     _is_bidirectional = True
     _is_notified = False
-    """The SDK has got a notification since it has reported `awaiting`."""
+    """Whether the SDK has got a notification since it has reported `awaiting`."""
     _is_between_steps = True
-    """The last thing sent to the SDK was the journal or a step's result, and no entry followed."""
+    """Whether the last thing sent to the SDK was the journal or a step's result, and no entry
+    followed."""
 
     def __init__(self) -> None:
         self.unacknowledged: list[int] = []
@@ -93,13 +95,13 @@ class AttemptMachine:
         self._is_bidirectional = is_bidirectional
 
     def began(self, session: Session, replayed: int) -> None:
-        """The session replays so many entries."""
+        """Record that the session has begun, with a replay of `replayed` entries."""
         self._move(RUNNING)
         self.session = session
         self.entries_read = self._replayed = replayed
 
     def stored(self, effect: EntriesStored) -> bytes:
-        """Entries are in the journal. Returns what to send to the SDK."""
+        """Record that entries are in the journal. Returns what to send to the SDK."""
         session = self.session
         assert session is not None, "earlier entries are in the replay"
         if session.may_send:
@@ -122,8 +124,9 @@ class AttemptMachine:
     def heard(
         self, event: AttemptEnded | AwaitHint | AttemptSuspended | AttemptFailed, was_inactive: bool
     ) -> AttemptEnd | None:
-        """Follow any other event of the session. `was_inactive`: the inactivity timeout has asked
-        the SDK to suspend.
+        """Handle a session event other than proposed entries.
+
+        `was_inactive`: the inactivity timeout has asked the SDK to suspend.
         """
         if isinstance(event, AttemptEnded):
             self._move(COMPLETED)
@@ -142,7 +145,7 @@ class AttemptMachine:
         return event.failure
 
     def ask_to_suspend(self) -> bool:
-        """Whether to end the request now, which asks the SDK for that."""
+        """Whether to end the request body now, which asks the SDK to suspend."""
         if self.state is not RUNNING or self.session is None:
             return False
         self._move(SUSPENDING)

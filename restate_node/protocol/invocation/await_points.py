@@ -73,7 +73,7 @@ def is_hopeless(point: AwaitPoint) -> bool:
 
 
 def still_awaited(point: AwaitPoint, known: Known) -> AwaitPoint:
-    """The point without the notifications that have arrived."""
+    """The await point without the notifications that have arrived."""
     return AwaitPoint(
         tuple(
             one

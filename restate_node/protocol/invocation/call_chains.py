@@ -24,7 +24,8 @@ from restate_node.types.execution.invocations import id_text
 from restate_node.types.execution.journal_commands import WorkflowTarget
 
 DEPTH_MAX: Final = 64
-"""A handler that sends to itself makes a chain of any length."""
+"""The most callers that are followed upwards. A handler that sends to itself makes a chain of any
+length."""
 _REACHED: Final[Mapping[BatchAction, tuple[str, ...]]] = {
     BatchAction.CANCEL: ("call",),
     BatchAction.KILL: ("call",),
@@ -43,7 +44,7 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
     restarted_as: str | None = None
     pinned_deployment_id: str | None = None
     completion_failure: str | None = None
-    """At least its code."""
+    """The invocation's failure: at least its code."""
     idempotency_key: str | None = None
     target_service_name: str | None = None
     target_service_key: str | None = None

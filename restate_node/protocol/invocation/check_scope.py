@@ -143,7 +143,7 @@ def version_of(journal: Journal, code: Deployment) -> int:
 
 
 def obstacle_to_replay(journal: Journal, code: Deployment) -> Verdict:
-    """The verdict for a journal that must not be sent. The code has its service."""
+    """The verdict for a journal that must not be replayed. `code` has the journal's service."""
     if code.services[journal.target.service].is_session:
         return EXPLICIT_RECOVERY
     version = version_of(journal, code)

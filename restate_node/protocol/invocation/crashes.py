@@ -22,7 +22,7 @@ import msgspec
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 
 ISOLATION_WAITS_S: Final = (0.0, 0.0, 30.0, 3600.0)
-"""By suspicion, which counts the crashes."""
+"""How long a suspect waits for isolation, by the number of its crashes."""
 SUSPICION_MAX: Final = len(ISOLATION_WAITS_S) - 1
 
 
@@ -32,10 +32,10 @@ class Crash(msgspec.Struct, frozen=True):
     failure: AttemptFailure
     uses_retry: bool
     has_started: bool = True
-    """False if no step of the attempt can have been running."""
+    """Whether a step of the attempt may have been running."""
 
     def is_free(self, attempts_max: int | None) -> bool:
-        """Whether it uses up none of the attempts that the handler's policy allows."""
+        """Whether the crash uses up none of the attempts that the handler's policy allows."""
         return not self.uses_retry and (attempts_max != 1 or not self.has_started)
 
 

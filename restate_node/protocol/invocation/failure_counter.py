@@ -21,7 +21,7 @@ from restate_node.types.execution.invocations import RawInvocationId, id_text
 INVOCATIONS_MAX: Final = 30_000
 MESSAGE_CHARACTERS_MAX: Final = 200
 GRACE_MS: Final = 60_000
-"""An invocation whose retry has run for so long no longer counts."""
+"""The time after which an invocation whose retry is still running no longer counts as failing."""
 
 _BLAMES: Final[dict[str, FailureSource]] = {
     ErrorCode.UNREACHABLE: FailureSource.DEPLOYMENT,
@@ -68,9 +68,9 @@ class _FailureGroup:
     entries: dict[RawInvocationId, _CounterEntry] = field(
         default_factory=dict[RawInvocationId, _CounterEntry]
     )
-    """In the order of their first failures."""
+    """The failing invocations, in the order of their first failures."""
     is_reached: bool = False
-    """Another attempt has reached the handler since the last failure."""
+    """Whether another attempt has reached the handler since the last failure."""
 
 
 class FailureCounter:
@@ -78,7 +78,8 @@ class FailureCounter:
 
     def __init__(self) -> None:
         self.causes: dict[RawInvocationId, _CounterKey] = {}
-        """While this is empty, callers may leave out `reached` and `forget`."""
+        """The cause of each failing invocation. While this is empty, callers may leave out
+        `reached` and `forget`."""
         self._groups: dict[_CounterKey, _FailureGroup] = {}
 
     def failed(
@@ -89,8 +90,9 @@ class FailureCounter:
         now_ms: int,
         delay_ms: int,
     ) -> None:
-        """An attempt has failed, and the next one follows after the delay. `called` are the
-        deployment and the handler.
+        """Count a failed attempt, whose retry follows after the delay.
+
+        `called` are the deployment and the handler.
         """
         cause = _CounterKey(blame_of(failure.error_code, failure.suspicion), *called)
         if self.causes.get(invocation) != cause:
@@ -105,19 +107,19 @@ class FailureCounter:
         self.causes[invocation] = cause
 
     def reached(self, called: tuple[str, str]) -> None:
-        """An attempt has added to the journal, so its deployment works."""
+        """Record that an attempt has added to the journal, so its deployment works."""
         if (group := self._groups.get(_CounterKey(FailureSource.DEPLOYMENT, *called))) is not None:
             group.is_reached = True
 
     def forget(self, invocation: RawInvocationId) -> None:
-        """The invocation has recovered, or is not retried here any more."""
+        """Stop counting an invocation that has recovered, or is not retried here any more."""
         if (cause := self.causes.pop(invocation, None)) is not None:
             del self._groups[cause].entries[invocation]
             if not self._groups[cause].entries:
                 del self._groups[cause]
 
     def examples(self, now_ms: int) -> dict[RawInvocationId, FailureGroup]:
-        """Each group, by the invocation that has failed for the longest time."""
+        """Each group of failures, keyed by its invocation that has failed for the longest time."""
         for cause in list(self._groups):
             self._expire(cause, now_ms)
         found: dict[RawInvocationId, FailureGroup] = {}

@@ -35,7 +35,7 @@ class SlotOwner(msgspec.Struct, frozen=True, gc=False):
     service: str
     deployment: str
     handler: str | None = None
-    """None asks for the share of the whole service."""
+    """The handler of the run. None asks for the share of the whole service."""
 
 
 class FairShareLimiter:

@@ -25,7 +25,7 @@ class InvalidHookError(Exception):
 
 
 class ResolvedHook(NamedTuple):
-    """Where events go."""
+    """The handler that receives a hook's events."""
 
     target: Target
     retention: Retention

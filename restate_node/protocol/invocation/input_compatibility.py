@@ -34,7 +34,8 @@ _WITH_SCHEMAS: Final = frozenset(
     ("items", "prefixItems", "additionalProperties", "anyOf", "oneOf", "allOf")
 )
 _UNDESCRIBED: Final = {"format": "undescribed"}
-"""In place of `true`, which the Python SDK writes for a type that it cannot describe."""
+"""The schema that replaces `true`, which the Python SDK writes for a type that it cannot
+describe."""
 _NO_SCHEMA: Final = not_proven(
     InconclusiveReason.INPUT, "the handler declares no schema for the stored input"
 )
@@ -46,7 +47,9 @@ _MAY_REJECT: Final = not_proven(
 def input_mismatch(
     value: bytes, new: InputRules, old: InputRules | None, *, is_replaced: bool = False
 ) -> Mismatch | None:
-    """None if the code can read the value. It may take long, so call it in a thread.
+    """Check whether the code can read the input: None if it can.
+
+    It may take long, so call it in a thread.
 
     `old` is registered for the code that took the call. If that code `is_replaced` at its address,
     the registry may have the new rules already: then they do not excuse an invalid value.
@@ -88,7 +91,10 @@ def _bodies(rules: InputRules) -> list[Body]:
 
 
 def _schema_of(rules: InputRules) -> dict[str, Any] | None:
-    """Empty if the handler declares none, and None if it takes no input."""
+    """The JSON Schema of a handler's input.
+
+    Empty if it declares none, and None if it takes no input.
+    """
     if not (bodies := _bodies(rules)):
         return None
     schema = bodies[0].json_schema

@@ -21,9 +21,9 @@ from restate_node.types.execution.journal import MessageType
 
 RESTART_INTERVAL_MS: Final = 1000
 UNSHOWN_MAX: Final = 5
-"""Interruptions in a row that are not shown as failures."""
+"""The most interruptions in a row that are not shown as failures."""
 FREE_TIMEOUTS_MAX: Final = 5
-"""Inactivity timeouts without progress that use up no retry."""
+"""The most inactivity timeouts without progress that use up no retry."""
 
 
 class Interrupted(msgspec.Struct, frozen=True):
@@ -31,14 +31,15 @@ class Interrupted(msgspec.Struct, frozen=True):
 
     reason: AttemptFailure
     is_timeout: bool = False
-    """The inactivity timeout has ended it."""
+    """Whether the inactivity timeout has ended the attempt."""
 
 
 def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
     """Whether this end of an attempt is an SDK's way to stop when the server asks it to.
 
-    A handler that cannot wait for anything stored has two: it suspends with an open step, or, as a
-    session does, reports an error outside of any step and asks for the next attempt at once.
+    A handler that cannot wait for anything stored has two such ways: it suspends with an open step,
+    or, as a session does, reports an error outside of any step and asks for the next attempt at
+    once.
     """
     if failure.related_command_type == MessageType.RUN_COMMAND:
         return failure.error_code is ErrorCode.ATTEMPT_FAILED
@@ -46,7 +47,7 @@ def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
 
 
 class InterruptionCounter:
-    """Those of one run."""
+    """Counts the interruptions of one run."""
 
     def __init__(self) -> None:
         self._in_row = 0
@@ -54,14 +55,20 @@ class InterruptionCounter:
         self._restarted_s = -inf
 
     def as_failure(self, interrupted: Interrupted) -> AttemptFailure | None:
-        """Count it if it is a timeout. Returns a failure for the retry policy if none is free."""
+        """Count an interruption that is a timeout.
+
+        Returns a failure for the retry policy once the free timeouts are used up.
+        """
         self._timeouts += interrupted.is_timeout
         if not interrupted.is_timeout or self._timeouts <= FREE_TIMEOUTS_MAX:
             return None
         return msgspec.structs.replace(interrupted.reason, next_retry_delay_ms=None)
 
     def add(self, now_s: float) -> float | None:
-        """Count one. Returns the seconds until the next attempt, or None if it must be shown."""
+        """Count an interruption.
+
+        Returns the seconds until the next attempt, or None if it must be shown as a failure.
+        """
         self._in_row += 1
         if self._in_row > UNSHOWN_MAX:
             return None
@@ -69,6 +76,6 @@ class InterruptionCounter:
         return self._restarted_s - now_s
 
     def advanced(self) -> None:
-        """The handler has got further."""
+        """Record that the handler has made progress."""
         self._in_row = 0
         self._timeouts = 0

@@ -66,7 +66,7 @@ class StartWindow:
         return starts[0] + length_ms - now_ms if starts else length_ms
 
     def started(self, now_ms: int) -> None:
-        """A job that was `waiting` has reached a worker."""
+        """Record that a job that was `waiting` has reached a worker."""
         self.waiting -= 1
         self._starts_ms.append(now_ms)
 

@@ -45,19 +45,18 @@ LAST_CHANCE_AFTER_MS: Final = 600_000
 
 
 class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What matters only if the invocation is a job."""
+    """The facts about a failure that matter only if the invocation is a job."""
 
     is_cancelled: bool = False
     lacks_task: bool = False
-    """Its task is not registered."""
+    """Whether the job's task is not registered."""
     code_waits: int = 0
     """How often this run has waited for other code."""
     has_own_policy: bool = False
-    """The user has given its task a retry policy, which then decides on crashes, too."""
+    """Whether the user has given the task a retry policy, which then decides on crashes, too."""
     is_at_cap: bool = False
-    """It has had all attempts that the node's cap allows. A worker then fails the job by itself,
-    unless it runs 0.10.0 or older.
-    """
+    """Whether the job has had all attempts that the node's cap allows. A worker then fails the job
+    by itself, unless it runs 0.10.0 or older."""
 
 
 class FailedAttempt(msgspec.Struct, frozen=True):
@@ -67,7 +66,8 @@ class FailedAttempt(msgspec.Struct, frozen=True):
     failure: AttemptFailure
     policy: RetryPolicy
     attempts: int
-    """The failures against the policy, with this one if it is `limited`."""
+    """The number of failures that count against the retry policy, with this one if it is
+    `limited`."""
     limited: bool
     job: JobFacts | None = None
 
@@ -85,18 +85,22 @@ class AwaitCode(msgspec.Struct, frozen=True):
     reason: AttemptFailure
     delay_ms: int
     frees_slots: bool = False
-    """Other jobs of its scope may fit the code."""
+    """Whether the job frees its slots while it waits, since other jobs of its scope may fit the
+    code."""
 
 
 class EndCancelled(msgspec.Struct, frozen=True):
-    """A job has nothing to undo, so it needs no further attempt."""
+    """End a job as cancelled. It has nothing to undo, so it needs no further attempt."""
 
 
 NextAttempt: TypeAlias = Retry | AwaitCode | EndCancelled | PauseInvocation | Kill
 
 
 def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
-    """The table of this module. `jitter` is a number in [0, 1), drawn by the caller."""
+    """Decide what follows a failed attempt, by the table in this module's docstring.
+
+    `jitter` is a number in [0, 1), drawn by the caller.
+    """
     failure, job, scope = failed.failure, failed.job, failed.target.scope
     if job is not None and job.is_cancelled:
         return EndCancelled()

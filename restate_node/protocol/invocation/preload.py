@@ -22,7 +22,7 @@ from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.journal import Entry, MessageType
 
 ENTRY_BYTES_MIN: Final = 256
-"""What an entry counts for the size: sending a tiny one takes as long."""
+"""The least size that a state entry counts for: sending a tiny one takes as long."""
 
 _EAGER: Final = (MessageType.GET_EAGER_STATE_COMMAND, MessageType.GET_EAGER_STATE_KEYS_COMMAND)
 _LAZY: Final = (MessageType.GET_LAZY_STATE_COMMAND, MessageType.GET_LAZY_STATE_KEYS_COMMAND)
@@ -30,7 +30,7 @@ _READS: Final = frozenset((*_EAGER, *_LAZY))
 
 
 class PreloadMode(Enum):
-    """The choices besides a list of names."""
+    """Which state an attempt gets at its start, unless that is a list of names."""
 
     ALL = auto()
     BY_SIZE = auto()

@@ -32,7 +32,7 @@ class RestartEffect(Enum):
     KEPT = auto()
     OMITTED = auto()
     UNDECIDED = auto()
-    """It has a key, and the restart has yet to show whether it uses the same one."""
+    """The callee has a key, and the restart has yet to show whether it uses the same one."""
 
 
 @dataclass(slots=True)
@@ -43,11 +43,11 @@ class JournalCalls:
     callees: dict[Position, str] = field(default_factory=dict[Position, str])
     positions: dict[str, Position] = field(default_factory=dict[str, Position])
     kept: set[Position] = field(default_factory=set[Position])
-    """Those that the planned restart keeps."""
+    """The calls that the planned restart keeps."""
 
     @staticmethod
     def of(row: ChainRow, calls: Iterable[tuple[int, str, str]], last_kept: int) -> JournalCalls:
-        """`calls` has the columns `index`, `invoked_id` and `invoked_target` of `sys_journal`."""
+        """Build from rows of `sys_journal`, with `index`, `invoked_id` and `invoked_target`."""
         journal = JournalCalls(row)
         counts = Counter[tuple[str, str]]()
         for index, callee, target in calls:
@@ -77,10 +77,10 @@ class RestartGraph:
     step: str | None = None
     """Planned restarts keep the entries before this step."""
     journals: dict[str, JournalCalls | None] = field(default_factory=dict[str, JournalCalls | None])
-    """None for an invocation that is not retained."""
+    """The calls in each invocation's journal. None for an invocation that is not retained."""
 
     def repetition(self, callee: ChainRow) -> RestartEffect:
-        """The nearest restart that does not keep the callee decides."""
+        """Whether restarts repeat the callee. The nearest restart that does not keep it decides."""
         path = [callee]
         for above in callers(callee, BatchAction.RESTART, self.known):
             is_restarted = above.restarted_as is not None or above.id in self.planned
@@ -136,6 +136,6 @@ class RestartGraph:
 
 
 def _expected(path: Sequence[ChainRow]) -> RestartEffect:
-    """For calls that are still to be made."""
+    """The expected effect of a restart on calls that are still to be made."""
     may_join = any(row.is_deduplicated for row in path)
     return RestartEffect.UNDECIDED if may_join else RestartEffect.REPEATED

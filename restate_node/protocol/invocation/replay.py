@@ -51,10 +51,9 @@ from restate_node.types.execution.replays import (
 
 DETAIL_CHARACTERS_MAX: Final = 500
 GUARDS_MAX: Final = 32
-"""A journal without a fence has failures for this many further commands. While one task of a
-handler waits, another may issue a step before the SDK suspends, and a step with a result does not
-run.
-"""
+"""The number of further commands for which a journal without a fence has failures as results. While
+one task of a handler waits, another may issue a step before the SDK suspends, and a step with a
+result does not run."""
 _EAGER_READS: Final = (
     MessageType.GET_EAGER_STATE_COMMAND,
     MessageType.GET_EAGER_STATE_KEYS_COMMAND,
@@ -150,8 +149,9 @@ class Replay:
         return ending if has_reached else mismatch
 
     def _wait(self) -> Replays:
-        """The code waits, and has issued no further command. Its SDK says for what only if no
-        command is left.
+        """Find out what the code waits for, after it has issued no further command.
+
+        Its SDK says for what only if no command is left.
         """
         answer = yield [*self._entries, *self._guards()]
         if isinstance(answer, AttemptSuspended):
@@ -202,7 +202,10 @@ class Replay:
         return kind is None or self._codec.label(kind, name) == self._codec.label_of(fence)
 
     def _awaits_open_step(self, answer: Answer) -> bool:
-        """A newer SDK reports that as a mismatch at the step itself, and an older one suspends."""
+        """Whether the code waits for a step that has no result.
+
+        A newer SDK reports that as a mismatch at the step itself, and an older one suspends.
+        """
         if not isinstance(answer, AttemptFailed):
             return False
         failure = answer.failure
@@ -214,7 +217,10 @@ class Replay:
         )
 
     def _mismatch(self, answer: Answer, fence: int | None = None) -> Verdict:
-        """`fence` is the number of the command that the fence has replaced."""
+        """The verdict for an SDK's mismatch.
+
+        `fence` is the number of the command that the fence has replaced.
+        """
         if isinstance(answer, AttemptSuspended):
             return Mismatch(MismatchCause.WAITS, _WAITS)
         if not isinstance(answer, AttemptFailed):
@@ -259,7 +265,10 @@ def _mismatch_at(number: int, answer: Answer) -> AttemptFailure | None:
 
 
 def _is_state_read_at_fence(answer: Answer) -> bool:
-    """The SDK for Java calls it a violation, without an index, if a read meets another command."""
+    """Whether a read of state has met the fence.
+
+    The SDK for Java reports that as a violation, without an index.
+    """
     return isinstance(answer, AttemptFailed) and answer.failure.code == PROTOCOL_VIOLATION
 
 

@@ -42,11 +42,11 @@ class Continuation(Enum):
     """Where code goes after the last entry."""
 
     ON = auto()
-    """It issues a further command."""
+    """The code issues a further command."""
     OUT = auto()
-    """It returns, or raises a terminal error. SDKs do not say which."""
+    """The code returns, or raises a terminal error. SDKs do not say which."""
     INTO_STEP = auto()
-    """It waits for a recorded step that has no result."""
+    """The code waits for a recorded step that has no result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ def compared(old: Ending, new: Ending) -> Mismatch | None:
 
 
 def _awaited(point: AwaitPoint) -> set[NotificationId]:
-    """Without the cancellation, which SDKs add to each wait."""
+    """The awaited notifications, without the cancellation, which SDKs add to each wait."""
     return set(notifications(point)) - {SignalIndex(CANCEL_SIGNAL)}
 
 

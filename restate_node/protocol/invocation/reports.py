@@ -18,14 +18,15 @@ REPORT_BYTES_MAX: Final = 1024 * 1024
 record of its own, so that the log does not refuse it because of the entries beside it.
 """
 REPORT_ENTRIES_MAX: Final = 16
-"""A replica applies a report in one go, and an entry, such as a call, takes up to 0.5 ms."""
+"""The most entries in one report. A replica applies a report in one go, and an entry, such as a
+call, takes up to 0.5 ms."""
 UNSTORED_REPORTS_MAX: Final = 32
 UNSTORED_ENTRIES_MAX: Final = 128
-"""Both bound what one attempt has on its way through the log. Other calls wait behind it."""
+"""With `UNSTORED_REPORTS_MAX`, this bounds what one attempt has on its way through the log. Other
+calls wait behind it."""
 HELD_S: Final = 1.01
-"""No SDK waits until the beginning of a step is stored. So it waits so long for the step's result,
-and they share a record. Timeouts above a second are cheap.
-"""
+"""How long the beginning of a step is held back, so that it can share a record with its result. No
+SDK waits until that beginning is stored. Timeouts above a second are cheap."""
 HELD_BYTES_MAX: Final = 2 * 1024
 _PAYLOAD: Final = attrgetter("payload")
 
@@ -34,7 +35,10 @@ HeldEntry = tuple[ProposedEntry, float]
 
 
 def report_bytes_max(record_bytes_max: int) -> int:
-    """For the entries of one report. Half of a small record is left for its other parts."""
+    """The size limit for the entries of one report.
+
+    Half of a small record is left for its other parts.
+    """
     return min(REPORT_BYTES_MAX, record_bytes_max // 2)
 
 
@@ -56,7 +60,7 @@ def in_pieces(
 
 
 def may_hold(entries: list[ProposedEntry], held: int) -> bool:
-    """Whether these only begin steps, and fit into one report with so many others."""
+    """Whether the entries only begin steps, and fit into one report with `held` others."""
     for entry in reversed(entries):  # The result of a quick step comes last.
         if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
             return False
@@ -64,10 +68,13 @@ def may_hold(entries: list[ProposedEntry], held: int) -> bool:
 
 
 def with_waits(held: list[HeldEntry], now_s: float) -> list[ProposedEntry]:
-    """Each entry says for how long it was held, so that its step has the time of its start."""
+    """The held entries, each with the time it was held, so that its step has its true start."""
     return [replace(entry, held_ms=int((now_s - since_s) * 1000)) for entry, since_s in held]
 
 
 def is_ahead(unstored: list[int]) -> bool:
-    """Whether the next report must wait. The others have these numbers of entries."""
+    """Whether the next report must wait.
+
+    `unstored` has the entry counts of the reports on their way.
+    """
     return len(unstored) >= UNSTORED_REPORTS_MAX or sum(unstored) >= UNSTORED_ENTRIES_MAX

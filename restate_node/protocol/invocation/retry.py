@@ -170,7 +170,10 @@ def after_last_attempt(policy: RetryPolicy) -> PauseInvocation | Kill:
 
 
 def _pause_ms(policy: RetryPolicy, attempts: int) -> float:
-    """Compares exponents first, because the power for a thousand attempts overflows a float."""
+    """The pause before a retry.
+
+    It compares exponents first, because the power for a thousand attempts overflows a float.
+    """
     first, longest = policy.initial_ms, policy.max_interval_ms
     if first >= longest:
         return longest

@@ -31,7 +31,7 @@ _EAGER_READS: Final = (
     MessageType.GET_EAGER_STATE_COMMAND,
     MessageType.GET_EAGER_STATE_KEYS_COMMAND,
 )
-"""SDKs spend an id on each of these, and do not send it."""
+"""The eager reads of state. SDKs spend a completion id on each, and do not send that id."""
 
 
 class EntryCodec(Protocol):
@@ -47,7 +47,7 @@ class ProgressStatus(Enum):
 
     UNKNOWN = auto()
     ADVANCES = auto()
-    """It has ended a step with a result, or begun a further step, call or wait."""
+    """The attempt has ended a step with a result, or begun a further step, call or wait."""
     STARTS_OVER = auto()
 
 
@@ -63,7 +63,7 @@ class ProgressTracker:
         self._may_start_over = not has_only_calls or (is_session and bool(commands))
 
     def add(self, entry: Entry) -> None:
-        """The attempt has added this entry to the journal."""
+        """Record that the attempt has added this entry to the journal."""
         if self.course is not ProgressStatus.UNKNOWN:
             return
         if entry.kind == MessageType.RUN_COMPLETION:

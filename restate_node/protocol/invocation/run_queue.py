@@ -24,7 +24,8 @@ OLDEST_SEARCHED_MAX: Final = 256
 ids, so this sample gives a good estimate.
 """
 NAMED_LINES_MAX: Final = 1024
-"""Callers choose the names of jobs. Beyond so many lines, new names share that of their handler."""
+"""The most lines for named jobs, since callers choose the names. Beyond that, new names share the
+line of their handler."""
 NAME_CHARACTERS_MAX: Final = 256
 
 HandlerName: TypeAlias = tuple[str, str]
@@ -64,11 +65,11 @@ class QueuedRun(msgspec.Struct, frozen=True, gc=False):
     number: int
     since_ms: int
     is_inherited: bool = False
-    """An earlier leader may have begun it."""
+    """Whether an earlier leader may have begun the run."""
 
 
 class RunQueue:
-    """Holds at most one run of each invocation."""
+    """The runs that wait for a slot, by handler. It holds at most one run of each invocation."""
 
     def __init__(self) -> None:
         self._lines: dict[HandlerName, OrderedDict[RawInvocationId, QueuedRun]] = {}

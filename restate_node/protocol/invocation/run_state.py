@@ -26,18 +26,20 @@ from restate_node.types.execution.progress import RunEnd, Suspended
 from restate_node.types.wal import AttemptProgress
 
 HTTP_ERRORS: Final = range(400, 570)
-"""Higher codes belong to the service protocol, and callers do not get them."""
+"""The status codes of HTTP errors. Higher codes belong to the service protocol, and callers do not
+get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
-"""For a longer pause between attempts, an invocation in a scope frees its slots."""
+"""The longest pause between attempts for which an invocation in a scope keeps its slots."""
 
 
 class RunState(Enum):
     PREPARING = auto()
-    """Before or after an attempt. It may wait for the log, or for the lease of a worker."""
+    """The run is before or after an attempt. It may wait for the log, or for the lease of a
+    worker."""
     ATTEMPTING = auto()
-    """Its attempt may still wait for a connection, or for a worker."""
+    """The run has an attempt, which may still wait for a connection, or for a worker."""
     BACKING_OFF = auto()
-    """From the decision to retry, until that attempt begins."""
+    """The run waits for its retry, from the decision until that attempt begins."""
 
 
 PREPARING, ATTEMPTING, BACKING_OFF = RunState
@@ -54,20 +56,20 @@ class RecordFailure(NamedTuple):
 
     failure: AttemptFailure
     is_free: bool = False
-    """It uses up no attempt."""
+    """Whether the failure uses up no attempt."""
 
 
 class RunMachine:
-    """Only its methods set its fields."""
+    """The state machine of one run of an invocation. Only its methods set its fields."""
 
     state = PREPARING
     end: RunEnd | None = None
-    """That of its last report."""
+    """How the run has ended, according to its last report."""
     last_start_ms: int | None = None
     next_retry_ms: int | None = None
-    """Only while it is BACKING_OFF."""
+    """When the next attempt is due. Set only while the run is BACKING_OFF."""
     last_failure: AttemptFailure | None = None
-    """Until an attempt has got further."""
+    """The last failure, kept until an attempt has got further."""
     last_wait: Suspended | None = None
     """What a broken attempt has waited for, unless a later one has added an entry."""
     _interruptions: InterruptionCounter | None = None
@@ -79,7 +81,7 @@ class RunMachine:
         self.last_start_ms, self.next_retry_ms = now_ms, None
 
     def attempt_ended(self, wait: Suspended | None, *, has_advanced: bool) -> None:
-        """`wait` is what its handler has waited for."""
+        """Record the end of an attempt. `wait` is what its handler has waited for."""
         assert self.state is ATTEMPTING, self.state
         self.state = PREPARING
         self.last_wait = wait or self.last_wait
@@ -92,7 +94,7 @@ class RunMachine:
             self.last_wait = None
 
     def interrupted(self, interrupted: Interrupted, now_s: float) -> Restart | RecordFailure:
-        """See `interruptions`."""
+        """Decide what follows an interrupted attempt. See `interruptions`."""
         counter = self._interruptions = self._interruptions or InterruptionCounter()
         if (failure := counter.as_failure(interrupted)) is not None:
             return RecordFailure(failure)

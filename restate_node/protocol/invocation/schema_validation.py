@@ -20,12 +20,14 @@ import msgspec
 from referencing import Registry
 
 KEYWORDS_MAX: Final = 20_000
-"""Evaluations for one value."""
+"""The most keywords that are evaluated for one value."""
 _LIBRARY: Final = cast(Any, jsonschema)
 _FORMATS: Final = _LIBRARY.FormatChecker(("uuid", "date", "ipv4", "ipv6"))
-"""Those that need no further package, so that all nodes give the same answer."""
+"""The formats that are checked: those that need no further package, so that all nodes give the same
+answer."""
 _UNBOUNDED: Final = (b'"patternProperties"', b'"$schema"')
-"""The first runs regular expressions. With the second, the library would leave our validator."""
+"""A schema with one of these keywords is not validated. The first runs regular expressions. With
+the second, the library would leave our validator."""
 
 
 class _LimitExceeded(Exception):
@@ -37,14 +39,14 @@ class ValidationResult:
     """What a schema says about a value."""
 
     is_valid: bool = True
-    """If the untested rules hold."""
+    """Whether the value is valid, provided that the untested rules hold."""
     missing_field: str | None = None
     untested: set[tuple[str, str, int]] = field(default_factory=set[tuple[str, str, int]])
     """Keyword, rule, and the `id` of the part of the value to which it applies."""
 
 
 def validate(value: object, schema: dict[str, Any]) -> ValidationResult | None:
-    """None if the schema is malformed, or if a bound is reached."""
+    """Validate a value. None if the schema is malformed, or if a bound is reached."""
     body = {keyword: rule for keyword, rule in schema.items() if keyword != "$schema"}
     if any(keyword in msgspec.json.encode(body) for keyword in _UNBOUNDED):
         return None

@@ -74,9 +74,9 @@ class EntriesProposed(msgspec.Struct, frozen=True):
     entries: list[Entry]
     acknowledge: list[int]
     has_lost_text: bool = False
-    """The service has reported before that it cannot write to the stream."""
+    """Whether the service has reported earlier that it cannot write to the stream."""
     step_errors: tuple[AttemptFailure, ...] = ()
-    """Of steps that have no attempt left."""
+    """The errors of steps that have no attempt left."""
 
 
 class AwaitHint(msgspec.Struct, frozen=True):
@@ -96,7 +96,7 @@ class AttemptEnded(msgspec.Struct, frozen=True):
 
 
 class AttemptFailed(msgspec.Struct, frozen=True):
-    """The attempt is over."""
+    """The attempt has ended with a failure."""
 
     failure: AttemptFailure
 
@@ -167,7 +167,8 @@ class Session:
         version = begin.protocol_version
         assert PROTOCOL_VERSION_MIN <= version <= PROTOCOL_VERSION_MAX, f"version {version}"
         self._begin: SessionStart | None = begin
-        """None after the opening: the journal may be large, and the attempt may run for long."""
+        """The start message and journal. None after the opening: the journal may be large, and the
+        attempt may run for long."""
         self._version = version
         self._codec = codec
         self._options = options or SessionOptions()
@@ -193,8 +194,10 @@ class Session:
         return self._reader.portion_end(data, start, bytes_max)
 
     def opening(self) -> Iterator[bytes]:
-        """Start and journal, once, to be sent in this order before anything else. After it an SDK
-        that is not bidirectional gets nothing more: the driver ends its request.
+        """The start message and the journal, as chunks.
+
+        Send them once, in this order, before anything else. After them an SDK that is not
+        bidirectional gets nothing more: the driver ends its request.
         """
         begin, self._begin = self._begin, None
         assert begin is not None, "a session opens once"
@@ -202,7 +205,10 @@ class Session:
         return self._chunks(begin)
 
     def receive(self, data: bytes) -> list[SessionEvent]:
-        """Process bytes of the SDK. Returns at most one Proposed, then at most one other event."""
+        """Process bytes of the SDK.
+
+        Returns at most one `EntriesProposed`, then at most one other event.
+        """
         assert self._begin is None, "an SDK does not speak first"
         if self.is_over:
             return []
@@ -289,7 +295,7 @@ class Session:
         return not self._ended_steps.isdisjoint(awaited)
 
     def _chunks(self, begin: SessionStart) -> Iterator[bytes]:
-        """Joins small frames, so that a journal is few writes."""
+        """The opening in chunks. It joins small frames, so that a journal takes few writes."""
         parts = [self._codec.start_frame(begin)]
         size_bytes = len(parts[0])
         for entry in begin.journal:

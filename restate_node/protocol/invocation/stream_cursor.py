@@ -37,7 +37,8 @@ from restate_node.types.texts.decoding import UNDECODABLE
 
 MARK_BITS: Final = 32
 UNKNOWN_PAGES_MAX: Final = 3
-"""For an invocation that may still come. The leader holds all but the first for a while."""
+"""The most pages that a reader requests for an invocation that does not exist yet. The leader holds
+all but the first for a while."""
 _ID: Final = re.compile(r"([0-9]{1,9})-([0-9]{1,4})-([0-9a-f]{8})")
 _CHUNK: Final = b'id: %d-%d-%b\nevent: chunk\ndata: {"part":%b,"data":%b}\n\n'
 _RESET: Final = b'id: %d-%d-%b\nevent: reset\ndata: {"part":%b}\n\n'
@@ -80,20 +81,22 @@ class StreamCursor:
         self.invocation = invocation
         self.has_ended = last_id == END_ID
         self.service: str | None = None
-        """Known from the first page on that has found the invocation."""
+        """The invocation's service, known from the first page that has found the invocation."""
         self._cluster = cluster % (1 << MARK_BITS)
         self._unknown_pages_left = UNKNOWN_PAGES_MAX if awaits and not last_id else 0
         self.has_begun = False
-        """False until a page has fitted the reader's position."""
+        """Whether a page has fitted the reader's position yet."""
         self._wants_status = wants_status
         self._status: tuple[InvocationActivity, bool] | None = None
-        """What its last `status` has said."""
+        """What the last `status` event has said."""
         self._reset_parts: set[str] | None = None
-        """Only for a reader that starts over."""
+        """The parts that were already reset for a reader that starts over. None for other
+        readers."""
         self._mark: int | None = None
         self._row = self._chunk = 0
         self._first_length = 0
-        """A reader without an id has never seen what was reset before this row."""
+        """The stream's length at the first page. A reader without an id has never seen what was
+        reset before this row."""
         self._repeat: _Retransmission | None = None
         if (found := _ID.fullmatch(last_id)) is not None:
             self._row, self._chunk = int(found[1]), int(found[2])
@@ -197,7 +200,10 @@ class StreamCursor:
 
 
 def on_one_line(json: bytes) -> bytes:
-    """The same value. JSON has line breaks only between its tokens."""
+    """Remove the line breaks from JSON.
+
+    That keeps its value, since they occur only between tokens.
+    """
     return json.translate(None, b"\r\n")
 
 

@@ -27,12 +27,15 @@ class StreamWriters:
         self._cancelled_writers: frozenset[str] = frozenset()
 
     def cancel(self, steps: int) -> None:
-        """The invocation was cancelled when this many steps had begun. Later ones clean up."""
+        """Record that the invocation was cancelled when `steps` steps had begun.
+
+        Later steps clean up.
+        """
         self._cancelled_steps = steps
         self._cancelled_writers = frozenset(self._counts)
 
     def is_cancelled(self, write: StreamWrite) -> bool:
-        """Whether its writer or its step has begun before the cancellation."""
+        """Whether the write's writer or step has begun before the cancellation."""
         is_earlier = write.step_number is not None and write.step_number < self._cancelled_steps
         return not write.is_replayed and (is_earlier or write.writer in self._cancelled_writers)
 
@@ -53,7 +56,7 @@ class StreamWriters:
         return bool(write.step) and (write.part, write.step) not in self._steps
 
     def written(self, write: StreamWrite) -> None:
-        """The write is on its way to the log."""
+        """Record that the write is on its way to the log."""
         self._size_bytes += size_of(write.chunks)
         self._counts[write.writer] = write.sequence + 1
         if not write.sequence:

@@ -88,8 +88,10 @@ def apply(
 
 
 def raise_format(partition: PartitionId, written: int, transaction: Transaction) -> None:
-    """The next record has that format. From now on all replicas may write rows in it, and a release
-    that does not know it opens neither this store nor its snapshots.
+    """Raise the partition's format to that of the next record.
+
+    From now on all replicas may write rows in it, and a release that does not know it opens neither
+    this store nor its snapshots.
     """
     if written > Format.FIRST and written > tables.read_format(transaction, partition):
         transaction.put([tables.write_format(partition, written)])

@@ -117,7 +117,7 @@ class ApplyContext:
     ) -> None:
         self.partition = partition
         self.partition_key = 0
-        """Of the command that is being applied."""
+        """The partition key of the command that is being applied."""
         self.codec = codec
         self.rows = rows
         self.now_ms = now_ms
@@ -126,9 +126,10 @@ class ApplyContext:
         if rows.large_values is None:
             rows.large_values = tables.read_large_values(rows, partition.id)
         self.large_values = rows.large_values
-        """Most partitions have none, and need not count holders."""
+        """The number of large values in the partition. Most have none, and need not count
+        holders."""
         self.scheduler: Scheduler | None = None
-        """None while the record has not touched a scope."""
+        """The scheduler of flow control. None while the record has not touched a scope."""
 
     @property
     def flow(self) -> Scheduler:
@@ -165,7 +166,7 @@ class ApplyContext:
         self.rows.clear(prefix, end)
 
     def count_large_values(self, added: int) -> None:
-        """A large value was added (1) or deleted (-1)."""
+        """Count a large value that was added (1) or deleted (-1)."""
         self.large_values += added
         self.rows.count_large_values(self.partition.id, self.large_values)
 
@@ -189,4 +190,5 @@ class ApplyContext:
 
 
 Commands: TypeAlias = dict[type[Command], Callable[[ApplyContext, Any], None]]
-"""Each module of `commands` ends with one: the function that applies each of its commands."""
+"""Maps each type of command to the function that applies it. Each module of `commands` ends with
+such a table."""

@@ -46,7 +46,7 @@ class PatchRejected(msgspec.Struct, frozen=True, gc=False):
 
 
 class DurabilityAdvanced(msgspec.Struct, frozen=True, gc=False):
-    """Records up to the point are safe without the log, since that time."""
+    """The log's records up to this point are no longer needed for recovery, as of this time."""
 
     point: Lsn
     unix_ms: int
@@ -84,7 +84,8 @@ class InvocationEnded(msgspec.Struct, frozen=True, gc=False):
     outcome: Outcome
     expires_at_ms: int
     record: InvocationRecord | None = None
-    """Its last record. None if it had ended before, and a repeated call gets the outcome."""
+    """The invocation's last record. None if it had ended before, and a repeated call gets the
+    outcome."""
 
 
 class RunInvocation(msgspec.Struct, frozen=True, gc=False):

@@ -36,7 +36,8 @@ WALK_ROWS: Final = (4, 16, 64)
 _PREFIXES: Final = {True: INDEX + b"\x02", False: INDEX + b"\x03"}
 """The key prefixes of invocations: by creation (True), or by the last change (False)."""
 _OF_KEY: Final = INDEX + b"\x04"
-"""An id begins with the hash of the key, so the invocations of one key are adjacent."""
+"""The key prefix of the rows by object key. An id begins with the hash of the key, so the
+invocations of one key are adjacent."""
 PARTITION_KEY_BYTES: Final = 8
 _GROUP_NUMBER: Final = struct.Struct(">I")
 _TIME: Final = struct.Struct(">Q")
@@ -56,7 +57,7 @@ class GroupKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The deployment on which the invocations have begun."""
     is_scoped: bool = False
     is_in_memory: bool = False
-    """The group is an `InvokedGroup`."""
+    """Whether the group is an `InvokedGroup`, which has no rows."""
 
 
 class IndexEntry(msgspec.Struct, frozen=True, gc=False):
@@ -66,7 +67,7 @@ class IndexEntry(msgspec.Struct, frozen=True, gc=False):
     created_at_ms: int
     modified_at_ms: int
     lasted_ms: int = 0
-    """From its creation to its end, if it has ended."""
+    """The time from the invocation's creation to its end, if it has ended."""
 
 
 class InvocationGroup(msgspec.Struct, frozen=True, array_like=True):
@@ -227,7 +228,7 @@ def _walk(
     period: TimeRange,
     after: IndexedInvocation | None,
 ) -> Iterator[IndexedInvocation]:
-    """Stops at the group's count of invocations, because deleted rows may follow the last one."""
+    """Read a group in order. It stops at the group's count, because deleted rows may follow."""
     prefix = _PREFIXES[order.by_creation] + _GROUP_NUMBER.pack(group.number)
     start, end = prefix + _TIME.pack(period.from_ms), prefix + _TIME.pack(period.before_ms)
     if after is not None:

@@ -208,7 +208,10 @@ class InvocationIndex:
                 change.mutations.append(Mutation(indexed, b""))
 
     def _has_rows(self, key: bytes, row: bytes | None) -> bool:
-        """False for a running invocation that was in memory before the store was opened."""
+        """Whether the invocation has index rows.
+
+        False for a running one that was in memory before the store was opened.
+        """
         entry = _entry_of(key, row)
         if entry is None or entry.traits.stage is not Stage.INVOKED:
             return entry is not None
@@ -233,7 +236,7 @@ class InvocationIndex:
 
 
 def _nothing(_: bytes) -> None:
-    """A row that is not in the index yet replaces nothing."""
+    """Return no former row, for an invocation that is not in the index yet."""
 
 
 def _entry_of(key: bytes, row: bytes | None) -> IndexEntry | None:

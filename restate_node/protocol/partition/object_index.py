@@ -40,7 +40,7 @@ _SERVICE_AT: Final = KIND_BYTES + _HASH_BYTES
 
 
 class BoundedReader(TableReader, Protocol):
-    """Entries of state may be large."""
+    """Reads rows with a limit on bytes, because entries of state may be large."""
 
     def scan(
         self, start: bytes, end: bytes, *, rows_max: int, bytes_max: int = ...
@@ -86,7 +86,10 @@ class ObjectIndex:
         return self.change(dict.fromkeys(owners, True), applied)
 
     def find(self, service: str | None, key_prefix: str, first: bytes = b"") -> Iterator[bytes]:
-        """All objects whose keys begin so, and a few others. It begins at the object `first`."""
+        """The objects whose keys have this prefix, and a few others.
+
+        It begins at the object `first`.
+        """
         start = _index_key(first) if first else _OBJECT
         services = self._services(start) if service is None else [_sized(service.encode())]
         for name in services:

@@ -31,7 +31,8 @@ KINDS: Final = {
     RESULT: "results",
     STREAM: "streams",
 }
-"""By the prefix of their keys. The other rows are few or short."""
+"""The kinds of rows that are measured, by the prefix of their keys. The other rows are few or
+short."""
 INVOCATION_ID_BYTES: Final = 24
 
 RowSizes: TypeAlias = Counter[tuple[str, str]]

@@ -23,7 +23,7 @@ from restate_node.protocol.partition.rows.tables import KIND_BYTES
 from restate_node.types.execution.invocations import RawInvocationId
 
 UNREAD_MAX: Final = 256
-"""A query never has to decode more rows than this at once."""
+"""The most rows that stay undecoded, so that a query never has to decode more at once."""
 
 
 class RunningInvocations:

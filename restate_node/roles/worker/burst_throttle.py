@@ -29,12 +29,12 @@ from typing import Final
 from restate_node.types.ids import PartitionId
 
 CALL_UNITS: Final = 4
-"""The work of a call. One unit is that of deleting an invocation."""
+"""The cost of a call, in units. One unit is the cost of deleting an invocation."""
 SMALL_UNITS: Final = 4 * CALL_UNITS
 LARGE_UNITS: Final = 64 * CALL_UNITS
 ROOM_UNITS_MAX: Final = 2 * LARGE_UNITS
 SMALL_FOR_S: Final = 10.0
-"""After a request that has arrived while a surge waited."""
+"""How long portions stay small after a client's request has arrived while a surge waited."""
 PORTION_S_MAX: Final = 0.020
 OVER_AFTER_S: Final = 0.5
 """Without a portion for this long, a surge is over. The next one begins with a small portion."""
@@ -57,7 +57,7 @@ class _State(Enum):
 
 
 class BurstBudget:
-    """What the paces of a node share. One per worker node."""
+    """The state that all `BurstThrottle`s of a worker node share."""
 
     def __init__(self, loop_cpu_s: Callable[[], float] = lambda: 0.0) -> None:
         self.loop_cpu_s = loop_cpu_s
@@ -66,13 +66,16 @@ class BurstBudget:
         self.of_timers = BurstThrottle(self)
 
     def note_request(self, now_s: float) -> None:
-        """A client's request goes into a log."""
+        """Record that a client's request goes into a log."""
         if self.waiting_surges:
             self.small_until_s = now_s + SMALL_FOR_S
 
 
 class BurstThrottle:
-    """The room of one or more surges. They `use` it for what they write."""
+    """Limits how much one or more surges may write at a time.
+
+    They `use` its room for what they write.
+    """
 
     def __init__(self, portions: BurstBudget) -> None:
         self._units = 0
@@ -107,11 +110,14 @@ class BurstThrottle:
             self._portions.waiting_surges -= 1
 
     def progressed(self) -> None:
-        """A part of a portion is applied."""
+        """Record that a part of the current portion is applied."""
         self._active_s = asyncio.get_running_loop().time()
 
     def applied(self, partition: PartitionId) -> None:
-        """What the partition has written is applied. A term that ends need not call this."""
+        """Record that all that the partition has written is applied.
+
+        A term that ends need not call this.
+        """
         if partition == self._owner:
             self._owner = None
 

@@ -48,18 +48,18 @@ class LeadershipListeners(msgspec.Struct, frozen=True):
     """Callbacks for changes of what this node leads. They MUST NOT block or raise."""
 
     announce: Callable[[PartitionId, LeaderEpoch], None]
-    """This node leads since that epoch. The callback announces it to the cluster."""
+    """Called when this node leads a partition in a new epoch, to announce that to the cluster."""
     on_leader: Callable[[LogId, PartitionId], None]
-    """This node is now the preferred writer of the log."""
+    """Called when this node becomes the preferred writer of the log."""
     on_follower: Callable[[LogId, PartitionId], None]
-    """This node is no longer the preferred writer. Called once after each `on_leader`."""
+    """Called when this node is no longer the preferred writer: once after each `on_leader`."""
 
 
 class PeerClient(msgspec.Struct, frozen=True):
     """What a leader asks of other worker nodes."""
 
     ask: Callable[[PlainNodeId], Awaitable[NodeState]]
-    """The state of a node's processors; raises RpcFailure."""
+    """Asks a node for the state of its processors. Raises RpcFailure."""
     workers: Callable[[], int]
     """The number of worker nodes, including this one."""
     log_replication: Callable[[], ReplicationProperty] = lambda: ReplicationProperty.of_nodes(1)
@@ -69,7 +69,7 @@ class BackupGuard(Protocol):
     """What keeps leaders from trimming records that the backup still needs."""
 
     def uploaded(self, partition: PartitionId) -> Lsn:
-        """The backup has the records up to here."""
+        """The LSN up to which the backup has the partition's records."""
         ...
 
     def trim_wait_ms(self) -> int:
@@ -83,7 +83,7 @@ class BackupGuard(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class WorkerContext:
-    """Given to every processor."""
+    """The dependencies that all partition processors of a node share."""
 
     me: GenerationalNodeId
     disk: Disk
@@ -96,14 +96,14 @@ class WorkerContext:
     listeners: LeadershipListeners
     services: InvokerServices
     snapshots: SnapshotRepository | None = None
-    """None: no repository is configured."""
+    """The snapshot repository. None if none is configured."""
     neighbours: PeerClient | None = None
-    """None: this worker node trims no logs."""
+    """The client for other worker nodes. None if this node trims no logs."""
     cluster_format: ClusterFormat = ALL_FEATURES
     """The highest format that all nodes understand, as `protocol.cluster_format` decides."""
     record_limit: RecordLimit = field(default_factory=RecordLimit)
     state_cache_bytes: int = STATE_CACHE_BYTES_MAX
-    """For the small state and the inboxes of all partitions."""
+    """The size of the cache for small object state and inboxes, for all partitions together."""
     disk_is_full: Callable[[], bool] = lambda: False
     """Whether the node takes no new work, because its disk has no room for it."""
     lacks_space: Callable[[], bool] = lambda: False
@@ -113,17 +113,21 @@ class WorkerContext:
     before_opening: Callable[[PartitionId], Awaitable[None]] | None = None
     """Waits until the disk is fit for opening the store of a partition."""
     log_damage: Callable[[], str | None] = lambda: None
-    """For the state of the node, which its worker node reports."""
+    """Returns the corruption of the node's log store, which the worker role reports with its
+    state."""
     fabric: Fabric | None = None
-    """None: replicas get no stores from their peers."""
+    """The fabric for copying stores between replicas. None if they get no stores from their
+    peers."""
     start_job_process: Callable[[], Coprocess] | None = None
-    """None: copies of stores are read on the event loop, in steps."""
+    """Starts a process for jobs on stores. If None, copies of stores are read on the event loop, in
+    steps."""
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor opens its store."""
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor completes the index of its store."""
     indexing_objects: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """The same for the index of objects, which takes longer and matters less."""
+    """Held while a processor completes the index of objects, which takes longer and matters
+    less."""
     scrubbing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor reads its whole store."""
     comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -148,5 +152,8 @@ class WorkerContext:
 
     @property
     def options(self) -> WorkerOptions:
-        """Those in force. A reload may change them, so keep no copy of a `reloaded` one."""
+        """The worker options in force.
+
+        A reload may change them, so keep no copy of a `reloaded` one.
+        """
         return self.live_options.value

@@ -25,13 +25,16 @@ Result = TypeVar("Result")
 
 
 class LoopBudget:
-    """Shared by all partitions of a node."""
+    """Limits the time that partitions take in each turn of the loop.
+
+    All partitions of a node share it.
+    """
 
     def __init__(self) -> None:
         self._spent_s = 0.0
         self._round = 0
         self._line: list[tuple[int, asyncio.Future[None]]] = []
-        """Each with the round in which its task began to wait."""
+        """The waiting tasks, each with the round in which it began to wait."""
 
     async def room_for(self, seconds: float) -> None:
         """Wait until the budget has room for a step that may take this long. Cancellation-safe."""

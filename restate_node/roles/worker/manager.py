@@ -101,7 +101,7 @@ class RunningProcessor:
 
 
 class PartitionManager:
-    """The handle of the role."""
+    """Starts and stops the partition processors of a node, and routes requests to them."""
 
     def __init__(
         self, context: WorkerContext, router: Router, partition_table: Watch[PartitionTable]

@@ -28,7 +28,7 @@ from restate_node.types.monitoring.metric import QUANTILES, Metric
 
 
 class PartitionMetrics:
-    """A sampler and a reader of `Meters`."""
+    """Samples and reads the metrics of a node's partitions, for `Meters`."""
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class PartitionMetrics:
         yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - shares.taken
 
     def _waiting_attempts(self, leaders: Sequence[ProcessorIncarnation]) -> Readings:
-        """Those in the pool, and the runs behind them, which wait for a slot of this node."""
+        """Count the attempts that wait for a worker, and the runs queued behind them."""
         pool, schema = self._context.services.pool, self._context.services.schema.value
         by_uri = Counter[str]()
         for line in () if pool is None else pool.waiting():
@@ -103,7 +103,10 @@ class PartitionMetrics:
             yield (metrics.WAITING_ATTEMPTS, application.name), waiting
 
     def _queues(self, leaders: Sequence[ProcessorIncarnation]) -> Readings:
-        """Only leaders count, so the sum over all nodes is that of the cluster."""
+        """Read the sizes of the queues.
+
+        Only leaders count, so the sum over all nodes is the cluster's.
+        """
         label, now_ms = self._meters.service, self._context.clock.unix_ms()
         registered = self._context.services.schema.value.service_names()
         oldest_ms = dict.fromkeys(map(label, registered), now_ms)

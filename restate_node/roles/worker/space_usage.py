@@ -32,14 +32,15 @@ PAGE_S_MAX: Final = 0.003
 ANSWER_S_MAX: Final = 0.25
 """How long a diagnosis waits for a measurement that it has begun."""
 PAUSE_FACTOR: Final = 9
-"""After each page, the task pauses so many times as long as it has read."""
+"""After each page, the task pauses for this multiple of the time that it has read."""
 KEPT_FACTOR: Final = 20
 KEPT_S_MIN: Final = 10.0
-"""A result is kept so many times as long as the measurement took, and at least so long."""
+"""The shortest time for which a result is kept. It is also kept for a multiple of the time that its
+measurement took."""
 
 
 class SpaceUsage:
-    """The sizes of the rows in this node's replicas."""
+    """Measures the sizes of the rows in this node's replicas."""
 
     def __init__(
         self, context: WorkerContext, stores: Callable[[], Mapping[PartitionId, PartitionStore]]
@@ -51,7 +52,7 @@ class SpaceUsage:
         self._kept_until_s = 0.0
 
     async def read(self) -> DiskUsage:
-        """What is known after a short wait. Cancellation-safe."""
+        """The disk usage, as far as it is known after a short wait. Cancellation-safe."""
         is_running = self._measuring is not None and not self._measuring.done()
         if not is_running and self._context.clock.monotonic() >= self._kept_until_s:
             spawn = self._context.tasks.spawn

@@ -33,7 +33,10 @@ Report: TypeAlias = Callable[[int], None]
 
 
 class Job(Protocol[Result]):
-    """A struct that `node.job_child` knows. It and its result are tagged arrays."""
+    """Work on a closed store, as a struct that `node.job_child` knows.
+
+    It and its result are tagged arrays.
+    """
 
     async def run(self, disk: Disk, report: Report) -> Result: ...
 
@@ -42,7 +45,8 @@ class JobFailureCause(Enum):
     """Why a job has failed."""
 
     DAMAGE = "damage"
-    """Of the store. A copy shares its files with its original, and so their corruption."""
+    """The store is corrupted. A copy shares its files with its original, and so their
+    corruption."""
     RECORD = "record"
     """This release cannot read or apply what the store or the log has."""
     MACHINE = "machine"
@@ -79,7 +83,7 @@ def processes_for(cores: int, memory_bytes: int) -> int:
 
 
 def framed(message: object) -> bytes:
-    """A message in either direction."""
+    """Encode a message behind its length, for either direction."""
     encoded = msgspec.msgpack.encode(message)
     return len(encoded).to_bytes(LENGTH_BYTES) + encoded
 

@@ -25,9 +25,8 @@ FRAME_HEAD: Final = Struct("<BqI")
 HEAD_BYTES: Final = FRAME_HEAD.size
 _read_head, _write_head = FRAME_HEAD.unpack_from, FRAME_HEAD.pack
 PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Only heads can be larger than a window. Four bytes of text decode to a length above this limit,
-so a server of another protocol is noticed at once.
-"""
+"""The size limit of a frame's payload. Only heads can be larger than a window. Four bytes of text
+decode to a length above this limit, so a server of another protocol is noticed at once."""
 PING_FRAME: Final = FRAME_HEAD.pack(FrameKind.PING, 0, 0)
 KINDS_MAX: Final = 32
 """Later releases may add kinds below this number."""
@@ -67,7 +66,7 @@ class LinkConnection(asyncio.Protocol):
         self.served: dict[int, LinkStream] = {}
         self.is_open = True
         self.is_foreign = False
-        """The other side has sent something that is no link."""
+        """Whether the other side has sent something that is not the link protocol."""
         self.at_close: list[Callable[[], object]] = []
 
     @property

@@ -39,7 +39,7 @@ async def ask(
 
 
 async def finish_request(stream: LinkStream, body: bytes) -> LinkResponse:
-    """The second half of `ask`."""
+    """Send the body of an open request, and read the whole response."""
     try:
         stream.send(body, is_last=True)
         status, _ = await stream.started()

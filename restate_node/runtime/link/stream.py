@@ -61,11 +61,11 @@ class LinkStream:
 
     is_over = False
     is_aborted = False
-    """This side has ended the stream early."""
+    """Whether this side has ended the stream early."""
     reason = ""
     """Why the stream has ended early, if that is known."""
     is_answered = False
-    """The other side has sent its head, or a note."""
+    """Whether the other side has sent its head, or a note."""
     ends_by_itself = True
     """If False, the stream stays after the end of both bodies, until a side aborts it."""
     on_note: Callable[[str], None] | None = None
@@ -85,7 +85,7 @@ class LinkStream:
         self._head_types = _RESPONSE_HEAD if is_asked else _REQUEST_HEAD
         self._changes = Waiters()
         self.head: list[Any] = []
-        """That of the other side. Empty until it has arrived."""
+        """The head from the other side. Empty until it has arrived."""
         self._unread: list[bytes] = []
         self._unsent: deque[memoryview] = deque()
 

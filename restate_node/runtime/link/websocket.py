@@ -23,11 +23,13 @@ from restate_node.version import __version__
 
 LINK_HEADER: Final = (b"x-restate-link", b"1")
 USER_AGENT: Final = (b"user-agent", f"restate-node/{__version__}".encode())
-"""Firewalls refuse a request without one."""
+"""The `User-Agent` of the upgrade. Firewalls refuse a request without one."""
 MESSAGE_BYTES_MAX: Final = 32 * 1024
-"""Gateways that parse messages limit them, often to 64 KiB."""
+"""The size limit of a WebSocket message. Gateways that parse messages limit them, often to 64
+KiB."""
 UNAUTHENTICATED_BYTES_MAX: Final = 96 * 1024
-"""For the upgrade and the join. It also bounds frames that the link never sees, such as pings."""
+"""The most bytes that a client may send for the upgrade and the join. It also bounds frames that
+the link never sees, such as pings."""
 
 
 class WebSocketError(ConnectionError):
@@ -42,7 +44,7 @@ class WebSocketError(ConnectionError):
 
 
 class WebSocket:
-    """One end, without I/O. All methods raise WebSocketError."""
+    """One end of a WebSocket, without I/O. All methods raise WebSocketError."""
 
     def __init__(self, *, is_client: bool) -> None:
         self._state = WSConnection(ConnectionType.CLIENT if is_client else ConnectionType.SERVER)
@@ -57,7 +59,10 @@ class WebSocket:
         return b"".join(map(self._send, messages))
 
     def decode(self, data: bytes, reply: Callable[[bytes], object]) -> bytes:
-        """The bytes for the link. `reply` sends the answers to an upgrade and to pings."""
+        """Decode received data, and return the bytes for the link.
+
+        `reply` sends the answers to an upgrade and to pings.
+        """
         try:
             self._state.receive_data(data)
         except (ProtocolError, ValueError) as error:

@@ -86,7 +86,7 @@ def attach(
 
 
 def resolve(other: OtherInvocation) -> RawInvocationId:
-    """The id that such an invocation has, if there is one."""
+    """The id of the invocation that a handler names by id or by key, whether or not it exists."""
     match other:
         case bytes():
             return RawInvocationId(other)

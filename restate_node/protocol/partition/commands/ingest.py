@@ -26,7 +26,8 @@ from restate_node.types.wal import DrainBacklog, Ingest, IngestWithBookmark, Inv
 
 CHUNK_CALLS_MAX: Final = 64
 DRAIN_BYTES: Final = 256 * 1024
-"""All replicas must write the same rows, so a change of these two numbers needs a new format."""
+"""The bytes that one drain starts. All replicas must write the same rows, so a change of this or
+the limit above needs a new format."""
 
 
 def ingest(context: ApplyContext, command: Ingest) -> None:

@@ -86,7 +86,7 @@ def operate(context: ApplyContext, command: ApplyControl) -> None:
 
 
 def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
-    """The same, unless this batch or another one has done it."""
+    """Execute an operation of a batch, unless this batch or another one has done it."""
     request, invocation = command.request, command.request.invocation
     record = find_invocation(context.rows, invocation)
     if record is not None and (status := _repetition(context, command, record)) is not None:
@@ -136,7 +136,7 @@ def _execute(context: ApplyContext, command: ApplyControl) -> ControlStatus:
 
 
 def terminated(context: ApplyContext, command: Terminate) -> None:
-    """A caller was killed: kill this one too."""
+    """Kill an invocation because its caller was killed."""
     record = read_invocation(context.rows, command.invocation)
     if record is not None and record.stage is not Stage.COMPLETED:
         terminate(context, command.invocation, record, KILLED)
@@ -244,8 +244,11 @@ def _pause(
 def _resume(
     context: ApplyContext, command: ApplyControl, record: InvocationRecord
 ) -> ControlStatus:
-    """Run it again. The deployment can change only while no attempt runs, because a running attempt
-    continues where it is."""
+    """Resume an invocation.
+
+    The deployment can change only while no attempt runs, because a running attempt continues where
+    it is.
+    """
     invocation, elsewhere = command.invocation, command.deployment
     if elsewhere is not None:
         if record.stage is Stage.INVOKED or record.pinned is None:
@@ -265,7 +268,7 @@ def _resume(
 def _with_former_wait(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
-    """One release has paused the invocation, and another resumes it. Its retry keeps its time."""
+    """Keep the time of a retry for an invocation that one release paused and another resumes."""
     wait = wait_before_stranding(context.rows, invocation, record, context.now_ms)
     if wait is None or paused_by(record) not in CHECKS:
         return record

@@ -98,7 +98,10 @@ def begin(
 def _write_journal(
     context: ApplyContext, call: Invocation, journal: list[JournalRow]
 ) -> tuple[int, Outcome | None]:
-    """Returns the number of commands, and the outcome if the journal already has one."""
+    """Write the first entries.
+
+    Returns the number of commands, and the outcome if the journal already has one.
+    """
     commands, outcome = 0, None
     for index, row in enumerate(journal):
         entry = row.entry

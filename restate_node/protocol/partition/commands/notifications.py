@@ -145,7 +145,10 @@ def truncate_outbox(context: ApplyContext, command: TruncateOutbox) -> None:
 
 
 def _start(context: ApplyContext, timer: Timer) -> None:
-    """Ignore the timer of a former invocation with the same id: it may fire too early."""
+    """Start a delayed invocation.
+
+    The timer of a former one with the same id is ignored: it may fire too early.
+    """
     record = read_invocation(context.rows, timer.invocation)
     if record is None or record.stage is not Stage.SCHEDULED:
         return
@@ -154,7 +157,10 @@ def _start(context: ApplyContext, timer: Timer) -> None:
 
 
 def _forget(context: ApplyContext, timer: Timer) -> None:
-    """Ignore the timer of a former invocation with the same id."""
+    """Delete an invocation whose retention is over.
+
+    The timer of a former one with the same id is ignored.
+    """
     record = read_invocation(context.rows, timer.invocation)
     if record is None or record.stage is not Stage.COMPLETED or record.completed_at_ms is None:
         return

@@ -63,7 +63,7 @@ def complete_promise(
     record: InvocationRecord,
     meaning: CompletePromise,
 ) -> list[Entry]:
-    """The first outcome stays; a second one is an error for its caller."""
+    """Complete a promise. The first outcome stays; a second one is an error for its caller."""
     owner = owner_of(invocation, record)
     completed = PromiseRecord(meaning.outcome)
     if read_format(context.rows, context.partition.id) >= Feature.RESTARTS.since:

@@ -41,7 +41,10 @@ def repin(context: ApplyContext, command: Repin) -> None:
 
 
 def is_as_checked(record: InvocationRecord, change: RepinTarget) -> bool:
-    """Journals only grow. The seed tells a later invocation with the same id apart."""
+    """Whether the journal is still the one that was checked.
+
+    Journals only grow, and the seed tells a later invocation with the same id apart.
+    """
     return (record.random_seed, record.entries) == (change.random_seed, change.entries)
 
 

@@ -1,6 +1,6 @@
 """Restarts a call that has ended, from its input or from the middle of its journal.
 
-The new invocation does not repeat the entries that it keeps (`kept_journal`): their calls were
+The new invocation does not repeat the entries that it keeps (`journal_prefix`): their calls were
 made, and their state was written. It also keeps the random seed, because the handler derives from
 it the ids and values in the journal. But its invocation id is new. So entries that depend on the
 former id, above all awakeables, do not match when they are replayed.
@@ -113,7 +113,10 @@ def begin_again(
 def _may_restart(
     invocation: RawInvocationId, record: InvocationRecord, new: RawInvocationId
 ) -> bool:
-    """Not a workflow, which runs once. And the new id must belong to this partition."""
+    """Whether the invocation is not a workflow, and the new id belongs to this partition.
+
+    A workflow runs only once.
+    """
     is_neighbor = partition_key_of_id(new) == partition_key_of_id(invocation)
     return is_neighbor and record.target.kind is not TargetKind.WORKFLOW_RUN
 
@@ -137,7 +140,10 @@ def call_again(
 
 
 def pin_of(command: ApplyControl, record: InvocationRecord) -> PinnedDeployment | None:
-    """Only a deployment with the same protocol version can read the journal."""
+    """The deployment of the restarted invocation.
+
+    Only one with the same protocol version can read the journal.
+    """
     version = command.protocol_version
     if command.copy_entries and record.pinned is not None:
         version = record.pinned.protocol_version

@@ -47,7 +47,8 @@ from restate_node.types.execution.schedules import (
 from restate_node.types.execution.timers import TimerKind
 
 QUEUED_MAX: Final = 100
-"""A schedule with a full queue has no timer. It misses moments, as if the cluster were down."""
+"""The most queued runs of a schedule. With a full queue it has no timer, and misses moments as if
+the cluster were down."""
 REQUESTED_MAX: Final = 16
 _TIMER_NUMBERS: Final = 1 << 32
 
@@ -161,7 +162,10 @@ def _run_now(context: ApplyContext, record: ScheduleRecord, run: Run) -> _Change
 
 
 def _update(context: ApplyContext, before: ScheduleRecord, change: Update) -> _Changed:
-    """The new timer number voids a step that the leader has computed for the old definition."""
+    """Replace a schedule's definition.
+
+    The new timer number voids a step that the leader has computed for the old one.
+    """
     schedule, pending, first = change.schedule, before.next, change.first
     keeps_moments = schedule.timing.has_moments_of(before.schedule.timing)
     is_late = first is not None and first.at_ms <= before.reached_ms

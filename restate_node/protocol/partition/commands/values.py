@@ -49,7 +49,7 @@ def keep_piece(context: ApplyContext, command: StorePiece) -> None:
 
 
 def release_sent(context: ApplyContext, applied: Dedup | None) -> None:
-    """After its message, another partition no longer holds the value that it has sent."""
+    """Release a large value that another partition has sent, once its message is applied."""
     if isinstance(applied, PartitionProducer):
         context.put(held_by_sender(applied.partition, None))
 

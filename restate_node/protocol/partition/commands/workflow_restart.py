@@ -6,7 +6,7 @@
 
 Each entry and each promise travels in a message of its own. So no record grows with the journal,
 and the outbox sends large values along. The last message creates the invocation with its journal,
-state, promises and stream in one transaction. `kept_journal` says which entries are kept.
+state, promises and stream in one transaction. `journal_prefix` says which entries are kept.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def send_workflow(
 def _kept_promises(
     context: ApplyContext, request: Restart, record: InvocationRecord, kept: list[JournalRow]
 ) -> Iterator[KeptPromise]:
-    """Those that were completed at the entry of the restart, or whose outcome a kept entry has."""
+    """The promises that were complete at the restart's entry, or whose outcome a kept entry has."""
     meanings = (context.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
     used = {one.name for one in meanings if isinstance(one, GetPromise | CompletePromise)}
     for name, promise in promises_of(context.rows, owner_of(request.invocation, record)):

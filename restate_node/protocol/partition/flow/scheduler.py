@@ -73,7 +73,10 @@ def queue_of(invocation: RawInvocationId, target: Target, limit_key: str | None)
 
 
 class Scheduler:
-    """The work of one record. `admit` ends it, and writes the rows."""
+    """Admits waiting invocations while one record is applied.
+
+    `admit` ends its work, and writes the rows.
+    """
 
     def __init__(self, rows: Transaction, now_ms: int, effects: list[Effect]) -> None:
         self._rows = rows
@@ -164,8 +167,10 @@ class Scheduler:
     # ------------------------------------------------------------ lines
 
     def _join(self, queue: Queue, ticket: QueueEntry, *, has_returned: bool) -> None:
-        """A ticket that returns is older than those that have not begun, so it goes before them.
-        Otherwise all calls of a long queue would begin before the first one ends.
+        """Put a ticket in line.
+
+        One that returns is older than those that have not begun, so it goes before them. Otherwise
+        all calls of a long queue would begin before the first one ends.
         """
         self._tree.insert(queue, ticket, after=queue.last_returned if has_returned else queue.last)
         ticket.has_returned = has_returned

@@ -23,7 +23,7 @@ _TIME_NS_MAX: Final = (1 << 64) - 1
 
 
 class TokenBucket(msgspec.Struct, frozen=True, array_like=True):
-    """A new bucket is full."""
+    """A token bucket for one rate limit. A new bucket is full."""
 
     rate: Rate
     full_at_ns: int = 0

@@ -81,7 +81,7 @@ class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 class Root(TreeNode):
-    """Its line has the scopes in which an invocation can start."""
+    """The root of the tree. Its line has the scopes in which an invocation can start."""
 
     rules_version: int = 0
     review_from: bytes | None = None
@@ -144,16 +144,18 @@ class QueueEntry(TreeNode):
     queue: bytes = b""
     phase: Phase | None = None
     number: int = 0
-    """Rises along the front of the line, and again along the rest."""
+    """The ticket's sequence number. It rises along the front of the line, and again along the
+    rest."""
     due_ms: int | None = None
-    """Until when it is delayed or backs off."""
+    """Until when the invocation is delayed or backs off."""
     tallies: dict[Phase, PhaseStatistics] = {}
     backoff: BackingOff | None = None
     """Set if the last run ended with a back-off. The next run continues its counts."""
     commands: int = 0
     """Commands in the journal at the back-off. More mean that the invocation has made progress."""
     has_returned: bool = False
-    """Whether it is in the front of the line."""
+    """Whether the ticket has returned from a suspension or a pause, and so is in the front of the
+    line."""
 
     @property
     def is_needed(self) -> bool:
@@ -254,7 +256,7 @@ def row_id(partition_key: int, *names: str) -> bytes:
 
 
 def read_ticket(tables: TableReader, invocation: RawInvocationId) -> QueueEntry | None:
-    """None for an invocation without a scope."""
+    """The ticket of an invocation. None for an invocation without a scope."""
     return QueueTree(tables).find(QueueEntry, TICKET + invocation)
 
 

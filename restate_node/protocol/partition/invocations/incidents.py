@@ -85,7 +85,10 @@ class _Cause(NamedTuple):
 
 
 def announce(context: ApplyContext, report: AttemptProgress, record: InvocationRecord) -> None:
-    """The report pauses or fails the invocation. `record` has its entries and events."""
+    """Announce that a report pauses or fails the invocation.
+
+    `record` has its entries and events.
+    """
     invocation, is_paused = report.invocation, isinstance(report.end, Paused)
     if isinstance(report.end, Paused | Failed):
         cause = _of_attempts(context, invocation, record, report.end)
@@ -126,7 +129,10 @@ def take_passed_event(context: ApplyContext, command: PropagateEvent) -> None:
 
 
 def is_for_hook(record: InvocationRecord) -> bool:
-    """Not if a hook has caused the call, which could go on forever."""
+    """Whether the invocation may cause an event for a hook.
+
+    Not if a hook has caused the call, which could go on forever.
+    """
     return record.origin is not Origin.HOOK
 
 
@@ -179,7 +185,10 @@ def _call_of(
 
 
 def is_event(invocation: RawInvocationId, record: InvocationRecord) -> bool:
-    """Whether its input is an event. The callees of a hook have its origin, but other seeds."""
+    """Whether the invocation's input is an event for a hook.
+
+    The callees of a hook have its origin, but other seeds.
+    """
     return record.origin is Origin.HOOK and record.random_seed == _seed_of_event(invocation)
 
 

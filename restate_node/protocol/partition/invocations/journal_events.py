@@ -39,7 +39,7 @@ def last_event(
 def paused_by_hand(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, now_ms: int
 ) -> EventRecord:
-    """The event, with the last failure if there was no progress after it."""
+    """The event for an operator's pause, with the last failure if no progress followed it."""
     last = last_event(tables, invocation, record)
     content: dict[str, Any] = {KIND: PAUSED}
     after_index = record.entries - 1
@@ -54,7 +54,7 @@ def paused_by_hand(
 def paused_as_stranded(
     record: InvocationRecord, reason: str, now_ms: int, code: ErrorCode
 ) -> tuple[EventRecord, EventRecord]:
-    """A failure and a pause, as after the last attempt of a retry policy."""
+    """The events for an invocation without a worker: a failure and a pause."""
     failure = {
         "error_code": ATTEMPT_FAILED,
         "error_message": reason,

@@ -24,7 +24,8 @@ from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.wal import Restart
 
 OPERATIONS_MAX: Final = 8
-"""The newest stay. The record is written at each step of its handler, so it must be small."""
+"""The most operations that a record keeps: the newest. The record is written at each step of its
+handler, so it must be small."""
 NOTED: Final = {
     ControlAction.KILL: "kill",
     ControlAction.CANCEL: "cancel",
@@ -35,7 +36,7 @@ NOTED: Final = {
 
 
 def operations_of(record: InvocationRecord) -> tuple[Operation, ...]:
-    """The oldest first."""
+    """The operations of operators on the invocation, oldest first."""
     return record.operations if isinstance(record, AuditedRecord) else ()
 
 
@@ -70,7 +71,10 @@ def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
 
 
 def is_restarted(record: InvocationRecord) -> bool:
-    """Before format 4, a restart left only a note, on the former invocation and on the new one."""
+    """Whether the invocation was restarted.
+
+    Before format 4, a restart left only a note, on the former invocation and on the new one.
+    """
     notes = sum(one.control is ControlAction.RESTART_AS_NEW for one in operations_of(record))
     return restarted_as(record) is not None or notes > (record.restarted_from is not None)
 

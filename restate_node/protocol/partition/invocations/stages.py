@@ -26,7 +26,7 @@ import msgspec
 
 
 class Stage(IntEnum):
-    """The numbers are stored in rows, so they never change."""
+    """The stage of an invocation. The numbers are stored in rows, so they never change."""
 
     SCHEDULED = 0
     INBOXED = 1
@@ -35,11 +35,15 @@ class Stage(IntEnum):
     PAUSED = 4
     COMPLETED = 5
     READY = 6
-    """It has begun in a scope, and waits for slots or for its next attempt. Since format 2."""
+    """The invocation has begun in a scope, and waits for slots or for its next attempt. Since
+    format 2."""
 
 
 class Phase(IntEnum):
-    """Of an invocation in a scope. The numbers are stored in rows, so they never change."""
+    """The phase of an invocation in a scope's queue.
+
+    The numbers are stored in rows, so they never change.
+    """
 
     DELAYED = 0
     LOCKED_OUT = 1

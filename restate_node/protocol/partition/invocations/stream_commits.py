@@ -68,7 +68,7 @@ def add(context: ApplyContext, invocation: RawInvocationId, write: StreamWrite) 
 def keep_whole_drafts(
     context: ApplyContext, invocation: RawInvocationId, result: Entry, entry: int
 ) -> None:
-    """A step gets this result, at this index of the journal."""
+    """Keep the complete drafts of a step that gets this result, at this index of the journal."""
     drafts = table.whole_drafts(context.rows, invocation)
     has_numbers = any(draft.step_number is not None for draft in drafts.values())
     number = _number_of_step(context, invocation, result, entry) if has_numbers else None
@@ -78,7 +78,7 @@ def keep_whole_drafts(
 
 
 def keep_uncommitted_drafts(context: ApplyContext, invocation: RawInvocationId, entry: int) -> None:
-    """The invocation changes its state, at this index of the journal."""
+    """Keep the drafts of a session that changes its state, at this index of the journal."""
     for key, draft in table.uncommitted_drafts(context.rows, invocation).items():
         _keep(context, invocation, key, replace(draft, entry=entry))
 
@@ -99,7 +99,10 @@ def _keep(context: ApplyContext, invocation: RawInvocationId, key: bytes, draft:
 
 
 def mark_incomplete(context: ApplyContext, invocation: RawInvocationId) -> None:
-    """Text is missing. This uses up the number of a row, so that it is news to readers."""
+    """Mark that text is missing from the stream.
+
+    This uses up the number of a row, so that it is news to readers.
+    """
     head = table.read_head(context.rows, invocation)
     _mark(context, invocation)
     context.put(
@@ -167,7 +170,10 @@ def take_back(
 def end_stream(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> bool:
-    """The invocation ends. Its last attempt counts if it has an output. False without a stream."""
+    """Settle the stream of an invocation that ends.
+
+    The text of its last attempt counts if it has an output. Returns False without a stream.
+    """
     if record.outcome is None:
         take_back(context, invocation, table.drafts(context.rows, invocation))
     return table.read_head(context.rows, invocation).length > 0
@@ -231,7 +237,10 @@ def _kept_rows(
 
 
 def _mark(context: ApplyContext, invocation: RawInvocationId) -> None:
-    """This is no change of the invocation: SDKs limit retries by the time since the last one."""
+    """Give the invocation an `ExtendedRecord`, without a new time of change.
+
+    SDKs limit retries by the time since the last change.
+    """
     record = read_invocation(context.rows, invocation)
     assert record is not None, "only an invocation has a stream"
     context.put(write_invocation(invocation, marked(context.rows, invocation, record)))

@@ -90,7 +90,10 @@ def _of_signals(
 def _of_unmarked(
     rows: TableReader, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> TerminationKind | None:
-    """A record may be older than format 5. Its journal decides; words only if that is gone."""
+    """What has stopped an invocation whose record may be older than format 5.
+
+    Its journal decides; the text of the failure only if the journal is gone.
+    """
     if record.entries:
         last = read_entry(rows, invocation, record.entries - 1) if failure == KILLED else None
         if last is not None and last.kind != MessageType.OUTPUT_COMMAND:

@@ -41,7 +41,7 @@ class Backlog(msgspec.Struct, frozen=True, array_like=True):
 
 
 def read_backlog(tables: TableReader, producer: bytes) -> Backlog:
-    """Empty for an unknown producer."""
+    """The backlog of a producer. Empty for an unknown producer."""
     row = tables.get(BACKLOG + producer)
     return Backlog() if row is None else _decode(row, Backlog)
 

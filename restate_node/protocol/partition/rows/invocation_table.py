@@ -45,9 +45,10 @@ class Waiter(msgspec.Struct, frozen=True, array_like=True):
     invocation: RawInvocationId
     completion: int
     is_call: bool = False
-    """It called with the idempotency key of this one, instead of attaching to it."""
+    """Whether the waiter called with the invocation's idempotency key, instead of attaching to
+    it."""
     waiter_seed: int | None = None
-    """As in `wal.Respond`."""
+    """The random seed of the waiter, as in `wal.Respond`."""
 
 
 class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -70,11 +71,12 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     running_at_ms: int | None = None
     completed_at_ms: int | None = None
     run: int = 0
-    """Counts how often it was given to the leader; reports of former runs are dropped."""
+    """The number of the current run: how often the invocation was given to the leader. Reports of
+    former runs are dropped."""
     entries: int = 0
     """Length of the journal."""
     commands: int = 0
-    """How many of these are commands."""
+    """How many of the journal's entries are commands."""
     events: int = 0
     pinned: PinnedDeployment | None = None
     awaiting: AwaitPoint | None = None
@@ -82,13 +84,14 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     format 5, it stays in later stages until the handler adds an entry.
     """
     outcome: Outcome | None = None
-    """From its Output entry on; final once the stage is COMPLETED."""
+    """The result or failure, set by the Output entry. It is final once the stage is COMPLETED."""
     waiters: tuple[Waiter, ...] = ()
     entries_read: int = 0
     limit_key: str | None = None
-    """Only with a scope in the target (`types.execution.scopes`). Since format 2."""
+    """The limit key. Set only with a scope in the target (`types.execution.scopes`). Since format
+    2."""
     trace: InvocationTrace | None = None
-    """Since format 2. Release 0.1.0 ignores it."""
+    """The invocation's place in its trace. Since format 2. Release 0.1.0 ignores it."""
 
     def with_(self, **changes: Any) -> InvocationRecord:
         """A copy with these fields changed."""
@@ -96,8 +99,10 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
     @property
     def is_hidden(self) -> bool:
-        """The invocation has ended and has no retention. Its record is kept for a while only for
-        its submitter, which may have lost the answer and ask again. All others must not see it.
+        """Whether the invocation has ended and has no retention.
+
+        Its record is kept for a while only for its submitter, which may have lost the answer and
+        ask again. All others must not see it.
         """
         return self.stage is Stage.COMPLETED and self.retention.outcome_ms <= 0
 
@@ -147,11 +152,13 @@ class ExtendedRecord(RestartedRecord, frozen=True):
     """
 
     stop: TerminationKind | None = None
-    """Final once it has ended. Read it with `stops.stop_of`."""
+    """Whether the invocation was killed or cancelled. Final once it has ended. Read it with
+    `termination.stop_of`."""
     batch: int | None = None
     """The last batch that has changed it."""
     ignores_cancellation: bool = False
-    """A batch has cancelled it, in place of the next cancellation that a caller sends."""
+    """Whether a batch has cancelled the invocation, in place of the next cancellation that a caller
+    sends."""
 
 
 class _RecordPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -167,7 +174,7 @@ _restarted_decoder = msgspec.msgpack.Decoder(RestartedRecord)
 _marked_decoder = msgspec.msgpack.Decoder(ExtendedRecord)
 _longer_decoders = _operated_decoder, _restarted_decoder, _marked_decoder
 _MARKED: Final = b"\xdc" + len(ExtendedRecord.__struct_fields__).to_bytes(2)
-"""How msgpack begins an array of its length. Each write to a stream reads such a record."""
+"""The first bytes of an `ExtendedRecord` in msgpack. Each write to a stream reads such a record."""
 _beginning_decoder = msgspec.msgpack.Decoder(_RecordPrefix)
 
 

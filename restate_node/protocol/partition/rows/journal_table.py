@@ -60,7 +60,10 @@ class EventRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CountedEvent(EventRecord, frozen=True):
-    """Failed attempts. Since format 4: a class of its own, so that other rows stay as they are."""
+    """An event with the counts of failed attempts.
+
+    Since format 4: a class of its own, so that other rows stay as they are.
+    """
 
     counts: FailureCounts | None = None
 

@@ -23,13 +23,16 @@ class Scan(Protocol):
 
 
 class Overlay:
-    """The owner adds to `changes`. It MUST NOT remove a key."""
+    """Uncommitted changes over stored rows.
+
+    The owner adds to `changes`, and MUST NOT remove a key.
+    """
 
     __slots__ = ("_ordered", "changes", "cleared")
 
     def __init__(self) -> None:
         self.changes: dict[bytes, bytes | None] = {}
-        """None deletes a row."""
+        """The changed rows by key. None deletes a row."""
         self.cleared: list[tuple[bytes, bytes]] = []
         """Ranges whose stored rows are deleted. `changes` lie over them."""
         self._ordered: list[bytes] = []

@@ -30,14 +30,17 @@ class PromiseWaiter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PromiseRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Open as long as there is no outcome."""
+    """A promise of a workflow. It is open as long as there is no outcome."""
 
     outcome: Outcome | None = None
     waiters: tuple[PromiseWaiter, ...] = ()
 
 
 class TimestampedPromise(PromiseRecord, frozen=True):
-    """Since format 4. It is a class of its own, so that other rows stay as they are."""
+    """A promise that notes when in the journal it was completed.
+
+    Since format 4. It is a class of its own, so that other rows stay as they are.
+    """
 
     entries: int | None = None
     """The length of the workflow's journal at the completion. A restart needs that."""

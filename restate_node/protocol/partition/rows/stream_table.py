@@ -34,7 +34,7 @@ STREAM: Final = b"sm"
 
 _ROW, _DRAFT, _WHOLE, _HEAD, _KEPT = b"c", b"d", b"e", b"h", b"k"
 _UNCOMMITTED, _INCOMPLETE = b"f", b"i"
-"""Since format 6."""
+"""The key tags of a session's whole drafts, and of the mark for missing text. Since format 6."""
 _NUMBER: Final = struct.Struct(">I")
 _Record = TypeVar("_Record")
 
@@ -46,7 +46,8 @@ class StreamHead(msgspec.Struct, frozen=True, array_like=True):
     kept_bytes: int = 0
     entries: int = 0
     steps: int = 0
-    """The first `entries` of the journal begin this many steps. So no entry is counted twice."""
+    """The number of steps that begin in the first `entries` of the journal. So no entry is counted
+    twice."""
 
 
 class Passage(msgspec.Struct, frozen=True, array_like=True):
@@ -59,7 +60,7 @@ class Passage(msgspec.Struct, frozen=True, array_like=True):
     entry: int = 0
     """Once it is kept: the index of the step's result in the journal."""
     step_number: int | None = None
-    """See `StreamWrite`."""
+    """The number of the step that wrote the passage, if known. See `StreamWrite`."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -70,10 +70,11 @@ from restate_node.types.wal import AnnouncedReplicas
 
 FIRST_KEY: Final = b""
 LAST_KEY: Final = b"\xff" * 8
-"""Above every key, since no kind begins with that byte."""
+"""A key above all keys of rows, since no kind begins with that byte."""
 
 SCAN_ROWS_MAX: Final = 128
-"""Each long row may need a read of the disk, also if the reader stops before it."""
+"""The most rows of one scan. Each long row may need a read of the disk, also if the reader stops
+before it."""
 
 KIND_BYTES: Final = 2
 DEDUP: Final = b"de"
@@ -93,12 +94,12 @@ _LARGE_VALUES: Final = 20
 _SELF, _PARTITION, _INGRESS = b"\x00", b"\x01", b"\x02"
 
 _KEYS_MAX: Final = 4096
-"""Each record needs the same few keys of its partition, so they are cached."""
+"""The size of the caches of keys. Each record needs the same few keys of its partition."""
 _NAMES_MAX: Final = 256
 _U64: Final = struct.Struct(">Q")
 _U64_PAIR: Final = struct.Struct(">QQ")
 _IN_SCOPE: Final = b"\xff"
-"""No UTF-8 text contains it."""
+"""The byte between an object's key and its scope. No UTF-8 text contains it."""
 _LENGTH: Final = struct.Struct(">I")
 _encoder = msgspec.msgpack.Encoder()
 
@@ -204,7 +205,7 @@ def read_applied(tables: TableReader, partition: PartitionId) -> Lsn:
 
 
 def write_applied(partition: PartitionId, applied: Lsn) -> Mutation:
-    """Part of every transaction."""
+    """Write the applied LSN, as each transaction does."""
     return Mutation(_machine_key(partition, _APPLIED_LSN), _U64.pack(applied))
 
 
@@ -220,12 +221,12 @@ def read_leader(tables: TableReader, partition: PartitionId) -> LeaderRecord | N
 
 
 def write_leader(partition: PartitionId, leader: LeaderRecord) -> Mutation:
-    """Remember an announcement."""
+    """Store the leader of an announcement."""
     return Mutation(_machine_key(partition, _LEADER), _encoder.encode(leader))
 
 
 class DurablePoint(msgspec.Struct, frozen=True):
-    """Records up to here are safe without the log, since that time."""
+    """The LSN up to which recovery no longer needs the log, and the time since when."""
 
     lsn: Lsn
     unix_ms: int
@@ -244,7 +245,7 @@ def read_durable_point(tables: TableReader, partition: PartitionId) -> DurablePo
 
 
 def write_durable_point(partition: PartitionId, point: DurablePoint) -> Mutation:
-    """Remember a point."""
+    """Store a durable point."""
     return Mutation(_machine_key(partition, _DURABILITY), _U64_PAIR.pack(point.lsn, point.unix_ms))
 
 
@@ -266,7 +267,7 @@ def read_comparison(tables: TableReader, partition: PartitionId) -> LastComparis
 
 
 def write_comparison(partition: PartitionId, comparison: LastComparison) -> Mutation:
-    """Remember a result."""
+    """Store the result of a comparison of the replicas."""
     return Mutation(_machine_key(partition, _COMPARISON), _encoder.encode(comparison))
 
 
@@ -292,7 +293,7 @@ def read_inbox_number(tables: TableReader, partition: PartitionId) -> int:
 
 
 def write_inbox_number(partition: PartitionId, number: int) -> Mutation:
-    """Remember the next number."""
+    """Store the number for the next entry of an inbox."""
     return Mutation(_machine_key(partition, _INBOX_NUMBER), _U64.pack(number))
 
 
@@ -302,7 +303,7 @@ def read_outbox_number(tables: TableReader, partition: PartitionId) -> int:
 
 
 def write_outbox_number(partition: PartitionId, number: int) -> Mutation:
-    """Remember the next number."""
+    """Store the number for the next message of the outbox."""
     return Mutation(_machine_key(partition, _OUTBOX_NUMBER), _U64.pack(number))
 
 

@@ -38,7 +38,7 @@ class Timer(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def key(self) -> bytes:
-        """Its row's key without the kind of table."""
+        """The key of the timer's row, without the prefix of its table."""
         at_ms = self.at_ms
         if not 0 <= at_ms <= _TIME_MAX:
             at_ms = 0 if at_ms < 0 else _TIME_MAX

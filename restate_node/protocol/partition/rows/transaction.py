@@ -32,11 +32,12 @@ class Transaction(Overlay):
         Overlay.__init__(self)
         self._base = base
         self.large_values = large_values
-        """Their number, which each record needs. If it is None, `ApplyContext` reads it."""
+        """The number of large values, which each record needs. If it is None, `ApplyContext` reads
+        it."""
 
     @property
     def size_bytes(self) -> int:
-        """Of the changed keys and their values. It is counted anew each time."""
+        """The size of the changed keys and their values. It is counted anew each time."""
         return sum(map(len, chain(self.changes, filter(None, self.changes.values()))))
 
     def put(self, mutations: Iterable[Mutation]) -> None:
@@ -44,7 +45,7 @@ class Transaction(Overlay):
         self.changes.update(map(_KEY_AND_VALUE, mutations))
 
     def count_large_values(self, partition: PartitionId, count: int) -> None:
-        """Set their number."""
+        """Set the number of large values."""
         self.large_values = count
         self.put([write_large_values(partition, count)])
 

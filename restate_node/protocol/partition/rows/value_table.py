@@ -4,8 +4,8 @@
     lp | reference | number u32    a piece of it
     ls | partition u64             the value that this partition sends reference
 
-A row that contains the reference *holds* the value. `Machine.put` counts the holders, so commands
-need not know about large values. A value without holders is deleted after `KEPT_MS`.
+A row that contains the reference *holds* the value. `ApplyContext.put` counts the holders, so
+commands need not know about large values. A value without holders is deleted after `KEPT_MS`.
 
 Invariant: a value has a timer if and only if it has no holder.
 """
@@ -39,7 +39,8 @@ SENDER: Final = b"ls"
 HOLDERS: Final = (ENTRY, STATE, INVOCATION, PROMISE, OUTBOX, RUNNING, SENDER, CARRIED)
 """All kinds of rows that may contain a reference."""
 KEPT_MS: Final = 600_000
-"""Time for a client to send the rest of a value, and for readers to finish."""
+"""How long a value without holders is kept: time for a client to send the rest of it, and for
+readers to finish."""
 
 _NUMBER: Final = struct.Struct(">I")
 _PARTITION: Final = struct.Struct(">Q")
@@ -50,7 +51,10 @@ class ValueDeleted(Exception):
 
 
 class ValueRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The pieces that have come. `expires_at_ms` counts only without holders."""
+    """The record of a large value, with the pieces that have come.
+
+    `expires_at_ms` counts only without holders.
+    """
 
     expires_at_ms: int
     pieces: int = 0
@@ -145,7 +149,10 @@ def expiry(reference: Reference, record: ValueRecord) -> Timer:
 
 
 def count_holders(rows: Transaction, mutation: Mutation, now_ms: int) -> Timer | None:
-    """Call before the row changes. Returns the timer to set if a value loses its last holder."""
+    """Update the holder counts of large values, before the row changes.
+
+    Returns the timer to set if a value loses its last holder.
+    """
     if not mutation.key.startswith(HOLDERS):
         return None
     old, new = reference_in(rows.get(mutation.key)), reference_in(mutation.value)

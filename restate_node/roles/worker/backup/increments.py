@@ -8,7 +8,8 @@ committed by then. With a schema from after the records, it has each deployment 
 A log that cannot be read does not delay the others: the increment is not whole, and the next round
 continues. Readers deliver only committed records, so any node may upload at any time.
 
-`coordinator` and `record_files` turn the records into files. Drives `protocol.backup.clock_steps`.
+`distributed_upload` and `record_files` turn the records into files. Drives
+`protocol.backup.clock_steps`.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ from restate_node.wire.storage_codec import CodecError
 logger = structlog.get_logger(__name__)
 
 ANSWER_S_MAX: Final = 3.0
-"""For a tail. A round that needs longer is better repeated."""
+"""The timeout for finding the tail of a log. A round that needs longer is better repeated."""
 
 
 class WrittenIncrement(NamedTuple):
@@ -75,9 +76,9 @@ class IncrementWriter:
         catalog: Catalog,
     ) -> None:
         self.shortfall: str | None = None
-        """Why the increment is not whole."""
+        """Why the increment is not whole, that is, does not reach the end of each log."""
         self.has_more = False
-        """It has reached its size limit."""
+        """Whether the increment has reached its size limit, so that more records wait."""
         self._context = context
         self._coordinator = coordinator
         self._schemas = schemas
@@ -223,13 +224,16 @@ class IncrementWriter:
             self._fall_short("the metadata cannot be read", error)
 
     async def _refresh_rules(self) -> None:
-        """A partition with newer rules than those of a restore takes the older ones again."""
+        """Read the newest rule book.
+
+        After a restore, a partition with newer rules would take the older ones again.
+        """
         if self.shortfall is None:
             with suppress(MetadataError, CodecError):
                 await self._context.worker.rules.read()
 
     async def _read_signing_key(self) -> bytes | None:
-        """It never changes. After a failure, the next round reads it."""
+        """Read the signing key, which never changes. After a failure, the next round reads it."""
         if self.shortfall is None:
             with suppress(MetadataError):
                 client = self._context.worker.metadata

@@ -30,11 +30,11 @@ class Inventory:
 
     def __init__(self, history: ClusterArchive) -> None:
         self.listings = 0
-        """The cost of the last check."""
+        """The cost of the last check, in listings."""
         self._history = history
         self._needs: dict[int, _RequiredFiles] = {}
         self._shared: dict[SnapshotFile, SnapshotFile] = {}
-        """Most increments name the same versions of the metadata."""
+        """One shared object for each metadata file: most increments name the same versions."""
 
     def add(self, increment: Increment) -> None:
         """Take an increment that this node has written or read."""

@@ -27,7 +27,10 @@ BYTES_PER_TURN_MAX: Final = 1024 * 1024
 
 
 class OfflineStore:
-    """Changes collect in `rows`. Methods raise StoreError."""
+    """A partition's store, opened without a processor.
+
+    Changes collect in `rows`. Methods raise StoreError.
+    """
 
     def __init__(self, partition: Partition, store: PartitionStore) -> None:
         self.partition = partition

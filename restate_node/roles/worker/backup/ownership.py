@@ -15,7 +15,10 @@ logger = structlog.get_logger(__name__)
 
 
 class ClaimPending(BackupError):
-    """Nothing is wrong: the claim follows after the release of a hold, and after this wait."""
+    """The destination is not claimed yet, but nothing is wrong.
+
+    The claim follows after the release of a hold, and after this wait.
+    """
 
     def __init__(self, text: str, wait_ms: int) -> None:
         super().__init__(text)
@@ -30,15 +33,18 @@ class OwnershipLease:
     def __init__(self, context: BackupContext) -> None:
         self._context = context
         self._seen: tuple[int, int] = (0, 0)
-        """Another owner, and the number of its newest increment."""
+        """The fingerprint of the destination's other owner, and the number of its newest
+        increment."""
         self._seen_at_s = 0.0
         self._has_owner_written = False
 
     async def claim(
         self, *, is_ordered: bool = False, despite_hold: bool = False
     ) -> OwnershipClaim:
-        """The claim of this cluster. `is_ordered`: an operator wants the destination back.
-        `despite_hold` holds only for a destination without a claim.
+        """Claim the destination for this cluster.
+
+        `is_ordered`: an operator wants the destination back. `despite_hold` holds only for a
+        destination without a claim.
         """
         archive, cache = self._context.archive, self._context.cache
         found, condition, _, is_copied = await archive.claim()

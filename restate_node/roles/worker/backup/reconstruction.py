@@ -53,7 +53,8 @@ from restate_node.types.wal import (
 Result = TypeVar("Result")
 
 STORES_AT_ONCE_MIN: Final = 4
-"""Some are downloaded while others are replayed."""
+"""The least number of stores on the disk at a time, so that some are downloaded while others are
+replayed."""
 
 
 def stores_at_once(workspace: Workspace) -> int:
@@ -81,7 +82,7 @@ class StoreRebuilder:
         workspace: Workspace,
         marks: Mapping[PartitionId, Lsn] | None = None,
     ) -> None:
-        """It hashes the rows of a partition at its mark, if the replay to the floor passes that."""
+        """`marks` has the LSN at which to hash each partition's rows, if the replay passes it."""
         partitions = {
             copy.partition: Partition(copy.partition, LogId(copy.partition), copy.key_range)
             for copy in window.base.full.stores
@@ -89,11 +90,11 @@ class StoreRebuilder:
         self.table = PartitionTable(FIRST_VERSION, partitions)
         self.spool = Spool(workspace.disk, f"{workspace.path}/records", history)
         self.rows = 0
-        """How many the full backup has."""
+        """The number of rows in the full backup."""
         self.records = 0
-        """How many were applied to the stores."""
+        """The number of records that were applied to the stores."""
         self.observed = 0
-        """How many were applied to their copies."""
+        """The number of records that were applied to the stores' copies."""
         self.named: set[str] = set()
         """The deployments and services that the last records before the cut name."""
         self.hashes: dict[PartitionId, RowHashes] = {}
@@ -103,7 +104,7 @@ class StoreRebuilder:
         self._marks = marks or {}
 
     def path_of(self, partition: PartitionId) -> str:
-        """Where its store is."""
+        """The directory of the partition's store."""
         return f"{self._workspace.path}/stores/{partition}"
 
     async def find_cut(self, *, keeps_stores: bool) -> dict[PartitionId, Lsn]:

@@ -31,9 +31,10 @@ from restate_node.wire.backups import encode_runs
 READ_BYTES_MAX: Final = 256 * 1024
 FILE_BYTES: Final = 4 * 1024 * 1024
 NODE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""What one node reads for one increment. After an outage, a failure repeats about this much."""
+"""The most bytes that one node reads for one increment. After an outage, a failure repeats about
+this much."""
 READERS_MAX: Final = 8
-"""Each holds at most one file in memory."""
+"""The most logs that are read at a time. Each reader holds at most one file in memory."""
 READ_S_MAX: Final = 10.0
 
 
@@ -53,18 +54,18 @@ class RecordFiles:
         """These logs have not answered in time, and are not read again."""
         self._context = context
         self._read_bytes = 0
-        """By this node."""
+        """The bytes that this node has read."""
         self._runs: list[ArchivedRun] = []
         self._run_bytes = 0
 
     def unfinished(self, logs: Iterable[PartitionId]) -> list[PartitionId]:
-        """Those of the logs that have more to read."""
+        """The given logs that have more records to read."""
         return [log for log in logs if self._has_more(log)]
 
     async def read(
         self, logs: Sequence[PartitionId], bytes_max: float = inf, until_s: float = inf
     ) -> None:
-        """Read to their ends, until this node has read so much in all, or until that time."""
+        """Read the logs to their ends, but not beyond `bytes_max` in all, or past `until_s`."""
         read = partial(self._read_log, min(bytes_max, NODE_BYTES_MAX), until_s)
         await side_by_side(logs, read, READERS_MAX)
 

@@ -31,7 +31,10 @@ MESSAGES_AT_ONCE_MAX: Final = STEPS_PER_TURN_MAX
 async def deliver_outboxes(
     table: PartitionTable, stores: Mapping[PartitionId, OfflineStore]
 ) -> None:
-    """Do what leaders would do. Raises BackupError, StoreError."""
+    """Deliver all outbox messages between the stores, as leaders would.
+
+    Raises BackupError, StoreError.
+    """
     has_sent = True
     while has_sent:
         has_sent = False

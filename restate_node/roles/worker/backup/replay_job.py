@@ -18,7 +18,6 @@ from restate_node.runtime.ports import Disk
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
 
-"""Most calls begin and end within one transaction, so their rows are written once."""
 RECORDS_PER_REPORT: Final = 4096
 
 
@@ -36,7 +35,8 @@ class ReplayJob(msgspec.Struct, frozen=True, array_like=True, tag="replay"):
     spool_path: str
     last: Lsn
     keeps_index: bool
-    """Otherwise the node builds the index of invocations anew, while it serves."""
+    """Whether the replay updates the index of invocations. If not, the node builds it anew while it
+    serves."""
 
     async def run(self, disk: Disk, report: Report) -> ReplayResult:
         async with (

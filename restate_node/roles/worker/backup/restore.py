@@ -65,10 +65,10 @@ class RestoreResult:
     stream_signing_key: bytes | None = None
     outlook: PendingWork = field(default_factory=PendingWork)
     rows: int = 0
-    """Those of the full backup. All were read."""
+    """The number of rows in the full backup. All were read."""
     hashes: dict[PartitionId, RowHashes] = field(default_factory=dict[PartitionId, RowHashes])
     damages: list[str] = field(default_factory=list[str])
-    """What the restore has met on its way, and could do without."""
+    """The corruption that the restore has met, and could do without."""
     warnings: list[str] = field(default_factory=list[str])
 
 

@@ -33,7 +33,8 @@ from restate_node.types.messages.backups import (
 from restate_node.types.partitions import Partition
 
 INTERVALS_AWAITED: Final = 2
-"""One increment has the hashed records, and the next one puts them below the floor of the cut."""
+"""How many upload intervals a drill waits. One increment has the hashed records, and the next one
+puts them below the floor of the cut."""
 UPLOADS_S_MAX: Final = 30.0
 
 
@@ -43,7 +44,10 @@ async def drill(
     now_ms: Callable[[], int],
     cluster: BackupContext | None = None,
 ) -> DrillResult:
-    """Corruption is in the result. Raises `workspace.FAILURES` if it cannot tell."""
+    """Run a trial restore.
+
+    The result reports corruption. Raises `workspace.FAILURES` if the drill cannot tell.
+    """
     catalog = await find_catalog(archive)
     if not catalog.bases:
         catalog.bases_for(None)

@@ -25,7 +25,8 @@ logger = structlog.get_logger(__name__)
 
 FULL_BACKOFF: Final = Backoff(first_s=2.0, longest_s=300.0)
 REPAIR_BACKOFF: Final = Backoff(first_s=2.0, longest_s=3600.0)
-"""Between full backups for corruption, in case the destination corrupts each one."""
+"""The backoff between full backups that repair corruption, in case the destination corrupts each
+one."""
 
 
 class BackupScheduler:
@@ -36,7 +37,7 @@ class BackupScheduler:
         self._uploader = uploader
         self._changing = asyncio.Lock()
         self._repairs = 0
-        """Since the last full backup that was due by its age."""
+        """The number of full backups for corruption since the last one that was due by its age."""
         self._repair_at_s = 0.0
 
     async def keep_full(self) -> None:
@@ -62,7 +63,10 @@ class BackupScheduler:
             return await self._take_full(BackupReason.ORDER, progress)
 
     async def expire(self, kept_ms: int, progress: Progress, *, is_dry_run: bool) -> ExpiryResult:
-        """Keep what restores the last `kept_ms`. Raises BackupError, ObjectStoreError."""
+        """Delete what no restore within the last `kept_ms` needs.
+
+        Raises BackupError, ObjectStoreError.
+        """
         archive, uploader = self._context.archive, self._uploader
         async with self._changing:
             catalog, now_ms = await uploader.reread(), self._context.now_ms()

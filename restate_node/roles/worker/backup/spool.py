@@ -45,7 +45,7 @@ DAMAGES_SHOWN_MAX: Final = 3
 SCAN_ROWS_MAX: Final = 64
 
 _KEY: Final = struct.Struct(">IQ")
-"""A partition, and the last LSN of a run."""
+"""The layout of a key: a partition, and the last LSN of a run."""
 
 
 class SpooledRecords:
@@ -81,7 +81,7 @@ class SpooledRecords:
 
 
 class Spool(SpooledRecords):
-    """Fills the store."""
+    """Downloads the records of a series into a store on the local disk."""
 
     def __init__(self, disk: Disk, path: str, history: ClusterArchive) -> None:
         super().__init__(disk, path)
@@ -94,7 +94,10 @@ class Spool(SpooledRecords):
         self._full_last = 0
 
     async def fill(self, window: CutBounds, progress: Progress) -> None:
-        """Download what a restore to its time needs. Raises BackupError, ObjectStoreError."""
+        """Download the records that a restore to the window's time needs.
+
+        Raises BackupError, ObjectStoreError.
+        """
         base, self._full_last = window.base, window.base.full.last
         numbers = range(base.full.first, base.end.number + 1)
         progress.begin("downloading records", len(numbers))

@@ -43,7 +43,8 @@ TIMEOUT_S: Final = 20.0
 ROUND_PAUSE_S: Final = 1.0
 URGENT_INTERVAL_S: Final = 5.0
 LOST_RACES_MAX: Final = 2
-"""A condition that fails more often in a row is no race: the service refuses the write."""
+"""The most lost races in a row. A condition that fails more often is no race: the service refuses
+the write."""
 
 Step: TypeAlias = Literal["upload", "full backup", "check", "verification", "expiry"]
 """The steps of a backup. The status names the problem of the first step that fails."""
@@ -58,9 +59,10 @@ class Uploader:
         self.catalog: Watch[Catalog | None] = Watch(None)
         self.inventory = Inventory(context.history)
         self.renews_metadata = False
-        """The next increment gets new files for the current schema and rule book."""
+        """Whether the next increment gets new files for the current schema and rule book."""
         self.claim_wait_ms: int | None = None
-        """Set while only the wait for the claim keeps it from uploading."""
+        """The remaining wait for the claim. Set only while nothing else keeps this node from
+        uploading."""
         self._context = context
         self._versions = schemas, rule_books
         self._ownership = OwnershipLease(context)

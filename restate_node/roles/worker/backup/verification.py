@@ -37,7 +37,10 @@ PROBLEMS_MAX: Final = 100
 async def verify(
     archive: Archive, workspace: Workspace, now_ms: int, *, is_thorough: bool = True
 ) -> VerificationReport:
-    """Corruption is in the result. Raises `workspace.FAILURES` if it cannot tell."""
+    """Verify the backup.
+
+    The result reports corruption. Raises `workspace.FAILURES` if the verification cannot tell.
+    """
     catalog = await find_catalog(archive)
     result = await _Verifier(archive, workspace, now_ms).run(catalog, is_thorough)
     if result.problems and _has_expired(catalog, newer := await find_catalog(archive, catalog)):

@@ -28,7 +28,8 @@ from restate_node.types.backoff import Backoff
 from restate_node.types.messages.backups import BackupCorruption
 
 INTERVALS_PER_LISTING: Final = 2
-"""So checks cost at most half as much as the uploads of an idle cluster."""
+"""The upload intervals that pass for each listing of a check. So checks cost at most half as much
+as the uploads of an idle cluster."""
 VERIFICATION_BACKOFF: Final = Backoff(first_s=10.0, longest_s=3600.0)
 
 

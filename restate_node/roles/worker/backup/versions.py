@@ -21,7 +21,8 @@ from restate_node.types.ids import Version
 
 VERSIONS_MAX: Final = 256
 BYTES_MAX: Final = 16 * 1024 * 1024
-"""Above either limit the oldest versions are dropped, which matters only while uploads fail."""
+"""The size limit of the remembered versions. Above it, or above their limit in number, the oldest
+are dropped, which matters only while uploads fail."""
 
 
 class _VersionEntry(NamedTuple):

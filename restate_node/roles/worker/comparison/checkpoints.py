@@ -41,7 +41,7 @@ class RowCheckpoint:
         self._work: tuple[HashRows, asyncio.Task[RowHashes | JobFailure]] | None = None
 
     async def make(self) -> None:
-        """The store MUST apply nothing meanwhile."""
+        """Copy the rows. The store MUST apply nothing meanwhile."""
         try:
             await self._export.make(self._store)
         except StoreError as error:

@@ -25,7 +25,7 @@ from restate_node.wire.pb import integrity_pb2 as messages
 
 
 class IntegritySvc:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Implements `IntegritySvc`, with one method for each call. Errors are GrpcErrors."""
 
     def __init__(
         self, processor: Callable[[PartitionId], PartitionProcessor], tasks: TaskCenter
@@ -52,7 +52,7 @@ class IntegritySvc:
     async def rebuild_replica(
         self, request: messages.RebuildReplicaRequest
     ) -> AsyncIterator[messages.RebuildReplicaResponse]:
-        """The progress, until the new store has caught up."""
+        """Rebuild the replica's store, and send the progress until the new store has caught up."""
         partition = PartitionId(request.partition_id)
         source = PlainNodeId(request.source) if request.HasField("source") else None
         try:

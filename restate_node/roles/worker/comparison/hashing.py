@@ -37,7 +37,7 @@ class HashJob(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
 
 
 class ScanResult(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
-    """What a store has."""
+    """The result of reading all rows of a store."""
 
     applied: Lsn
     rows: int

@@ -16,7 +16,7 @@ BURST_PAUSE_S: Final = 0.25
 
 
 class DrainThrottle:
-    """One per node."""
+    """Lets one partition of a node drain its backlog at a time. Each node has one."""
 
     def __init__(self) -> None:
         self._turn = asyncio.Lock()
@@ -27,7 +27,7 @@ class DrainThrottle:
 
     @asynccontextmanager
     async def turn(self) -> AsyncGenerator[None]:
-        """Callers get their turns in the order in which they ask."""
+        """Wait for the turn to drain. Callers get their turns in the order in which they ask."""
         async with self._turn:
             if self._saw_burst:
                 self._saw_burst = False

@@ -229,7 +229,7 @@ class LeaderDuties:
 
     @property
     def is_full(self) -> bool:
-        """See `RunLog`."""
+        """Whether reports of attempts have to wait for `room`."""
         return self._term.appender.is_full or self._is_behind
 
     @property
@@ -237,31 +237,31 @@ class LeaderDuties:
         return self._term.last_written - self._store.applied > UNAPPLIED_RECORDS_MAX
 
     async def room(self) -> None:
-        """See `RunLog`."""
+        """Wait until there is room for another report."""
         if self._is_behind:
             self._caught_up.clear()
             await self._caught_up.wait()
         await self._term.appender.room()
 
     def report(self, progress: RunReport, written: Callable[[], None]) -> None:
-        """See `RunLog`. Reports after the end of the term are dropped."""
+        """Write an attempt's report to the log. Reports after the end of the term are dropped."""
         if self._term.over.is_set():
             self._loop.call_soon(written)
         else:
             self._term.propose(partition_key_of_id(progress.invocation), progress, written)
 
     def keys_for(self, service: str) -> KeyRange | None:
-        """See `RunLog`."""
+        """The keys of the partition, if it has room for another invocation of that service."""
         has_room = self.invoker.has_room_for(service) and not self._context.disk_is_full()
         return self._partition.key_range if has_room else None
 
     @property
     def takes_pieces(self) -> bool:
-        """See `RunLog`."""
+        """Whether all nodes of the cluster know large values."""
         return self._context.cluster_format.has(Feature.PIECES)
 
     async def write_piece(self, piece: Piece, run: ValueSender) -> None:
-        """See `RunLog`."""
+        """Write a piece of a large value to the log, in order with the reports. See `RunLog`."""
         await self.room()
         if not self._term.over.is_set():
             key, written = partition_key_of_id(run.invocation), asyncio.Event()

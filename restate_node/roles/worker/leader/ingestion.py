@@ -28,14 +28,16 @@ from restate_node.types.messages.ingestion import IngestBatch
 from restate_node.types.partitions import Partition
 
 BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The limit for the backlog of one producer in one partition."""
+"""The size limit of one producer's backlog in one partition."""
 QUEUED_RUNS_MAX: Final = 256
-"""The limit for a service in one partition. Each run that waits for the invoker takes memory."""
+"""The most queued runs of a service in one partition. Each run that waits for the invoker takes
+memory."""
 RUNNING_MAX: Final = 10_000
-"""The limit for a service on the node. Its other slots stay free for other clients."""
+"""The most runs of a service that backlogs may start on the node. Its other slots stay free for
+other clients."""
 ROOM_PAUSE_S: Final = 0.05
 DRAINING_S_MAX: Final = 1.0
-"""A partition whose log is unavailable must not keep the turn."""
+"""The longest turn of a partition: one whose log is unavailable must not keep the turn."""
 
 
 class BacklogDrainer:

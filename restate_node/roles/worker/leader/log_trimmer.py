@@ -76,7 +76,7 @@ class LeaderPartition(msgspec.Struct, frozen=True):
 
 
 class _Bounds(msgspec.Struct, frozen=True):
-    """Up to where the effects of a log are safe, and up to where no replica needs it."""
+    """The LSNs up to which a log's effects are durable, and up to which no replica needs it."""
 
     durable: Lsn
     on_all_replicas: Lsn
@@ -187,7 +187,7 @@ class LogTrimmer:
         return self._why_not_from_peers() or FEWER_COPIES
 
     def _is_news(self, reason: str) -> bool:
-        """True once for each reason."""
+        """Whether this reason is reported for the first time."""
         is_news = reason not in self._warned
         self._warned.add(reason)
         return is_news

@@ -54,15 +54,15 @@ class InvocationObserver:
         self._counts[metrics.ATTEMPTS, "failed", self._partition, str(is_retried).lower()] += 1
 
     def message_sent(self) -> None:
-        """The outbox has a new message."""
+        """Count a new message in the outbox."""
         self._counts[metrics.OUTBOX_MESSAGES, self._partition] += 1
 
     def duplicates_dropped(self, count: int) -> None:
-        """A producer has sent known offsets."""
+        """Count the records that a producer has sent again."""
         self._counts[metrics.INGESTION_DUPLICATES] += count
 
     def incident(self, incident: Incident) -> None:
-        """An invocation has failed or is paused, and no operator has asked for that."""
+        """Log and count a failure or pause of an invocation that no operator has asked for."""
         service = self._meters.service(incident.service)
         details = ()
         if incident.status == "failed" and 400 <= incident.code < 500:
@@ -72,7 +72,7 @@ class InvocationObserver:
         self._incidents.add(incident, self._clock.unix_ms())
 
     def ended(self, effect: InvocationEnded) -> None:
-        """An invocation has its outcome."""
+        """Record that an invocation has ended."""
         if (record := effect.record) is None:
             return
         service, handler = self._meters.handler(record.target.service, record.target.handler)

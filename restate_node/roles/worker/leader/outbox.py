@@ -43,9 +43,10 @@ MESSAGES_MAX: Final = 128
 MESSAGES_PER_TURN_MAX: Final = 32
 TRUNCATE_AFTER_S: Final = 0.25
 TRUNCATED_MAX: Final = 256
-"""This many messages are removed without waiting. A replica applies that record in one go."""
+"""The number of delivered messages that are removed without further waiting. A replica applies that
+record in one go."""
 RETRY_PAUSE_S: Final = 0.2
-"""Between two checks whether the other log has room."""
+"""The pause between two checks whether the other log has room."""
 
 
 class Outbox:
@@ -73,16 +74,17 @@ class Outbox:
         self._under_way: dict[int, bool] = {}
         """Whether each message in flight is committed, by its number and in order."""
         self._truncated = self._arrived = 0
-        """The last message that this term has proposed to remove, and the last that it could."""
+        """The last message that this term has proposed to remove, and the last one that has
+        arrived."""
         self._truncation: asyncio.TimerHandle | None = None
         self._wake.set()
 
     def sent(self) -> None:
-        """The outbox has a new message."""
+        """Wake the delivery, because the outbox has a new message."""
         self._wake.set()
 
     def oldest_ms(self) -> int | None:
-        """When the first message was made that has not arrived. Raises StoreError."""
+        """The creation time of the oldest message that has not arrived. Raises StoreError."""
         first = read_message(self._store, next(iter(self._under_way), self._next))
         return None if first is None else first.at_ms
 

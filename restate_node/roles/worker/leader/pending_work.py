@@ -41,9 +41,9 @@ from restate_node.types.execution.rules import queue_id_text
 from restate_node.types.execution.schedules import ScheduleRecord
 
 EXAMPLES_MAX: Final = 4
-"""Of each kind, in each partition."""
+"""The most examples of each kind that are read in each partition."""
 FACTS_MAX: Final = 32
-"""Of each kind, on a node."""
+"""The most facts of each kind that a node reports."""
 SCHEDULES_PAGE_ROWS: Final = 128
 LATE_MS_MAX: Final = 30_000
 KEY_CHARACTERS_MAX: Final = 100
@@ -103,8 +103,10 @@ class PendingWorkCollector:
             self._keys += filter(None, keys)
 
     def _read_paused(self, store: PartitionStore) -> Iterator[RawInvocationId]:
-        """The oldest of each handler stands for the others, apart for those that the reconciler or
-        a check has paused. Beyond the first few, all count like the last one that was read.
+        """Group the paused invocations by handler and by who paused them.
+
+        The oldest of a group stands for the others. Beyond the first few, all count like the last
+        one that was read.
         """
         for handler, groups in _groups(store, Stage.PAUSED)[:EXAMPLES_MAX]:
             firsts: dict[str, tuple[RawInvocationId, InvocationRecord]] = {}

@@ -61,7 +61,7 @@ async def _read(rules: RuleStore) -> RuleBook | None:
 
 
 class RuleSync:
-    """The feed of one term."""
+    """Copies the rule book into one partition's log, during one term."""
 
     def __init__(self, keys: KeyRange, store: TableReader, term: Term, rules: RuleStore) -> None:
         self._keys = keys

@@ -39,7 +39,7 @@ from restate_node.types.wal import AdvanceSchedule, ChangeSchedule
 logger = structlog.get_logger(__name__)
 
 CHANGES_MAX: Final = 1024
-"""Changes that wait for the log."""
+"""The most changes of schedules that may wait for the log."""
 
 
 class ScheduleRunner:
@@ -86,11 +86,14 @@ class ScheduleRunner:
         self._waiting[ticket] = reply
 
     def changed(self, result: ScheduleChanged) -> None:
-        """A change was applied."""
+        """Answer the caller of a change that was applied."""
         self._answer(result.ticket, result)
 
     def close(self, reason: str) -> None:
-        """Waiting callers get an error, and repeat their requests at the next leader."""
+        """End the term.
+
+        Waiting callers get an error, and repeat their requests at the next leader.
+        """
         for ticket in list(self._waiting):
             self._answer(ticket, RpcFailure(RpcCode.CONNECTION_LOST, reason))
 

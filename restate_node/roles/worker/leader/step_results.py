@@ -18,13 +18,14 @@ from restate_node.types.messages.workers import StoreStepResult
 
 FAILURE_CODES: Final = range(1 << 16)
 ENTRIES_SEARCHED_MAX: Final = 2048
-"""In one turn of the loop. A later step leaves its result to the next attempt."""
+"""The most journal entries that are searched, all in one turn of the loop. A later step leaves its
+result to the next attempt."""
 
 
 def completion_for(
     request: StoreStepResult, store: TableReader, services: InvokerServices
 ) -> Entry | None:
-    """The entry with the result. None unless the journal has this step."""
+    """Build the journal entry for a step's result. None unless the journal has this step."""
     invocation, step = request.invocation, request.step
     record = read_invocation(store, invocation)
     if record is None or record.random_seed != step.seed:

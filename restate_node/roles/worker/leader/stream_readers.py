@@ -42,7 +42,8 @@ from restate_node.types.messages.streams import (
 )
 
 ROUND_S: Final = 15.0
-"""Shorter than a round of `PartitionClient`, and than the time that proxies allow for silence."""
+"""How long a reader's request waits for news. It is shorter than a round of `PartitionClient`, and
+than the time that proxies allow for silence."""
 WAITING_MAX: Final = 100_000
 PAGE_BYTES_MAX: Final = 64 * 1024
 """A page ends with the row that reaches this size."""
@@ -51,7 +52,7 @@ OUTPUT_BYTES_MAX: Final = 256 * 1024
 
 
 class StreamReaders:
-    """The readers of one term."""
+    """The waiting readers of streams, during one term."""
 
     def __init__(self, store: PartitionStore, invoker: Invoker) -> None:
         self._store = store
@@ -59,7 +60,7 @@ class StreamReaders:
         self._timeouts = Timeouts(asyncio.get_running_loop())
         self._count = 0
         self.waiting: dict[RawInvocationId, dict[Reply, tuple[ReadStream, Callable[[], None]]]] = {}
-        """Each request with the callback of its timeout."""
+        """The waiting requests by invocation, each with the callback of its timeout."""
 
     def page(self, request: ReadStream, ended: InvocationRecord | None = None) -> StreamPage:
         """The page as it is now. `ended` is a record that may have been deleted at its end."""
@@ -105,7 +106,10 @@ class StreamReaders:
             self._timeouts.set(ROUND_S, expire)
 
     def wake(self, invocation: RawInvocationId, ended: InvocationRecord | None = None) -> None:
-        """The stream has grown, or its invocation has ended. Equal requests share a page."""
+        """Answer the readers of a stream that has grown, or whose invocation has ended.
+
+        Equal requests share a page.
+        """
         pages: dict[ReadStream, StreamPage] = {}
         for reply, request in self._take(invocation):
             if (page := pages.get(request)) is None:
@@ -190,6 +194,6 @@ class StreamReaders:
 
 
 def _mark_of(record: InvocationRecord) -> int:
-    """Readers see it, so it must not reveal the seed."""
+    """A hash that identifies this invocation to readers. It must not reveal the random seed."""
     identity = b"%d %d" % (record.random_seed, record.created_at_ms)
     return int.from_bytes(blake2s(identity, digest_size=MARK_BITS // 8).digest())

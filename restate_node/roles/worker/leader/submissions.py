@@ -80,32 +80,33 @@ class SubmissionTracker:
     def submitted(
         self, invocation: RawInvocationId, seed: int, reply: Reply, wait: bool, joins: bool
     ) -> None:
-        """A call was submitted: answer when it is accepted, or has ended. `joins`: also wait for
-        the end when another call has begun it.
+        """Track a submitted call, to answer when it is accepted or has ended.
+
+        `joins`: also wait for the end when another call has begun it.
         """
         submission = _Submission(reply, wait, joins)
         self._submitted.setdefault((invocation, seed), []).append(submission)
 
     def failed(self, invocation: RawInvocationId, seed: int, failure: RpcFailure) -> None:
-        """The call could not be written."""
+        """Fail the callers of a call that could not be written."""
         for submission in self._submitted.pop((invocation, seed), ()):
             submission.reply(failure)
 
     def wait(
         self, invocation: RawInvocationId, reply: Reply, is_new: bool | None, now: float
     ) -> None:
-        """Answer when the invocation has ended."""
+        """Track a caller, to answer when the invocation has ended."""
         waiting = _ResultWaiter(reply, is_new, now + ROUND_S)
         self._waiting.setdefault(invocation, []).append(waiting)
 
     def operate(self, ticket: bytes, reply: Reply) -> None:
-        """Answer when the operation was applied."""
+        """Track an operation, to answer when it is applied."""
         self._operations[ticket] = reply
 
     # ------------------------------------------------------------ answers
 
     def accepted(self, effect: InvocationAccepted, now: float) -> None:
-        """The call is in the log."""
+        """Answer the submitters of a call that is now in the log, or let them wait for its end."""
         submissions = self._submitted.pop((effect.invocation, effect.random_seed), ())
         for submission in submissions:
             if submission.wait and (effect.is_new or submission.joins):
@@ -114,18 +115,18 @@ class SubmissionTracker:
                 submission.reply(SubmitReply(effect.is_new, effect.start_at_ms))
 
     def ended(self, effect: InvocationEnded, large: LargeValue | None) -> None:
-        """The invocation has an outcome, which may refer to a large value."""
+        """Answer the callers that wait for an outcome, which may refer to a large value."""
         for waiting in self._waiting.pop(effect.invocation, ()):
             waiting.answer(effect, large)
 
     def operated(self, effect: OperationApplied) -> None:
-        """The operation was applied."""
+        """Answer the caller of an operation that was applied."""
         reply = self._operations.pop(effect.ticket, None)
         if reply is not None:
             reply(ControlReply(effect.status, effect.new_invocation))
 
     def operation_failed(self, ticket: bytes, failure: RpcFailure) -> None:
-        """The operation could not be written."""
+        """Fail the caller of an operation that could not be written."""
         reply = self._operations.pop(ticket, None)
         if reply is not None:
             reply(failure)

@@ -1,4 +1,4 @@
-"""What a candidate needs, and also a leader if it wins: an appender, and numbers for its records.
+"""The appender and the record numbers of one term, which a candidate needs and keeps as leader.
 
     propose   the leader's own records, numbered by its epoch: dropped once another node leads
     take      records of clients, numbered by a producer of this term: once they are in the log
@@ -29,7 +29,7 @@ OnCommitted = Callable[[Lsn | AppendFailed], None]
 
 
 class Term:
-    """From the claim of an epoch to the end of its leadership."""
+    """One term of a partition's leader, from the claim of an epoch to the end of the leadership."""
 
     def __init__(
         self,

@@ -32,7 +32,7 @@ Question = tuple[Answer, Reply]
 
 
 class DeferredLookups:
-    """The open requests of one term."""
+    """Lookups that wait until a barrier record is applied, during one term."""
 
     def __init__(self, store: PartitionStore) -> None:
         self._store = store

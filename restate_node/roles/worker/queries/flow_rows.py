@@ -131,7 +131,10 @@ def _throttle(view: PartitionView, invocation: RawInvocationId) -> str | None:
 def _awaited_worker(
     view: PartitionView, record: InvocationRecord, run: InvocationRun
 ) -> str | None:
-    """Without a worker node, that is also the cause for a run that waits for its turn."""
+    """Describe the worker process that a run waits for, if any.
+
+    If none is connected, that is also the cause for a run that waits for its turn.
+    """
     pool, schema, service = view.services.pool, view.services.schema.value, record.target.service
     pinned, handler = record.pinned, record.target.handler
     home = schema.deployment(pinned.deployment) if pinned else schema.home_of(service, handler)

@@ -90,10 +90,11 @@ PAGE_S_MAX: Final = 0.002
 FIRST_SCAN_ROWS: Final = 2
 SCAN_ROWS_MAX: Final = 64
 _SIZED: Final = (str, bytes, LargeText, LargeCell)
-"""Values that may be large."""
+"""The types of values that may be large."""
 SCAN_BYTES_MAX: Final = 256 * 1024
 FEW_OBJECTS: Final = 512
-"""Of one service in a partition. A scan finds more of them sooner than a seek for each."""
+"""Up to this many objects of a service in a partition are sought one by one. A scan finds more of
+them sooner."""
 
 
 class _TableLayout(msgspec.Struct, frozen=True):
@@ -138,7 +139,10 @@ def _read_page(
 
 
 def _selects_objects(index: ObjectIndex, request: ReadRows) -> bool:
-    """The first page decides. Later requests repeat how it was read."""
+    """Whether to read state through the index of objects.
+
+    The first page decides, and later requests repeat how it was read.
+    """
     is_asked = request.reading is Reading.SELECTED and request.table == sql.STATE.name
     if not (is_asked and index.is_complete):
         return False
@@ -330,7 +334,7 @@ def _journal(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Val
 
 
 def _start_of(view: PartitionView, value: bytes) -> Values:
-    """Of a large value, this reads one piece."""
+    """The columns for the beginning of a value. Of a large value, this reads one piece."""
     large = large_value_in(view.store, value)
     start = value if large is None else read_piece(view.store, large.reference, 0)
     return {
@@ -472,4 +476,4 @@ _KINDS: Final = {
 }
 assert _KINDS.keys() == sql.PARTITION_TABLES.keys(), "a table without rows"
 TABLES_WITH_VALUES: Final = frozenset(name for name, kind in _KINDS.items() if kind.contents)
-"""Their pages need `write_large_texts`."""
+"""The tables whose pages need `write_large_texts`."""

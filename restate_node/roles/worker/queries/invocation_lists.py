@@ -48,11 +48,11 @@ from restate_node.types.sql_table import SqlTable
 INVOCATIONS_AT_ONCE: Final = 16
 """The invocations read between two checks of the time. Most lists need fewer per partition."""
 INVOCATIONS_MAX: Final = 128
-"""Invocations that one page looks at, each by a read of its own."""
+"""The most invocations that one page looks at, each by a read of its own."""
 COST_BY_TIME: Final = 5
 """The cost of reading a row by time, relative to reading it by key."""
 INVOKED_MAX: Final = 1000
-"""Invocations with rows of their own among counted ones."""
+"""The most running invocations that get rows of their own in a page of counts."""
 POSITION: Final = b"\x00"
 """The prefix of `after` in these pages. No key has it, so a leader without an index starts at the
 beginning, and its answer shows that it did not use the index.
@@ -335,7 +335,7 @@ def _runs(
 def _creation_times(
     view: PartitionView, groups: dict[GroupKey, InvocationGroup], left: set[RawInvocationId]
 ) -> Iterator[tuple[RawInvocationId, GroupKey, int]]:
-    """Those of `left` that are in an invoked group, with the group and their time of creation."""
+    """The invocations of `left` that are in an invoked group, with group and creation time."""
     with_rows: set[GroupKey] = set()
     for traits, group in groups.items():
         if isinstance(group, InvokedGroup):

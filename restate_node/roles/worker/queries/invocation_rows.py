@@ -203,7 +203,10 @@ def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
 
 
 def _invoked_as(caller: Caller) -> str:
-    """`call`, `send` or `event`. The event for a hook lacks the seed that each send has."""
+    """How the caller invoked it: `call`, `send` or `event`.
+
+    The event for a hook lacks the seed that each send has.
+    """
     if caller.completion is not None:
         return "call"
     return "event" if caller.waiter_seed is None else "send"

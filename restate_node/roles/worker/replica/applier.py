@@ -1,7 +1,7 @@
 """Applies the log of a partition to its store: first what the store lacks, then each new record.
 
     reader ─▶ run of records ─▶ slices ─▶ Transaction ─▶ store ─▶ effects
-                                  └─ `turn_budget` says when other tasks run between them
+                                  └─ `loop_budget` says when other tasks run between them
 
     find_target    where the log ends: behind that the replica is catching up
     keep_flushed   makes the store durable, by time and by bytes
@@ -55,11 +55,13 @@ SLICE_S_MAX: Final = 0.003
 WRITE_S: Final = 0.008
 """How long a slow core takes to write a full buffer."""
 FULL_SLICES_PER_TURN_MAX: Final = 16
-"""Bounds a turn where work takes no time, as under a virtual clock."""
+"""The most full slices in one turn. It bounds a turn where work takes no time, as under a virtual
+clock."""
 FLUSH_INTERVAL_S: Final = 15.0
 FLUSH_BYTES: Final = 16 * 1024 * 1024
 GOLDEN_RATIO: Final = 1.618034
-"""The fractional parts of its multiples are spread evenly, for any number of them."""
+"""Spreads the first flushes of partitions: the fractional parts of its multiples lie evenly, for
+any number of them."""
 FIND_TAIL_PAUSE_S: Final = 0.5
 LAST_ROUND_S_MAX: Final = 0.5
 """About how long callers wait if a replica leads as soon as it has caught up."""
@@ -89,14 +91,14 @@ class LogApplier:
         self._now_s = context.clock.monotonic
         self._summaries = context.services.meters.summaries
         self._format: int = Format.FIRST
-        """The highest of the records so far. A transaction is dropped only with its
-        `LogApplier`.
-        """
+        """The highest format of the records so far. A transaction is dropped only with its
+        `LogApplier`."""
         self._began_at = store.applied
         self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
         self._flush_early = asyncio.Event()
         self._full_slices = 0
-        """It counts over several runs, because the reader need not wait between them."""
+        """The number of full slices in this turn. It counts over several runs, because the reader
+        need not wait between them."""
         self.target_tail: Watch[Lsn | None] = Watch(None)
         """The tail of the log when the last round of catching up began; None before the first."""
         self._round_began_s = 0.0
@@ -134,7 +136,10 @@ class LogApplier:
                 del delivery  # Large records are freed before the next read.
 
     async def _apply_run(self, run: RecordRun) -> None:
-        """Cancellation while the store is busy drops a transaction: the log has its records."""
+        """Apply a run of records.
+
+        Cancellation while the store is busy drops a transaction: the log has its records.
+        """
         store, budget = self._store, self._context.turn_budget
         assert run.first == store.applied + 1, f"LSN {run.first} does not follow {store.applied}"
         rest, left = enumerate(records.iterate(run.batch.body), run.first), run.batch.count
@@ -232,7 +237,9 @@ class LogApplier:
     # ------------------------------------------------------------ beside
 
     async def find_target(self) -> None:
-        """Returns when the replica has caught up; raises StoreAheadOfLog.
+        """Find the tail that the replica must reach, and return once it has.
+
+        Raises StoreAheadOfLog.
 
         The log grows during a long round of catching up, so another round follows. But only while
         the rounds get shorter: under overload, a replica would never count as caught up.

@@ -67,7 +67,7 @@ AHEAD: Final = "db-ahead"
 REPLACED: Final = "db-replaced"
 
 Source: TypeAlias = Callable[[], Awaitable[bool]]
-"""Replaces the store, or returns False."""
+"""A function that replaces the store from one source, or returns False."""
 Defect: TypeAlias = CorruptPartitionStore | StoreAheadOfLog | RebuildRequested
 
 
@@ -84,18 +84,21 @@ class Bootstrap:
             partition.id, context.snapshots, context.downloading
         )
         self._queued: StoreTransfer | None = None
-        """The transfer from a peer, before that has answered."""
+        """The transfer from a peer that has not answered yet."""
         self._directory = DiskDirectory(context.disk, f"{DOWNLOADS}/{partition.id}")
         self._target: Lsn | None = None
         """The last record of the trim gap: the log begins after it."""
         self._defect: Defect | None = None
         self.rebuilds = 0
         self.is_empty = False
-        """The store had no record when it was opened, so a trim gap is no surprise."""
+        """Whether the store had no record when it was opened, so that a trim gap is no surprise."""
 
     @property
     def transfer(self) -> StoreTransfer | None:
-        """The one that waits or runs. One from a peer stays until the replica has caught up."""
+        """The store transfer that waits or runs.
+
+        One from a peer stays until the replica has caught up.
+        """
         download = self._repository and self._repository.transfer
         return download or (self._peers and self._peers.transfer) or self._queued
 
@@ -105,7 +108,7 @@ class Bootstrap:
         return NoRepository() if self._context.snapshots is None and not self._uses_peers else gap
 
     def condemn(self, defect: Defect) -> None:
-        """The next `run` replaces the store, if it finds a source."""
+        """Mark the store as defective. The next `run` replaces it, if it finds a source."""
         self._defect = defect
 
     async def has_source(self, order: RebuildRequested) -> bool:
@@ -149,7 +152,7 @@ class Bootstrap:
             self._target = None
 
     async def caught_up(self) -> None:
-        """The store works, so the corrupted one is not needed any more. Raises StoreError."""
+        """Delete the former, corrupted store, now that the new one works. Raises StoreError."""
         if self._peers is not None:
             self._peers.transfer = None
         if self._context.disk.exists(path := f"{DAMAGED}/{self._partition.id}"):
@@ -195,7 +198,7 @@ class Bootstrap:
         raise NoRecoverySource(str(defect))
 
     async def _obey(self, order: RebuildRequested) -> None:
-        """An order gets one attempt."""
+        """Carry out an operator's order to rebuild the store. An order gets one attempt."""
         sources: list[Source] = [lambda: self._from_peer(INVALID_LSN, order.source)]
         if order.source is None:
             sources += [] if order.is_disputed else [self._from_snapshot]
@@ -311,7 +314,10 @@ class Bootstrap:
         await self._context.disk.discard(needless)
 
     def _move_aside(self) -> str:
-        """Returns a path to remove. Of several corrupted stores in a row, the first one is kept."""
+        """Move the old store away, and return a path to remove.
+
+        Of several corrupted stores in a row, the first one is kept.
+        """
         disk, number = self._context.disk, self._partition.id
         aside = needless = f"{self._directory.path}-replaced"
         disk.remove_tree(needless)

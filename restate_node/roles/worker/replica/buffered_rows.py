@@ -30,7 +30,8 @@ from restate_node.runtime.watch import Watch
 
 FAMILY: Final = "data"
 UNWRITTEN_ROWS_MAX: Final = 768
-"""Most calls of a busy partition begin and end between two writes, so they are written once."""
+"""The most buffered rows. Most calls of a busy partition begin and end between two writes, so they
+are written once."""
 UNWRITTEN_BYTES_MAX: Final = 256 * 1024
 RECENT_ROWS_MAX: Final = 768
 RECENT_ROW_BYTES_MAX: Final = 1024
@@ -47,10 +48,11 @@ class BufferedRows:
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
         self.corruption: Watch[StoreCorrupted | None] = Watch(None)
-        """What a read has found. Readers such as queries only report it to their callers."""
+        """The corruption that a read has found. Readers such as queries only report it to their
+        callers."""
         self._unwritten = Overlay()
         self._unwritten_bytes = 0
-        """Includes rows that were overwritten later."""
+        """The size of the buffered changes, including rows that were overwritten later."""
         self.is_full = False
         """Whether the owner must call `write` before it changes more."""
         self._recent: dict[bytes, bytes | None] = dict(rows_of(self, MACHINE))
@@ -131,7 +133,10 @@ class BufferedRows:
             self._remember(key, changes[key])
 
     def _may_be_stored(self, key: bytes) -> bool:
-        """Most locks, and most marks of running invocations, come and go between two writes."""
+        """Whether the database may have this key.
+
+        Most locks, and most marks of running invocations, come and go between two writes.
+        """
         if key.startswith(RUNNING):  # The mark exists only beside its invocation.
             key = INVOCATION + key[KIND_BYTES:]
         return self._recent.get(key, b"") is not None

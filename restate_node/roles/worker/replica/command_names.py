@@ -17,7 +17,8 @@ _PUBLISHED: Final = {
     "strand": "Strand",
     "strand-as": "StrandAs",
 }
-"""By tag. A command keeps its name when its class is renamed: dashboards depend on it."""
+"""The published name of each command, by its tag. A command keeps its name when its class is
+renamed: dashboards depend on it."""
 
 COMMAND_NAMES: Final[dict[type[Command], str]] = {
     kind: _PUBLISHED.get(str(kind.__struct_config__.tag)) or kind.__name__

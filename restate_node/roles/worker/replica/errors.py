@@ -98,7 +98,7 @@ class RebuildRequested(Exception):
         super().__init__("an operator has ordered it")
         self.source = source
         self.is_disputed = is_disputed
-        """The replicas differ, so this store may be the right one after all."""
+        """Whether the replicas differ, so that this store may be the right one after all."""
         self.is_done = False
         self.failure: str | None = None
         self.kept_in: str | None = None

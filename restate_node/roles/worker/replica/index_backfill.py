@@ -20,7 +20,7 @@ logger = structlog.get_logger(__name__)
 
 STEP_ROWS: Final = 64
 PAUSE_S: Final = 0.005
-"""Between two steps, which take about a millisecond."""
+"""The pause between two steps of the build, which take about a millisecond each."""
 
 
 async def complete_index(store: PartitionStore, context: WorkerContext) -> None:
@@ -35,7 +35,7 @@ async def complete_index(store: PartitionStore, context: WorkerContext) -> None:
 async def _complete(
     index: InvocationIndex | ObjectIndex, build: Callable[[int], None], turn: asyncio.Lock
 ) -> None:
-    """One store of the node at a time."""
+    """Build an index in steps until it is complete. One store of the node is indexed at a time."""
     if index.is_complete:
         return
     async with turn:

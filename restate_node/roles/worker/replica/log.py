@@ -32,7 +32,10 @@ class LogReader(Protocol):
         ...
 
     async def next(self, bytes_max: int) -> Sequence[RecordRun | TrimGap]:
-        """At least one delivery; contiguous, each LSN once. Cancellation-safe."""
+        """Wait for at least one delivery.
+
+        Deliveries are contiguous, with each LSN once. Cancellation-safe.
+        """
         ...
 
 
@@ -56,7 +59,7 @@ class LogAppender(Protocol):
         ...
 
     async def append(self, batch: RecordBatch) -> Lsn:
-        """Submitted before the first suspension; raises AppendFailed."""
+        """Append a batch, which is submitted before the first suspension. Raises AppendFailed."""
         ...
 
     async def run(self) -> None:
@@ -68,7 +71,7 @@ class Log(Protocol):
     """All logs of the cluster."""
 
     async def ensure_log(self, log: LogId) -> None:
-        """Create it unless it exists; raises LogUnavailable."""
+        """Create the log unless it exists. Raises LogUnavailable."""
         ...
 
     def appender(self, log: LogId) -> LogAppender: ...

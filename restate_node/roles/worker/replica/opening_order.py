@@ -22,9 +22,10 @@ from restate_node.types.ids import PartitionId
 
 PAUSE_S: Final = 0.004
 PAUSE_TURNS: Final = 16
-"""Enough turns of the loop to answer a request."""
+"""The pause before an opening, in turns of the loop: enough to answer a request."""
 DEFERRED_S_MAX: Final = 0.5
-"""A partition that gets no leader must not keep the others closed."""
+"""The longest deferral of an opening: a partition that gets no leader must not keep the others
+closed."""
 ANSWER_S: Final = 0.05
 """The pause for calls that have just got their leader. Otherwise each of their steps would wait
 for the opening of another store. A call that needs another store ends the pause.
@@ -33,7 +34,7 @@ for the opening of another store. A call that needs another store ends the pause
 
 @asynccontextmanager
 async def turn_to_open(context: WorkerContext, partition: PartitionId) -> AsyncGenerator[None]:
-    """Open the store within this block."""
+    """Wait for the partition's turn to open its store, and hold the turn within the block."""
     if context.neighbours is None or context.neighbours.workers() != 1:
         async with context.opening:
             await asyncio.sleep(PAUSE_S)

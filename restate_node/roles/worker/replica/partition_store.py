@@ -91,7 +91,7 @@ class SummaryReader:
 
 
 class PartitionStore:
-    """A TableReader; changed by committing transactions."""
+    """The rows of one partition on this node: a TableReader that changes by transactions."""
 
     def __init__(
         self, partition: PartitionId, store: KeyValueStore, cache_bytes: int = CACHE_BYTES
@@ -105,14 +105,16 @@ class PartitionStore:
         self._rows = BufferedRows(store)
         self._states = PrefixCache(self._rows, STATE_BYTES_MAX, cache_bytes * 3 // 4)
         self.cached_states = self._states.prefixes
-        """For other objects, `small_state` may wait for the disk."""
+        """The prefixes of the objects whose state is cached. For other objects, `small_state` may
+        wait for the disk."""
         self._inboxes = PrefixCache(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
-        """One range with all inboxes, so that it also knows of objects that were never used."""
+        """The cache of inboxes. One range holds them all, so that it also knows of objects that
+        were never used."""
         self.read_ahead = ReadAhead(store)
         self.corruption = self._rows.corruption
         """Set when a read finds corruption. The processor then replaces the store."""
         self.summaries = SummaryReader(self._rows)
-        """For lists."""
+        """The reader for lists, which omits the large results of invocations."""
         self.commit_listeners: list[Callable[[Transaction], None]] = []
         """Called after each commit, for readers that copy rows over several turns of the loop."""
         if (reason := objection(self.format)) is not None:
@@ -122,14 +124,15 @@ class PartitionStore:
         self._durable = self.applied
         self.unflushed_bytes = 0
         self._large_values: int | None = None
-        """As the last transaction has left their number."""
+        """The number of large values, as of the last transaction."""
         self._index = InvocationIndex(self.summaries, self.applied)
         self._indexed = self.applied
         self._as_indexed: dict[bytes, bytes | None] = {}
         """The former rows of the invocations that have changed since the LSN `_indexed`."""
         self._objects = ObjectIndex(self._rows, self.applied)
         self._changed_objects: dict[bytes, bool] = {}
-        """Those that may have got their first entry, or lost their last one, since that LSN."""
+        """The objects that may have got their first entry, or lost their last one, since
+        `_indexed`."""
         self._index_is_unflushed = False
         self._keeps_index = True
 
@@ -158,12 +161,12 @@ class PartitionStore:
 
     @property
     def format(self) -> int:
-        """The newest format that its rows may have."""
+        """The newest format that the store's rows may have."""
         return tables.read_format(self, self._partition)
 
     @property
     def size_bytes(self) -> int:
-        """About how much of the disk it takes."""
+        """The approximate size of the store on the disk."""
         return self._store.size_bytes
 
     @property
@@ -173,13 +176,13 @@ class PartitionStore:
 
     @property
     def index(self) -> InvocationIndex:
-        """For reading until the next commit; `build_index` completes it."""
+        """The index of invocations, valid until the next commit. `build_index` completes it."""
         self._update_index()
         return self._index
 
     @property
     def objects(self) -> ObjectIndex:
-        """For reading until the next commit; `build_object_index` completes it."""
+        """The index of objects, valid until the next commit. `build_object_index` completes it."""
         self._update_index()
         return self._objects
 
@@ -208,8 +211,10 @@ class PartitionStore:
         return Transaction(self, self._large_values)
 
     def commit(self, transaction: Transaction) -> None:
-        """Make it visible at once and whole. Raises StoreBusy (nothing has changed; try again) and
-        other StoreErrors (unknown; open the store anew).
+        """Make a transaction visible, atomically.
+
+        Raises StoreBusy (nothing has changed; try again) and other StoreErrors (unknown; open the
+        store anew).
         """
         applied = tables.read_applied(transaction, self._partition)
         assert applied > self.applied, f"applied LSN would move from {self.applied} to {applied}"

@@ -18,7 +18,8 @@ from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 
 ROW_BYTES: Final = 160
 RANGE_BYTES: Final = 500
-"""What a row and a range take in memory, besides their keys and values."""
+"""The memory that a cached range takes besides its keys and values. The constant above is that of a
+row."""
 REFUSALS: Final = 256
 """After this many requests, a range that was too large is read again."""
 
@@ -33,7 +34,8 @@ class CachedPrefix:
         self._rows: dict[bytes, bytes] = {}
         self.size_bytes = RANGE_BYTES + len(prefix)
         self.refusals_left = refusals_left
-        """Above 0, this only stands for a range that is too large."""
+        """If above 0, the range is too large to cache, and this many requests pass before it is
+        read again."""
 
     def all(self) -> list[tuple[bytes, bytes]]:
         """All rows, in order."""
@@ -64,7 +66,7 @@ class CachedPrefix:
 
 
 class PrefixCache:
-    """The ranges that were used last. No prefix may begin with another one."""
+    """Caches the rows of the most recently used prefixes. No prefix may begin with another one."""
 
     def __init__(self, stored: BufferedRows, range_bytes_max: int, bytes_max: int) -> None:
         self._stored = stored

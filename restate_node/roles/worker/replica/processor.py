@@ -185,7 +185,7 @@ async def _end_for_rebuild(orders: Watch[RebuildRequested | None]) -> None:
 
 
 class PartitionProcessor:
-    """The handle; `run` is one task of kind PARTITION_PROCESSOR."""
+    """Runs one replica of a partition. `run` is one task of kind PARTITION_PROCESSOR."""
 
     def __init__(self, partition: Partition, context: WorkerContext) -> None:
         self.replicas: frozenset[PlainNodeId] = frozenset()
@@ -197,11 +197,11 @@ class PartitionProcessor:
         self._life: ProcessorIncarnation | None = None
         self._failures = 0
         self._order: Watch[RebuildRequested | None] = Watch(None)
-        """From when an operator gives it until it was carried out."""
+        """An operator's order to rebuild the store, until it is carried out."""
         self._problem: str | None = None
         """Why the last life ended, unless an immediate retry may help."""
         self.obstacle = BlockedReason.OTHER
-        """The kind of that problem."""
+        """The kind of problem that has ended the last life, for a diagnosis."""
         self._is_disk_at_fault = False
         self._peers: CheckpointClient | None = None
         if context.fabric is not None:
@@ -212,7 +212,7 @@ class PartitionProcessor:
 
     @property
     def life(self) -> ProcessorIncarnation | None:
-        """For reading; None between two lives."""
+        """The current life of the processor, for reading. None between two lives."""
         return self._life
 
     @property
@@ -222,7 +222,7 @@ class PartitionProcessor:
 
     @property
     def has_failed_store(self) -> bool:
-        """Whether errors of the disk keep ending its lives before they have caught up."""
+        """Whether disk errors keep ending the processor's lives before they have caught up."""
         has_caught_up = self._life is not None and self._life.replay.has_caught_up.is_set()
         return self._is_disk_at_fault and self._problem is not None and not has_caught_up
 

@@ -28,12 +28,16 @@ SERVICES_MAX: Final = 64
 
 
 class ReadAhead:
-    """Its coroutines return whether they have waited, and raise StoreError."""
+    """Prefetches rows on a thread.
+
+    Its coroutines return whether they have waited, and raise StoreError.
+    """
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
         self._names: dict[str, dict[bytes, None]] = {}
-        """By service. In both tables, the last to be seen comes last."""
+        """The known names of state entries, by service. Both levels are ordered by their last
+        use."""
 
     async def rows(self, keys: Sequence[bytes]) -> bool:
         return bool(keys) and await self._store.prefetch(FAMILY, keys)
@@ -42,11 +46,11 @@ class ReadAhead:
         return await self.rows([kind + one for one in invocations for kind in (INVOCATION, RESULT)])
 
     async def state(self, service: str, prefix: bytes) -> bool:
-        """For the object with this `owner_prefix`."""
+        """Prefetch the state of the object with this `owner_prefix`."""
         return await self.rows([prefix + name for name in self._names.get(service, ())])
 
     def note_names(self, service: str, names: Iterable[bytes]) -> None:
-        """An object of the service has entries with these names."""
+        """Record that an object of the service has state entries with these names."""
         known = self._names[service] = self._names.pop(service, {})
         for name in names:
             if len(name) <= NAME_BYTES_MAX:

@@ -48,17 +48,21 @@ class StoreCleanup:
         self._context = context
         self._running = running
         self._applied: dict[PartitionId, Lsn | None] = {}
-        """Of the stores that no processor has used since they were read. None: unreadable."""
+        """The applied LSN of each store that no processor has used since it was read. None if it is
+        unreadable."""
         partitions = context.services.partition_table.value.partitions
         self._found = {one for one in partitions if context.disk.exists(store_path(one))}
-        """The stores that were there at the start, or in a round."""
+        """The partitions whose stores were found on the disk, at the start or in a later round."""
 
     def unused(self) -> tuple[PartitionId, ...]:
         """The partitions that have a store here, and no processor. It does not touch the disk."""
         return tuple(sorted(one for one in self._found if one not in self._running))
 
     def keep(self, partition: PartitionId) -> None:
-        """Call it when a processor starts: it revokes a deletion that is being decided."""
+        """Keep the store of a processor that starts.
+
+        This revokes a deletion that is being decided.
+        """
         self._applied.pop(partition, None)
 
     async def run(self, neighbours: PeerClient) -> None:
@@ -113,7 +117,10 @@ class StoreCleanup:
             await store.close()
 
     async def delete(self, partition: PartitionId) -> None:
-        """The store is gone before any other task runs. Raises StoreError."""
+        """Delete the partition's store, which is gone before any other task runs.
+
+        Raises StoreError.
+        """
         disk = self._context.disk
         aside = f"{DOWNLOADS}/{partition}-moved"
         disk.remove_tree(aside)

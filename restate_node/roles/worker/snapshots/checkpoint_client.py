@@ -51,7 +51,7 @@ assert PIECE_TIMEOUT_S < IDLE_S_MAX, "the sender keeps its copy while a request 
 
 
 class CheckpointClient:
-    """The other replicas of one partition, as sources of its store."""
+    """Fetches the store of one partition from its other replicas."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class CheckpointClient:
         others: Callable[[], Iterable[PlainNodeId]],
     ) -> None:
         self.transfer: StoreTransfer | None = None
-        """The one that runs, or the last one if it was completed."""
+        """The transfer that runs, or the last one if it was completed."""
         self._partition = partition
         self._fabric = fabric
         self._disk = disk

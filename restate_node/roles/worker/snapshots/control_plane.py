@@ -35,7 +35,7 @@ NO_REPOSITORY: Final = "no snapshot repository is configured: set worker.snapsho
 
 
 class SnapshotsSvc:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Serves the calls about snapshots, with one method for each. Errors are GrpcErrors."""
 
     def __init__(self, repository: SnapshotRepository | None, tasks: TaskCenter) -> None:
         self._repository = repository

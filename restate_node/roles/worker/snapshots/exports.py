@@ -47,17 +47,20 @@ class DiskDirectory:
 
 
 def export_path(store: PartitionStore, name: str) -> str:
-    """`name` MUST be unique among the copies of the partition."""
+    """The directory for a copy of the store.
+
+    `name` MUST be unique among the copies of the partition.
+    """
     return f"{EXPORTS}/{store.partition}/{name}"
 
 
 class Export(DiskDirectory):
-    """One copy, at a path from `export_path`."""
+    """A copy of a partition's store on the same disk, at a path from `export_path`."""
 
     def __init__(self, disk: Disk, path: str) -> None:
         super().__init__(disk, path)
         self.applied = INVALID_LSN
-        """It holds all records up to this one, and perhaps some more."""
+        """The copy holds all records up to this LSN, and perhaps some more."""
         self.requests = 0
         self.is_closed = asyncio.Event()
 
@@ -66,7 +69,7 @@ class Export(DiskDirectory):
         self.applied = await store.export(self.path)
 
     async def until_unused(self) -> None:
-        """Wait until it is closed, and close it if `requests` stops growing."""
+        """Wait until the copy is closed, and close it if `requests` stops growing."""
         requests = -1
         while self.requests > requests and not self.is_closed.is_set():
             requests = self.requests

@@ -101,7 +101,7 @@ from restate_node.wire.storage_codec import CodecError
 logger = structlog.get_logger(__name__)
 
 PUBLISH_ATTEMPTS_MAX: Final = 16
-"""Lost races for `latest.json` before the caller is asked to try later."""
+"""How many races for `latest.json` may be lost before the caller is asked to try later."""
 UNANSWERED_PUTS_MAX: Final = 3
 DOWNLOAD_ROUNDS_MAX: Final = 3
 """How often a list is read again because snapshots of it were pruned meanwhile."""
@@ -141,7 +141,7 @@ class _UploadedSnapshot:
     snapshot: RetainedSnapshot
     size_bytes: int
     open_puts: int = 0
-    """The puts that name it, and that the service has not refused."""
+    """The number of puts that name this snapshot, and that the service has not refused."""
 
 
 class SnapshotRepository:
@@ -166,7 +166,7 @@ class SnapshotRepository:
         self._tasks = tasks
         self._in_doubt: dict[PartitionId, _UploadedSnapshot] = {}
         self._incomplete: dict[PartitionId, RetainedSnapshot] = {}
-        """See `check_newest`."""
+        """The newest snapshot of each partition in which `check_newest` has missed files."""
         self._undeleted: dict[tuple[PartitionId, str], str] = {}
         """Why a snapshot that nothing names could not be deleted, by partition and path."""
 

@@ -36,7 +36,7 @@ class _CountingTarget:
     def __init__(self, directory: DiskDirectory) -> None:
         self._directory = directory
         self._sizes: dict[str, int] = {}
-        """By file, because each is written by a thread of its own."""
+        """The bytes received so far, by file, because each is written by a thread of its own."""
 
     @property
     def received_bytes(self) -> int:
@@ -85,7 +85,7 @@ class RepositoryClient:
         )
 
     def note_outcome(self, *, has_store: bool) -> None:
-        """The replica has tried all its sources."""
+        """Record whether the replica has got a store, after it has tried all its sources."""
         if has_store:
             self._answer_s_max = ANSWER_S_MAX
         elif self._was_silent:
@@ -130,7 +130,10 @@ class RepositoryClient:
     async def _fail_if_silent(
         self, target: _CountingTarget, has_peers: Callable[[], Awaitable[bool]]
     ) -> None:
-        """Without peers, what has arrived is worth the wait."""
+        """Fail a download that receives no bytes.
+
+        Without peers, a partial download is worth the wait.
+        """
         while True:
             received_bytes = target.received_bytes
             await asyncio.sleep(ANSWER_S_MAX)

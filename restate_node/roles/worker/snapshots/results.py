@@ -14,7 +14,7 @@ class PublishedSnapshot(msgspec.Struct, frozen=True):
     """The result of publishing."""
 
     snapshot: RetainedSnapshot
-    """The new one, or the stored one that made it superfluous."""
+    """The new snapshot, or the stored one that made it superfluous."""
     is_new: bool
     status: LatestSnapshot
     uploaded_bytes: int

@@ -54,7 +54,8 @@ DOWNLOADS: Final = "pp-snapshots"
 CHECK_INTERVAL_S: Final = 1.0
 REFRESH_INTERVAL_S: Final = 30.0
 FILE_CHECK_INTERVAL_S: Final = 300.0
-"""Clouds charge much more for a listing than for a read."""
+"""The interval of the check that a snapshot's files exist. It is long, because clouds charge much
+more for a listing than for a read."""
 ANSWER_S_MAX: Final = 5.0
 _RANDOM_BITS: Final = 80
 
@@ -85,7 +86,7 @@ def _contained() -> Generator[None]:
 
 
 class Snapshotter:
-    """The snapshots of a partition, during one run of its processor."""
+    """Takes and tracks the snapshots of a partition, during one run of its processor."""
 
     def __init__(
         self,
@@ -108,7 +109,7 @@ class Snapshotter:
         self._expected = INVALID_LSN
         """The repository should have a snapshot that reaches this LSN."""
         self._asked_at_s: float | None = None
-        """While a read of the repository's list runs."""
+        """When the running read of the repository's list began. None if none runs."""
         self._read_failure: str | None = None
         self._write_failure: str | None = None
 
@@ -123,16 +124,16 @@ class Snapshotter:
 
     @property
     def archived(self) -> Lsn | None:
-        """Every retained snapshot holds the records up to here; None when that is not known."""
+        """The LSN that every retained snapshot reaches. None when that is not known."""
         return None if self._status is None else self._status.archived_lsn
 
     @property
     def newest(self) -> RetainedSnapshot | None:
-        """None if there is none, or the repository was not read yet."""
+        """The newest snapshot. None if there is none, or the repository was not read yet."""
         return None if self._status is None else self._status.newest
 
     def note_needed_by_trims(self, is_needed: bool) -> None:
-        """Whether the durability mode in effect trims only up to a snapshot."""
+        """Record whether the durability mode in effect trims only up to a snapshot."""
         self._is_needed_by_trims = is_needed
 
     async def create(self, at_least: Lsn | None) -> RetainedSnapshot:
@@ -183,8 +184,10 @@ class Snapshotter:
         return reached < self._expected <= self._store.applied
 
     async def _expect_what_the_log_needs(self) -> None:
-        """This finds snapshots that have vanished while the node was down, and those that a trim
-        has passed while the repository failed.
+        """Expect a snapshot that reaches the log's trim point.
+
+        This finds snapshots that have vanished while the node was down, and those that a trim has
+        passed while the repository failed.
         """
         if self._read_failure:
             return

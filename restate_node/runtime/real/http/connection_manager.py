@@ -105,5 +105,5 @@ def scope_of(transport: asyncio.BaseTransport) -> Scope:
 
 
 def _address(name: Any) -> tuple[str, int] | None:
-    """Unix sockets have none."""
+    """The host and port of a socket's name. None for a unix socket."""
     return None if isinstance(name, str | bytes | None) else (name[0], name[1])

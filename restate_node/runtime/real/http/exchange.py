@@ -84,7 +84,7 @@ class ServerExchange(ABC):
         self._changes.wake()
 
     def leave(self) -> None:
-        """The client sends nothing more."""
+        """Record that the client sends nothing more."""
         self.client_left = True
         self._changes.wake()
 
@@ -146,7 +146,7 @@ class ServerExchange(ABC):
 
     @abstractmethod
     async def send(self, message: Message) -> None:
-        """Waits while the client reads too slowly."""
+        """Send an ASGI message of the response. Waits while the client reads too slowly."""
 
     # ------------------------------------------------------------ the protocol
 
@@ -156,7 +156,7 @@ class ServerExchange(ABC):
 
     @abstractmethod
     def _make_room(self) -> None:
-        """Few bytes of the body are held. Let the client send more."""
+        """Let the client send more, because few bytes of the body are held."""
 
     @abstractmethod
     def _write(self, body: bytes, *, more: bool) -> None:

@@ -79,7 +79,7 @@ class Http1ServerConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self._has_begun = False
-        """On an idle connection: a part of a request has arrived."""
+        """Whether a part of a request has arrived on an idle connection."""
         self.writable: asyncio.Future[None] | None = None
         self._reading = True
         self._client_ended = False
@@ -280,7 +280,10 @@ class Http1ServerConnection(asyncio.Protocol):
         self._timer, self._timer_s = self._loop.call_at(at_s, self._timer_fired), at_s
 
     def _timer_fired(self) -> None:
-        """Requests may have moved the deadline since the timer was set."""
+        """Close the connection if its deadline has passed.
+
+        Requests may have moved it since the timer was set.
+        """
         self._timer = None
         if self._idle_until_s is None:
             return

@@ -25,7 +25,7 @@ class ClientConnection(Protocol):
 
     transport: asyncio.Transport
     writable: asyncio.Future[None] | None
-    """Set while the client reads too slowly."""
+    """A future to wait on while the client reads too slowly. Otherwise None."""
 
     def keeps_alive(self) -> bool: ...
     def may_receive(self) -> None:
@@ -92,7 +92,7 @@ class Http1Exchange(ServerExchange):
             self._end()
 
     def _response_head(self, length: int | None) -> bytes:
-        """`length` is that of the body, if all of it is known."""
+        """Encode the head of the response. `length` is that of the body, if all of it is known."""
         lines = [
             _status_line(self._head.version, self._start["status"]),
             b"date: " + self._client.date(),

@@ -43,7 +43,7 @@ KNOWN_SECTIONS_MAX: Final = 256
 KNOWN_HEAD_BYTES_MAX: Final = 2048
 METHOD_BYTES_MAX: Final = 32
 LINE_BYTES_MAX: Final = 16 * 1024
-"""The length of a line within a chunked body."""
+"""The longest line within a chunked body."""
 
 _REQUEST_LINE: Final = re.compile(rb"(%b) (%b) HTTP/1\.([01])\r?\n" % (TOKEN, TARGET))
 _OTHER_VERSION: Final = re.compile(rb"%b %b HTTP/\d(\.\d)?\r?\n" % (TOKEN, TARGET))
@@ -206,9 +206,7 @@ class RequestReader:
 
 
 def parse_head(head: bytes) -> ServerRequestHead:
-    """`head` is the request line with the headers, each with its end of line. Raises
-    _ParseError.
-    """
+    """Parse the request line and the headers, each with its end of line. Raises _ParseError."""
     line = _REQUEST_LINE.match(head)
     if line is None:
         if _OTHER_VERSION.match(head) is not None:
@@ -244,7 +242,7 @@ def _field(line: bytes) -> tuple[bytes, bytes]:
 
 
 _known_field = lru_cache(KNOWN_FIELDS_MAX)(_field)
-"""Clients repeat nearly all of their headers in each request."""
+"""A cache of parsed header fields: clients repeat nearly all of their headers in each request."""
 
 
 def _section(lines: bytes, version: str) -> tuple[Fields, int | None, bool, bool]:
@@ -258,7 +256,8 @@ def _section(lines: bytes, version: str) -> tuple[Fields, int | None, bool, bool
 
 
 _known_section = lru_cache(KNOWN_SECTIONS_MAX)(_section)
-"""Requests without a trace or an idempotency key often differ only in their target."""
+"""A cache of parsed header sections: requests without a trace or an idempotency key often differ
+only in their target."""
 
 
 def _framing(headers: Fields, version: str) -> tuple[int | None, bool, bool]:

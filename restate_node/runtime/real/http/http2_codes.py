@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class FrameType(IntEnum):
-    """Section 6."""
+    """The types of HTTP/2 frames (RFC 9113, section 6)."""
 
     DATA = 0x0
     HEADERS = 0x1
@@ -31,7 +31,7 @@ class Flag:
 
 
 class Setting(IntEnum):
-    """Section 6.5.2."""
+    """The identifiers of HTTP/2 settings (RFC 9113, section 6.5.2)."""
 
     HEADER_TABLE_SIZE = 0x1
     ENABLE_PUSH = 0x2
@@ -42,7 +42,7 @@ class Setting(IntEnum):
 
 
 class ErrorCode(IntEnum):
-    """Section 7: why a stream or a connection ends."""
+    """Why a stream or a connection of HTTP/2 ends (RFC 9113, section 7)."""
 
     NO_ERROR = 0x0
     PROTOCOL_ERROR = 0x1

@@ -58,15 +58,16 @@ from restate_node.runtime.real.time_slicing import TURN_S_MAX
 logger = structlog.get_logger(__name__)
 
 ABANDONED_MAX: Final = 1000
-"""The tasks of one connection that still run although their streams are closed."""
+"""The most tasks of one connection that may still run although their streams are closed."""
 UNREAD_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Bodies wait much earlier, so only heads and confirmations can pile up to this."""
+"""The most bytes that a client may leave unread. Bodies wait much earlier, so only heads and
+confirmations can pile up to this."""
 JOINED_BYTES_MAX: Final = 64 * 1024
-"""Frames wait for the end of the turn, and leave in one write, unless they are larger."""
+"""The most bytes of frames that wait for the end of the turn, to leave in one write."""
 WINDOW_BYTES: Final = 4 * GROWN_BYTES_MAX
 """The window of the connection. Those of the streams limit the memory."""
 TABLE_BYTES_MAX: Final = 4096
-"""The table of the headers that were sent before."""
+"""The size limit of HPACK's table of the headers that were sent before."""
 DECODED_BYTES_MAX: Final = 4 * HEAD_BYTES_MAX
 """Up to this size a head is decoded and gets 431. A larger one costs the connection."""
 SETTINGS_MAX: Final = 64
@@ -234,7 +235,10 @@ class Http2ServerConnection(asyncio.Protocol):
                 pass
 
     def _follow_settings(self) -> None:
-        """`h2` would use any table that a client offers, and keeps settings of unknown names."""
+        """Limit what `h2` takes from the client's settings.
+
+        It would use any table that a client offers, and keep settings of unknown names.
+        """
         if len(self.h2.remote_settings) > SETTINGS_MAX:
             self.hang_up(ErrorCode.ENHANCE_YOUR_CALM)
         if self.h2.encoder.header_table_size > TABLE_BYTES_MAX:
@@ -296,7 +300,9 @@ class Http2ServerConnection(asyncio.Protocol):
         self._give_turns()
 
     def _give_turns(self) -> None:
-        """One frame for each, so that a small response does not wait for a large one."""
+        """Send one frame of each waiting response, so that small ones do not wait for large
+        ones.
+        """
         while self._senders and self._is_writable and self.h2.outbound_flow_control_window > 0:
             exchange, _ = self._senders.popitem(last=False)
             if exchange.send_frame():

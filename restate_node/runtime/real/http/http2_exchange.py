@@ -71,7 +71,10 @@ class Http2Exchange(ServerExchange):
     # ------------------------------------------------------------ from the connection
 
     def data_received(self, data: bytes, flow_bytes: int) -> None:
-        """`flow_bytes` is what flow control counts: padding too."""
+        """Take the payload of a DATA frame.
+
+        `flow_bytes` is what flow control counts: padding too.
+        """
         self._window_used_bytes += flow_bytes
         self._length += len(data)
         if self._head.length is not None and self._length > self._head.length:
@@ -95,11 +98,11 @@ class Http2Exchange(ServerExchange):
             self._end()
 
     def close_window(self) -> None:
-        """The application reads no more."""
+        """Stop granting window, because the application reads no more."""
         self._window.close()
 
     def leave(self) -> None:
-        """The stream is closed in both directions."""
+        """Record that the stream is closed in both directions."""
         self._unsent = memoryview(b"")
         super().leave()
 

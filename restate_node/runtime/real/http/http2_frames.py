@@ -22,7 +22,8 @@ from restate_node.runtime.real.http.http2_codes import ErrorCode, Flag, FrameTyp
 
 PREFACE_BYTES: Final = 24
 PAYLOAD_BYTES_MAX: Final = 16 * 1024
-"""Every endpoint accepts frames of this size, and this server no larger ones."""
+"""The size limit of a frame's payload. Every endpoint accepts this size, and this server no larger
+one."""
 ANY_STREAM: Final = 2**31 - 1
 """As the last stream of a GOAWAY: the requests that are on their way will be served."""
 _HEAD: Final = struct.Struct(">IBI")

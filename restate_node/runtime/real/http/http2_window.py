@@ -17,11 +17,12 @@ from typing import Final
 from restate_node.runtime.memory_budget import MemoryBudget
 
 FIRST_WINDOW_BYTES: Final = 65_535
-"""The default of the standard."""
+"""The first size of a window: the default of the standard."""
 GROWN_BYTES_MAX: Final = 16 * 1024 * 1024
 ROUND_TRIPS: Final = 8
 UNKNOWN_ROUND_TRIP_S: Final = 1.0
-"""Until the peer confirms our settings. If it fills a window before that, the window limits it."""
+"""The round trip that is assumed until the peer confirms our settings. If the peer fills a window
+before that, the window limits it."""
 _ELAPSED_S_MIN: Final = 1e-4
 
 
@@ -31,7 +32,7 @@ class ReceiveWindow:
     __slots__ = ("_first_bytes", "_loan_bytes", "_memory", "_open_bytes", "_since_s", "_taken")
 
     def __init__(self, first_bytes: int, memory: MemoryBudget | None, now_s: float) -> None:
-        """Without `memory`, it keeps its first size."""
+        """Without `memory`, the window keeps its first size."""
         self._first_bytes = self._open_bytes = first_bytes
         self._memory = memory
         self._since_s = now_s

@@ -33,7 +33,7 @@ def unnamed_file() -> int:
 
 
 class RequestCount:
-    """The count, as one process sees it."""
+    """The number of requests in progress on a port, as one process sees it."""
 
     def __init__(self, slots: int | None = None, process: int = 0) -> None:
         """`slots` comes from `create_slots`. Without it, the port has one process."""
@@ -48,9 +48,9 @@ class RequestCount:
         return True
 
     def leave(self) -> None:
-        """A request that was counted has ended."""
+        """Count the end of a request that `enter` has admitted."""
         self._slots[self._process] -= 1
 
     def forget(self, process: int) -> None:
-        """A process has ended, and its requests with it."""
+        """Drop the requests of a process that has ended."""
         self._slots[process] = 0

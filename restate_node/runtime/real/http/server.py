@@ -52,7 +52,7 @@ PLAINTEXT_ANSWER = (
     b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n"
     b"content-length: %d\r\n\r\n%b" % (len(_PLAINTEXT_REASON), _PLAINTEXT_REASON)
 )
-"""For clients that speak plaintext to a port that requires TLS."""
+"""The answer to clients that speak plaintext to a port that requires TLS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,21 +72,22 @@ class HttpServerOptions:
     """If this many connections have requests, each further one is closed after its response."""
     http2_connections_max: int = 512
     http2_streams_max: int = 1000
-    """The requests at a time on one connection."""
+    """The most requests at a time on one connection."""
     silent_connections_max: int = 4096
-    """The connections that have not sent anything yet."""
+    """The most connections that have not sent anything yet."""
     identify_timeout_ms: int = 60_000
-    """Browsers and load balancers open some connections in advance."""
+    """How long a new connection may stay silent. Browsers and load balancers open some connections
+    in advance."""
     accept_queue_max: int = 1024
     drain_s: float = 0.5
     """The time that requests in progress have to end when the server stops."""
     stop_grace_s: float = 0.25
-    """The time after that for the application to answer them."""
+    """The time after the drain in which the application may answer the remaining requests."""
     rest_bytes_max: int = 64 * 1024 * 1024
     """The bytes of a rejected HTTP/2 request that the server reads and discards."""
     rest_timeout_s: float = 10.0
     memory: MemoryBudget | None = None
-    """Lends to the windows of HTTP/2. Without it, they do not grow."""
+    """The budget from which the windows of HTTP/2 grow. Without it, they do not grow."""
 
 
 def options_within(files_max: int, options: HttpServerOptions) -> HttpServerOptions:
@@ -103,7 +104,7 @@ def options_within(files_max: int, options: HttpServerOptions) -> HttpServerOpti
 
 @dataclass(frozen=True, slots=True)
 class TrafficStats:
-    """Connections count from their first bytes."""
+    """The traffic of a server. Connections count from their first bytes."""
 
     connections_opened: int
     connections_closed: int
@@ -124,9 +125,10 @@ class ShutdownHooks:
     """How a stopping server informs its application."""
 
     on_stopping: Callable[[], None] = lambda: None
-    """The server no longer accepts connections."""
+    """Called when the server no longer accepts connections."""
     on_drained: Callable[[], None] = lambda: None
-    """The time for requests is over. The application should answer the clients that still wait."""
+    """Called when the time for requests is over. The application should answer the clients that
+    still wait."""
 
 
 class HttpServer:

@@ -60,7 +60,7 @@ class RocksBatch:
         return self._families[family] if len(changes) == self.raw.len() else None
 
     def written(self) -> None:
-        """The rows are visible now: tell the families' empty ranges."""
+        """Update the families' empty ranges, now that the batch's rows are visible."""
         for family, changes in self._changes.items():
             home = self._families[family]
             home.exhausted = None

@@ -42,7 +42,7 @@ from restate_node.runtime.real.rocksdb.compaction import compact
 logger = structlog.get_logger(__name__)
 
 FILE_WASTE_BYTES: Final = 1024 * 1024
-"""Each file counts as so much waste: it needs a handle, and a request in each snapshot."""
+"""The waste that each blob file counts as: it needs a handle, and a request in each snapshot."""
 WASTE_BYTES_MIN: Final = 32 * 1024 * 1024
 STEP_BYTES: Final = 128 * 1024 * 1024
 """How much of the oldest files one step moves. This bounds the space that the step needs, and how
@@ -62,7 +62,7 @@ _PROPERTIES: Final = (
 
 
 class BlobUsage(NamedTuple):
-    """The files of a column family."""
+    """The sizes of a column family's blob files, and their waste."""
 
     files: int
     blob_bytes: int
@@ -83,12 +83,15 @@ class BlobUsage(NamedTuple):
 
     @property
     def has_small_files(self) -> bool:
-        """Whether their number is the greater part of the waste."""
+        """Whether the number of files accounts for the greater part of the waste."""
         return self.files * FILE_WASTE_BYTES > self.deleted_bytes
 
     @property
     def step_files(self) -> int:
-        """The files of one step. It writes all sorted files, too, so it takes at least as much."""
+        """How many files one step moves.
+
+        It writes all sorted files, too, so it takes at least as much.
+        """
         step_bytes = max(STEP_BYTES, self.sorted_bytes)
         return max(1, min(self.files, self.files * step_bytes // max(1, self.blob_bytes)))
 
@@ -143,7 +146,7 @@ class BlobCollector:
             self._thread, self._is_stopping = None, False
 
     def _start(self, work: Callable[[], None]) -> Future[None]:
-        """Run work after the former one."""
+        """Run work on the collector's thread, after the earlier work."""
         former, done = self._thread, Future[None]()
         done.set_running_or_notify_cancel()
 

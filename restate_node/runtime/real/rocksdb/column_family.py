@@ -26,12 +26,13 @@ each later scan from there.
 """
 DELETIONS_PER_SWEEP: Final = 512
 UNCACHED_SCAN_S: Final = 0.003
-"""Each row in a blob file may need a read of the disk, so rows and bytes do not bound the time."""
+"""The time after which an uncached scan ends. Each row in a blob file may need a read of the disk,
+so rows and bytes do not bound the time."""
 
 
 @dataclass(slots=True)
 class ColumnFamilyScanner:
-    """The column and the key prefix of a family's rows."""
+    """Scans the rows of one family, given by its column and its key prefix."""
 
     prefix: bytes
     column: ColumnFamily
@@ -40,7 +41,7 @@ class ColumnFamilyScanner:
     exhausted: tuple[bytes, bytes] | None = None
     """The empty range behind the rows of the last scan, which its caller usually asks for next."""
     deletions: int = 0
-    """Since the last sweep."""
+    """The number of deletions since the last sweep."""
     last_deleted: bytes = b""
 
     def scan(

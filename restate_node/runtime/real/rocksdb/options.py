@@ -44,7 +44,8 @@ ARENA_BLOCK_BYTES_MAX = 256 * 1024
 ARENA_BLOCKS_PER_BUFFER = 64
 WRITE_BUFFERS_MAX = 4
 WAL_BUFFERS_MAX = 4
-"""A log file lives as long as its least flushed family; above this, RocksDB flushes that one."""
+"""The size limit of the write-ahead log, in write buffers. A log file lives as long as its least
+flushed family; above this, RocksDB flushes that one."""
 OPEN_FILES_MAX = 1024
 OPEN_FILES_PART = 128
 """A store keeps at most this part of the process's files open. To open a blob file again costs two
@@ -57,19 +58,23 @@ MANIFEST_BYTES_MAX = 4 * 1024 * 1024
 INFO_LOG_FILES_MAX = 2
 INFO_LOG_BYTES_MAX = 1024 * 1024
 BLOB_BYTES_MIN = 1024
-"""Shorter rows are often scanned, and a scan needs a read of the disk for each blob."""
+"""The shortest row that goes into a blob file. Shorter rows are often scanned, and a scan needs a
+read of the disk for each blob."""
 LOG_BLOB_BYTES_MIN = 128
-"""The blobs of a log lie in the order in which they are read. Each takes 44 bytes more."""
+"""The shortest row of a log that goes into a blob file. Its blobs lie in the order in which they
+are read. Each takes 44 bytes more."""
 BLOB_FILE_BYTES_MAX = 32 * 1024 * 1024
-"""To free a part of a file, the rest is copied. That must fit on a disk that counts as full."""
+"""The size limit of a blob file. To free a part of a file, the rest is copied. That must fit on a
+disk that counts as full."""
 FILES_PER_COMPACTION = 25
-"""RocksDB's default."""
+"""The most files that one compaction reads: RocksDB's default."""
 LOG_FILE_BYTES = 64 * 1024 * 1024
 """RocksDB's default for the size of a sorted file."""
 FIRST_LEVEL_BYTES = 2 * 1024 * 1024
 LEVEL_GROWTH = 4
 FLUSHES_BEFORE_COMPACTION = 8
-"""Or fewer, if together they are as large as the first level."""
+"""The number of flushes that start a compaction. Fewer do if together they are as large as the
+first level."""
 COMPACTED_WITHIN_S = 24 * 3600
 DIRECT_WRITE_BYTES = 512 * 1024
 """An fsync is several disk requests in a row, and each waits behind a write of a running flush. So
@@ -83,9 +88,9 @@ class WalRecoveryMode(Enum):
     """How a write-ahead log is replayed."""
 
     WHOLE = "whole"
-    """All of it, but for a last record that is cut off. Corruption is an error."""
+    """Replay the whole log, except a last record that is cut off. Corruption is an error."""
     UP_TO_DAMAGE = "up-to-damage"
-    """What follows the first corruption is dropped."""
+    """Replay the log up to the first corruption, and drop the rest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +99,8 @@ class StoreMemory:
 
     block_cache_bytes_max: int = 8 * 1024 * 1024
     write_buffers_bytes_max: int = 64 * 1024 * 1024
-    """Above it stores flush early; they never wait for each other."""
+    """The limit of all write buffers together. Above it stores flush early; they never wait for
+    each other."""
     block_cache: Cache = field(init=False)
     write_buffers: WriteBufferManager = field(init=False)
     tuned: dict[tuple[StoreOptions, WalRecoveryMode], Options] = field(
@@ -102,9 +108,9 @@ class StoreMemory:
         compare=False,
         default_factory=dict[tuple[StoreOptions, WalRecoveryMode], Options],
     )
-    """Equal stores share their options, and thus their statistics: each set of statistics needs
-    memory for every CPU of the machine, and time in every scrape.
-    """
+    """The RocksDB options of each kind of store. Equal stores share them, and thus their
+    statistics: each set of statistics needs memory for every CPU of the machine, and time in every
+    scrape."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "block_cache", Cache(self.block_cache_bytes_max))
@@ -158,7 +164,9 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode
 
 
 def compact_by_age(database: Rdict) -> None:
-    """The tombstone of a long row is short. By size alone, it might never reach the row's level.
+    """Make RocksDB compact old files.
+
+    The tombstone of a long row is short, so by size alone it might never reach the row's level.
 
     The binding can set this only on an open database. Despite its name, it deletes no live row.
     """
@@ -173,7 +181,7 @@ def compaction_bytes_max(options: StoreOptions) -> int:
 
 
 def write_options(*, logged: bool) -> WriteOptions:
-    """Never wait: neither for the disk nor for a compaction, because the loop would wait too."""
+    """Options for writes that wait for neither disk nor compaction: the loop would wait too."""
     without_waiting = WriteOptions()
     without_waiting.sync = False
     without_waiting.no_slowdown = True
@@ -218,8 +226,9 @@ def _bound_files(tuned: Options, options: StoreOptions) -> None:
 
 
 def _compact_seldom(tuned: Options) -> None:
-    """Most appended rows are trimmed before sorting them pays off. Early merges would write
-    everything twice, on the disk that appends are waiting for.
+    """Tune a log's store for few compactions: most appended rows are trimmed before sorting pays.
+
+    Early merges would write everything twice, on the disk that appends are waiting for.
     """
     tuned.set_level_zero_file_num_compaction_trigger(LOG_FILES_BEFORE_COMPACTION)
     tuned.set_level_zero_slowdown_writes_trigger(LOG_FILES_BEFORE_COMPACTION * 3)
@@ -227,8 +236,10 @@ def _compact_seldom(tuned: Options) -> None:
 
 
 def _compact_in_small_levels(tuned: Options) -> None:
-    """Keys are random, so each few flushes are merged with the whole first level. By default that
-    has up to 256 MiB, a thousand times the size of a usual flush.
+    """Tune a partition's store for small levels.
+
+    Keys are random, so each few flushes are merged with the whole first level. By default that has
+    up to 256 MiB, a thousand times the size of a usual flush.
 
     Universal compaction writes a third less. But it needs room for a second copy of a store, and
     keeps deleted rows for longer.

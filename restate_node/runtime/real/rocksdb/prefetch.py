@@ -39,7 +39,7 @@ class Prefetcher:
         return self._trips_left >= 0
 
     def read(self, family: ColumnFamilyScanner, keys: Sequence[bytes]) -> None:
-        """Blocks."""
+        """Read the rows, to bring them into the page cache. Blocks."""
         blocks = _blocks_read()
         with suppress(Exception):  # The read on the loop reports it.
             family.rows.get([family.prefix + key for key in keys])

@@ -1,4 +1,4 @@
-"""`KeyValueStore` on RocksDB, through rocksdict. `family` has its scans.
+"""`KeyValueStore` on RocksDB, through rocksdict. `column_family` has its scans.
 
 The binding has traps that lose data without an error; each was reproduced, each is closed here.
 
@@ -106,18 +106,22 @@ logger = structlog.get_logger(__name__)
 DEFAULT_COLUMN = "default"
 FAMILIES_MAX = 200
 FAMILIES_KEY = b"\xff families"
-"""Above every prefix: no scan of a family meets it."""
+"""The key of the stored list of families. It lies above every prefix, so no scan of a family meets
+it."""
 NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
 """Errors for a full disk, a user's quota, and `ulimit -f`. An operator can raise each limit."""
 UNREADABLE = re.compile(r"While pread .*\.(sst|blob): Input/output error|\.blob: No such file")
-"""A bad sector, or a lost blob file: RocksDB misses that only when it reads a row."""
+"""Matches the errors of a bad sector, or of a lost blob file: RocksDB misses that only when it
+reads a row."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
 SIZES = ("total-blob-file-size", "total-sst-files-size", "size-all-mem-tables")
-"""The rows in memory are in the write-ahead log, or will soon be in files."""
+"""The properties that add up to a store's size. Rows in memory count, since they are in the
+write-ahead log, or will soon be in files."""
 MARK_AFTER_S = 1.0
 """How long after a sync `SyncWatermark` learns of it; syncs in between share one mark."""
 _THREADS = ThreadPoolExecutor(thread_name_prefix="store")
-"""Not the loop's own: flushes on a disk that hangs would occupy all of those."""
+"""The threads for blocking calls of RocksDB. They are not the loop's own: flushes on a disk that
+hangs would occupy all of those."""
 
 
 def store_error(error: Exception, doing: str) -> StoreError:
@@ -173,7 +177,8 @@ class RocksStore:
         self._blobs = BlobCollector(self._path.name, is_flushed_often=not options.write_ahead_log)
         self._prefetcher = Prefetcher()
         self.deleted_share_max = 1.0
-        """What the last compaction may have kept. 1 after any later write, and after a failure."""
+        """The share of deleted rows that the last compaction may have kept. 1 after any later
+        write, and after a failure."""
         self._group_commit = self._begin()
 
     def _begin(self) -> GroupCommit:
@@ -291,7 +296,7 @@ class RocksStore:
 
     @property
     def lost_writes(self) -> bool:
-        """Writes that were synced before this opening are missing."""
+        """Whether writes that were synced before this opening are missing."""
         return self._mark is not None and self._mark.lost_writes
 
     @property
@@ -301,7 +306,7 @@ class RocksStore:
 
     @property
     def size_bytes(self) -> int:
-        """About how much of the disk it takes. 0 while it is closed."""
+        """The approximate size of the store on the disk. 0 while it is closed."""
         columns = [home.rows for home in self._columns()] if self.is_open else []
         return sum(rows.property_int_value(f"rocksdb.{n}") or 0 for rows in columns for n in SIZES)
 
@@ -330,7 +335,7 @@ class RocksStore:
         self._poll_blobs()
 
     async def prefetch(self, family: str, keys: Sequence[bytes]) -> bool:
-        """See `KeyValueStore.prefetch`. Cancellation leaves it running."""
+        """Read rows on a thread if they may be on the disk only. Cancellation leaves it running."""
         if not self._prefetcher.pays():
             return False
         await self._in_thread(lambda: self._prefetcher.read(self._families[family], keys))

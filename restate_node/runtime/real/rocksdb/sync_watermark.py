@@ -38,11 +38,12 @@ ROW: Final = b"synced"
 PADDING_ROW: Final = b"synced-padding"
 PADDING: Final = bytes(4096)
 DIGITS: Final = 20
-"""Every number has the same length, so that it is replaced in place, within one sector."""
+"""The length of each number. It is fixed, so that a number is replaced in place, within one
+sector."""
 
 
 class SyncWatermark:
-    """The number of one open store."""
+    """The sync counter of one open store, kept both in a row and in a file."""
 
     def __init__(self, directory: Path, rows: Rdict, options: WriteOptions) -> None:
         """`rows` is a column that holds nothing else. Raises OSError and errors of RocksDB."""
@@ -54,7 +55,7 @@ class SyncWatermark:
         self._promised = promised
         self._number = max(stored, promised)
         self.lost_writes = stored < promised
-        """Writes that were synced are missing."""
+        """Whether writes that were synced are missing."""
 
     def write_row(self) -> int:
         """Write the next number, which the caller syncs and then promises."""
@@ -64,8 +65,9 @@ class SyncWatermark:
         return self._number
 
     def promise(self, number: int) -> None:
-        """The row with this number is durable. Blocks for an fsync; a failure is only logged: then
-        the file promises less than it could.
+        """Write the number to the file, once its row is durable.
+
+        Blocks for an fsync; a failure is only logged: then the file promises less than it could.
         """
         with self._lock:
             if number <= self._promised:
@@ -83,7 +85,9 @@ def _text(number: int) -> bytes:
 
 
 def _number(text: bytes | None) -> int:
-    """0 for a store that has none yet, and for a file that a crash left empty."""
+    """Parse a stored number. 0 for a store that has none yet, and for a file that a crash left
+    empty.
+    """
     stripped = (text or b"").strip()
     return int(stripped) if stripped.isdigit() else 0
 

@@ -41,7 +41,7 @@ from restate_node.runtime.timeouts import Timeouts
 
 LAST_CHUNK: Final = b"0\r\n\r\n"
 FRAMING: Final = frozenset({"connection", "content-length", "host", "transfer-encoding"})
-"""Headers that are decided here."""
+"""The headers about framing, which this module sets itself."""
 CLOSED_WHILE_IDLE_S: Final = 0.25
 """A reused connection that closes within this time was closed before the request arrived. A service
 that closes later has seen the request.
@@ -51,7 +51,7 @@ KEEP_ALIVE_MARGIN_S: Final = 1.0
 
 
 class Http1Stream(ServiceStream):
-    """One exchange."""
+    """One exchange on an HTTP/1.1 connection."""
 
     __slots__ = ("_connection", "finished", "head", "out")
 
@@ -102,7 +102,8 @@ class Http1Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._stream: Http1Stream | None = None
         self.room = 0
-        """1 while the connection is open and idle. A pool reads it from hundreds for one call."""
+        """The number of exchanges that may be opened: 1 while the connection is open and idle. It
+        is a plain field, since a pool reads hundreds for one call."""
         self._parser = HttpResponseParser(self)
         self._used = self._was_idle = self._is_within_message = False
         self._opened_at = 0.0
@@ -120,7 +121,7 @@ class Http1Connection(asyncio.Protocol):
         """The head that `_last_fields` gave. Most responses of a service have the same head."""
         self._head_bytes = 0
         self._interim = self._reading_paused = False
-        """The last head had a status of 1xx, so another head follows."""
+        """Whether the last head had a status of 1xx, so that another head follows."""
         self._idle_timeout_s = options.idle_timeout_ms / 1000
 
     # ------------------------------------------------------------ ServiceConnection

@@ -77,7 +77,7 @@ NO_HTTP_2: Final = "the service does not speak HTTP/2"
 
 
 class Http2Stream(ServiceStream):
-    """One exchange."""
+    """One exchange on an HTTP/2 connection."""
 
     __slots__ = (
         "_connection",
@@ -96,10 +96,10 @@ class Http2Stream(ServiceStream):
         self.number = 0
         """The id of the stream. Not positive until the request begins."""
         self.held_head: RequestHead | None = None
-        """It leaves when the caller sends, or waits for the response."""
+        """The request head, held back until the caller sends data or waits for the response."""
         self.out = SendBuffer()
         self.finished = False
-        """Nothing follows what is in `out`."""
+        """Whether the request ends with the bytes that are in `out`."""
         self.is_open = True
         """False once the connection has forgotten the stream."""
         self.is_queued = False
@@ -270,7 +270,9 @@ class Http2Connection(asyncio.Protocol):
         stream.failed(self.peer.broken(FailureCause.ABORTED, "the exchange was aborted"))
 
     def give_back(self, stream: Http2Stream) -> None:
-        """Renew the stream's window. That of the connection must not limit it."""
+        """Renew the stream's window, and make sure that the connection's window does not limit
+        it.
+        """
         if stream.is_over or not stream.is_open:
             return
         count = stream.window.renew(monotonic(), self._round_trip_s or UNKNOWN_ROUND_TRIP_S)
@@ -513,7 +515,7 @@ class Http2Connection(asyncio.Protocol):
             self._leaving = True
 
     def _forget(self, stream: Http2Stream) -> None:
-        """The stream is over in both directions, or reset."""
+        """Forget a stream that has ended in both directions, or was reset."""
         stream.is_open = False
         self._streams.pop(stream.number, None)
         self._blocked.pop(stream, None)

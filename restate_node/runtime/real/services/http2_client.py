@@ -65,7 +65,7 @@ class ResponseReceived(msgspec.Struct, frozen=True):
 
 
 class DataReceived(msgspec.Struct, frozen=True):
-    """`flow_bytes` is what flow control counts: padding too."""
+    """The peer has sent a DATA frame. `flow_bytes` is what flow control counts: padding too."""
 
     stream: int
     data: bytes
@@ -135,14 +135,14 @@ class _Stream(msgspec.Struct, gc=False):
     send_window: int
     receive_window: int
     finished: bool
-    """This side has sent END_STREAM."""
+    """Whether this side has sent END_STREAM."""
     has_head: bool = False
     ended: bool = False
-    """The peer has sent END_STREAM."""
+    """Whether the peer has sent END_STREAM."""
 
 
 class Http2Client:
-    """One connection. Calls for streams that are over have no effect."""
+    """The state of one HTTP/2 client connection. Calls for streams that are over have no effect."""
 
     def __init__(self, stream_window_bytes: int, head_bytes_max: int) -> None:
         self.streams_max = STREAMS_MAX
@@ -153,7 +153,8 @@ class Http2Client:
         self._stream_window = stream_window_bytes
         self._head_bytes_max = head_bytes_max
         self._table_update = b""
-        """Begins the next request: a peer that has shrunk its table expects a confirmation."""
+        """The table size update that begins the next request: a peer that has shrunk its table
+        expects a confirmation."""
         self._checked_block = b""
         """The last block of the peer. The next one is usually equal, and needs no check then."""
         self._decoder = hpack.Decoder(head_bytes_max)
@@ -179,7 +180,7 @@ class Http2Client:
         return b"".join(out)
 
     def initiate(self) -> None:
-        """The first bytes of the connection."""
+        """Queue the first bytes of the connection."""
         settings = (
             (Setting.ENABLE_PUSH, 0),
             (Setting.INITIAL_WINDOW_SIZE, self._stream_window),
@@ -463,7 +464,7 @@ _TAKES: Final[dict[int, _Take]] = {
     FrameType.WINDOW_UPDATE: Http2Client._window_update,  # pyright: ignore[reportPrivateUsage]
     FrameType.CONTINUATION: Http2Client._continuation,  # pyright: ignore[reportPrivateUsage]
 }
-"""Frames of other types are ignored, as the standard requires."""
+"""The handler of each frame type. Frames of other types are ignored, as the standard requires."""
 
 
 def _violation(text: str) -> Http2ProtocolError:

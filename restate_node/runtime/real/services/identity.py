@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 TOKENS_MAX: Final = 4_096
-"""The tokens in memory: one for each handler, or for each handler and object."""
+"""The most tokens in memory: one for each handler, or for each handler and object."""
 REUSED_PART: Final = 6
 
 
@@ -40,7 +40,10 @@ class Ed25519Signer:
 
     @classmethod
     def from_pem_file(cls, path: str, clock: Clock, valid_seconds: int = 60) -> Ed25519Signer:
-        """Reads the file, so create it before the node serves. Raises IdentityKeyError."""
+        """Load the key from a PEM file.
+
+        This blocks, so call it before the node serves. Raises IdentityKeyError.
+        """
         # The library takes 7 MB, so only a node with a key loads it.
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
         from cryptography.hazmat.primitives.serialization import load_pem_private_key

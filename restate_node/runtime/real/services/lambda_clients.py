@@ -28,12 +28,12 @@ from restate_node.runtime.real.aws_session import LazyCredentials, client_config
 
 CLIENTS_MAX: Final = 32
 CONNECTIONS_MAX: Final = 1000
-"""The calls of functions that one client runs at a time."""
+"""The most calls of functions that one client runs at a time."""
 FUNCTION_SECONDS_MAX: Final = 15 * 60
 """The longest time that AWS lets a function run without a response."""
 STS_SECONDS_MAX: Final = 10
 KEEP_ALIVE_SECONDS: Final = 60
-"""Gateways drop a connection that is silent for 350 seconds."""
+"""The interval of TCP keep-alives. Gateways drop a connection that is silent for 350 seconds."""
 
 Client: TypeAlias = Any
 """aiobotocore makes the client's methods at run time; no type describes them."""

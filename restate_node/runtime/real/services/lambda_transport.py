@@ -93,7 +93,7 @@ class LambdaTransport:
         self._closed = False
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """See the port. Only the response tells whether the function exists."""
+        """Begin a call of a function. Only the response tells whether the function exists."""
         if self._closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
         if (reason := Extra.S3.why_missing("a node that calls AWS Lambda")) is not None:
@@ -107,7 +107,7 @@ class LambdaTransport:
         return LambdaExchange(self, target, full)
 
     async def close(self) -> None:
-        """See the port."""
+        """Abort the running calls, and close all connections."""
         self._closed = True
         for call in list(self._running):
             call.lose(FailureCause.CLOSED, "this node is stopping")
@@ -160,7 +160,7 @@ class LambdaTransport:
 
 
 class LambdaExchange:
-    """An `Exchange`."""
+    """One call of a Lambda function, as an `Exchange`."""
 
     __slots__ = (
         "_body",

@@ -53,13 +53,16 @@ from restate_node.runtime.services import (
 from restate_node.types.monitoring import metrics
 
 SLOTS_OPENING_MAX: Final = 256
-"""The slots for exchanges on all connections that are being opened."""
+"""The most slots for exchanges on all connections that are being opened."""
 WOKEN_AT_ONCE_MAX: Final = 32
 """A new connection gets this many waiting callers in each turn of the loop."""
 
 
 class ServicePool:
-    """The transport calls `stream`. Connections report their changes through `PoolCallbacks`."""
+    """The connections to one address.
+
+    The transport calls `stream`. Connections report their changes through `PoolCallbacks`.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class ServicePool:
     ) -> None:
         self.peer = peer
         self.headers = options.additional_headers + peer.credentials
-        """Each request to this address ends with them."""
+        """The headers that end each request to this address."""
         self.waiting_exchanges_max = options.waiting_exchanges_max
         self._options = options
         self._security = security

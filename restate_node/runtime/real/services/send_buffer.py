@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
 COPIED_BYTES_MAX: Final = 64 * 1024
-"""A larger piece is a part of its own."""
+"""The largest piece that is copied into the buffer. A larger one is a part of its own."""
 
 
 class SendBuffer:

@@ -43,7 +43,8 @@ class ServiceTransportOptions:
     """Limits of a node's connections to services."""
 
     connect_timeout_ms: int = 10_000
-    """For name resolution, TCP, TLS, and the first frame of an HTTP/2 peer, together."""
+    """The timeout for name resolution, TCP, TLS, and the first frame of an HTTP/2 peer,
+    together."""
     keep_alive_interval_ms: int = 40_000
     """A connection with exchanges that is silent for so long is pinged (HTTP/2)."""
     keep_alive_timeout_ms: int = 20_000
@@ -55,10 +56,10 @@ class ServiceTransportOptions:
     connections_max: int = 512
     """The most connections to one address."""
     waiting_exchanges_max: int = 32_000
-    """Per address: those that wait for a slot on a connection. It exceeds the number of
-    invocations that a node runs at a time, so no attempt fails because others wait."""
+    """The most exchanges that wait for a slot on a connection, for each address. It exceeds the
+    number of invocations that a node runs at a time, so no attempt fails because others wait."""
     streams_max: int = 128
-    """Exchanges at a time on one HTTP/2 connection, unless the peer wants fewer."""
+    """The most exchanges at a time on one HTTP/2 connection, unless the peer wants fewer."""
     exchanges_per_connection_max: int = 900
     """After this many exchanges, a new connection takes over. Python SDKs run on hypercorn, which
     ends a connection after 1000 requests, with all exchanges on it.
@@ -77,7 +78,7 @@ class ServiceTransportOptions:
     unsent_low_bytes: int = MEBIBYTE // 4
     """Below this backlog, a waiting `drained` returns."""
     write_bytes_max: int = MEBIBYTE // 4
-    """Handed to the socket in one turn of the loop."""
+    """The most bytes that go to the socket in one turn of the loop."""
     release_timeout_ms: int = 5_000
     """A released exchange whose response has not ended by then is reset."""
     response_head_bytes_max: int = 64 * 1024
@@ -86,7 +87,7 @@ class ServiceTransportOptions:
     allow_link_local: bool = False
     """Connect also to link-local addresses and the metadata services of clouds."""
     additional_headers: Headers = ()
-    """Sent with every request."""
+    """Headers that are sent with every request."""
     proxy: ServiceUri | None = None
     """The proxy for the requests to `http://` addresses."""
     not_proxied: tuple[str, ...] = ()
@@ -157,7 +158,7 @@ class ServiceStream(ABC):
         self.ended = False
         """Whether the whole response has arrived."""
         self.is_over = False
-        """Nothing more will be received."""
+        """Whether nothing more will be received."""
         self.is_refused = False
         """Whether the response has begun with a status other than 2xx."""
         self._error: ServiceError | None = None
@@ -195,7 +196,7 @@ class ServiceStream(ABC):
             await self._next_change()
 
     def release_within(self, timeout_ms: int, timeouts: Timeouts) -> None:
-        """`release` of the port; the subclass knows the limit."""
+        """Release the exchange, and reset it if its response has not ended after the timeout."""
         if self.is_over:
             self.abort()
             return
@@ -237,7 +238,7 @@ class ServiceStream(ABC):
 
     @abstractmethod
     def _taken(self, flow_bytes: int) -> None:
-        """The caller has taken this much of the response, so the service may send more."""
+        """Let the service send more, because the caller has taken this much of the response."""
 
     # ------------------------------------------------------------ for connections
 
@@ -246,7 +247,7 @@ class ServiceStream(ABC):
         self.wake()
 
     def bytes_received(self, data: bytes, flow_bytes: int) -> None:
-        """`flow_bytes` is what flow control counts: padding too."""
+        """Take bytes of the response. `flow_bytes` is what flow control counts: padding too."""
         if data:
             self._chunks.append(data)
         self._chunks_bytes += flow_bytes
@@ -290,11 +291,11 @@ class PoolCallbacks(Protocol):
     """The callbacks of a pool for its connections."""
 
     def room_changed(self) -> None:
-        """A slot may have become free."""
+        """Called when a slot may have become free."""
         ...
 
     def connection_closed(self, connection: ServiceConnection) -> None:
-        """Called exactly once."""
+        """Called exactly once, when the connection has closed."""
         ...
 
 
@@ -304,7 +305,7 @@ class ServiceConnection(Protocol):
     last_heard: float
     """When the last bytes arrived."""
     unanswered_since: float | None
-    """When the first request after those bytes began."""
+    """When the first request after `last_heard` began."""
     is_suspected: bool
     """Whether `suspect` keeps new exchanges away."""
 
@@ -323,7 +324,7 @@ class ServiceConnection(Protocol):
         ...
 
     def open_stream(self, head: RequestHead) -> ServiceStream:
-        """`room` MUST be positive. The path of `head` is complete."""
+        """Open an exchange. `room` MUST be positive, and the path of `head` is complete."""
         ...
 
     def suspect(self) -> None:

@@ -70,12 +70,12 @@ ALPN: Final = {
 POOLS_SWEPT: Final = 64
 """Above this many addresses, pools without connections are forgotten before one is added."""
 SESSION_NAME_CHARACTERS_MAX: Final = 64
-"""The limit of AWS."""
+"""The longest session name of an assumed role that AWS accepts."""
 WINDOW_BYTES_MAX: Final = 2**31 - 1
-"""The limit of the HTTP/2 standard."""
+"""The largest window that the HTTP/2 standard allows."""
 WINDOW_BYTES_MIN: Final = 2**16 - 1
 OTHER_EXCHANGES_MAX: Final = 8000
-"""Every running handler may wait for a connection, and so may this many discoveries."""
+"""The exchanges beside attempts, such as discoveries, that may wait for a connection."""
 NEVER_MS: Final = 365 * 24 * 60 * 60 * 1000
 HOW_TO_POINT: Final = (
     "this node does not run inside that application: start it with restate_node.connect, or serve "
@@ -151,18 +151,18 @@ class RoutingTransport:
         self._services.let_wait(transport_options(options).waiting_exchanges_max)
 
     def borrow_from(self, memory: MemoryBudget) -> None:
-        """See `RealServiceTransport`."""
+        """Let the windows of HTTP/2 grow within this budget."""
         self._services.borrow_from(memory)
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """See the port."""
+        """Begin an exchange, over HTTP or with a Lambda function."""
         if address.uri == APPLICATION_URI:
             raise ServiceUnreachable(address, FailureCause.NOT_EMBEDDED, HOW_TO_POINT)
         chosen = self._functions if is_arn(address.uri) else self._services
         return await chosen.open(address, head)
 
     async def close(self) -> None:
-        """See the port."""
+        """Abort all exchanges, and close all connections."""
         await asyncio.gather(self._services.close(), self._functions.close())
 
 
@@ -178,7 +178,7 @@ def request_signer(options: NodeOptions, clock: Clock) -> RequestSigner:
 
 
 class RealServiceTransport:
-    """The services of users, as one node reaches them."""
+    """The `ServiceTransport` over sockets, with a pool of connections for each address."""
 
     def __init__(
         self,
@@ -203,7 +203,7 @@ class RealServiceTransport:
         self._meters.readers.append(self._read)
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """See the port."""
+        """Begin an exchange on a pooled connection. See `ServiceTransport.open`."""
         assert head.path.startswith("/")
         pool = self._pools.get(address) or self._add_pool(address)
         uri = pool.peer.uri
@@ -217,7 +217,7 @@ class RealServiceTransport:
         return exchange
 
     async def close(self) -> None:
-        """See the port."""
+        """Abort all exchanges, and close all connections."""
         self._closed = True
         for pool in self._pools.values():
             pool.close("this node is stopping")
@@ -225,8 +225,9 @@ class RealServiceTransport:
         await asyncio.sleep(0)
 
     def let_wait(self, exchanges_max: int) -> None:
-        """Lengthen the lines for connections. They never shrink, because a lower limit of
-        invocations ends no attempt.
+        """Raise the limit of exchanges that wait for a connection.
+
+        It never shrinks, because a lower limit of invocations ends no attempt.
         """
         if exchanges_max > self._options.waiting_exchanges_max:
             self._options = replace(self._options, waiting_exchanges_max=exchanges_max)

@@ -37,7 +37,8 @@ from restate_node.types.workers.tunnel import DRAIN, DRAINING_HEADER, PREFIX, ST
 
 HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 EXCHANGES_MAX: Final = 2**30 - 1
-"""HTTP/2 has no more numbers for streams. The tunnel then ends in order."""
+"""The most exchanges on a tunnel, after which HTTP/2 has no more stream numbers. The tunnel then
+ends in order."""
 ORIGIN: Final = parse_service_uri("http://in-process:9080")
 HAS_LEFT: Final = "the worker or its node has left"
 WRONG_KEY: Final = (
@@ -47,7 +48,7 @@ WRONG_KEY: Final = (
 
 
 def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOptions:
-    """Only the worker limits the streams of its tunnel."""
+    """The transport options for tunnels, on which only the worker limits the streams."""
     return replace(
         of_services,
         streams_max=STREAMS_MAX,
@@ -58,7 +59,9 @@ def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOpti
 
 
 class Tunnel(Http2Connection):
-    """A `WorkerConnection`, and its own `PoolCallbacks`."""
+    """The connection of a worker that has dialed in: a `WorkerConnection`, and its own
+    `PoolCallbacks`.
+    """
 
     def __init__(
         self, options: ServiceTransportOptions, signer: RequestSigner, on_change: Callable[[], None]
@@ -70,7 +73,7 @@ class Tunnel(Http2Connection):
         self._handshake = Http2Stream(self)
         self._waiting: dict[Http2Stream, RequestHead] = {}
         self._handshake_bytes: int | None = 0
-        """None once the worker is accepted."""
+        """The bytes received during the handshake. None once the worker is accepted."""
         self._silences = 0
 
     @property
@@ -79,7 +82,7 @@ class Tunnel(Http2Connection):
 
     @property
     def is_leaving(self) -> bool:
-        """Whether it takes no further requests. It closes after the last open one."""
+        """Whether the tunnel takes no further requests. It closes after the last open one."""
         return self._leaving
 
     @property
@@ -113,7 +116,7 @@ class Tunnel(Http2Connection):
         self._end_handshake((("tunnel-status", verdict),))
 
     def ask_to_move(self) -> None:
-        """The worker dials again. Its open exchanges go on."""
+        """Ask the worker to dial again. Its open exchanges go on."""
         self._request(RequestHead("GET", DRAIN))
 
     def count_silence(self) -> int:
@@ -190,13 +193,16 @@ class Tunnel(Http2Connection):
         self._on_change()
 
     def _lost(self, error: ServiceError) -> None:
-        """`close` would keep the socket until a worker that has vanished reads the rest."""
+        """Abort the connection.
+
+        `close` would keep the socket until a worker that has vanished reads the rest.
+        """
         if self._transport is not None:
             self._transport.abort()
         super()._lost(error)
 
     def _tick_later(self) -> None:
-        """A tunnel stays while it is idle, and `count_silence` sends its pings."""
+        """Set no timer: a tunnel stays while it is idle, and `count_silence` sends its pings."""
 
     def _request(self, head: RequestHead) -> Http2Stream:
         stream = Http2Stream(self)
@@ -214,7 +220,7 @@ class Tunnel(Http2Connection):
 
 
 class _TunnelExchange:
-    """See `Exchange`. A request that the worker has not begun ends with `LEFT`."""
+    """An `Exchange` on a tunnel. A request that the worker has not begun ends with `LEFT`."""
 
     def __init__(self, address: EndpointAddress, stream: Http2Stream) -> None:
         self._address = address
