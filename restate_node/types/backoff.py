@@ -15,7 +15,7 @@ RACE_PAUSE_MAX_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """From the first pause to the longest one, each `factor` times longer than the last."""
+    """Exponential pauses, from the first to the longest, each `factor` times the last."""
 
     first_s: float
     longest_s: float
@@ -26,17 +26,18 @@ class Backoff:
         return min(self.longest_s, self.first_s * self.factor ** min(failures, 30))
 
     def pause_s(self, failures: int, rng: Random) -> float:
-        """The same, `jittered`, for callers that may fail together."""
+        """The pause with random jitter, for callers that may fail together."""
         return jittered(self.exact_pause_s(failures), rng)
 
 
 def jittered(seconds: float, rng: Random) -> float:
-    """Up to 30 % shorter or longer."""
+    """The duration, made up to 30 % shorter or longer at random."""
     return seconds * rng.uniform(0.7, 1.3)
 
 
 def pause_after_lost_race_s(lost: int, attempt_s: float, rng: Random) -> float:
-    """Spreads the attempts of writers of which only one wins at a time. Each lost race is a sign of
-    more writers, and makes room for four times as many.
+    """A random pause that spreads the attempts of writers of which only one wins at a time.
+
+    Each lost race is a sign of more writers, and makes room for four times as many.
     """
     return rng.random() * min(attempt_s * 4 ** min(lost, 4), RACE_PAUSE_MAX_S)

@@ -11,10 +11,11 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 Steps: TypeAlias = Generator[None, None, Result]
-"""Yields between its steps, and returns the result."""
+"""A computation as a generator: it yields between its steps, and returns the result."""
 
 WEIGHT_PER_STEP: Final = 128
-"""A unit of weight is the work for one small object, such as a handler."""
+"""The weight of the items in one step. A unit of weight is the work for one small object, such as a
+handler."""
 BYTES_PER_STEP: Final = 256 * 1024
 
 

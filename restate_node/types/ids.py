@@ -62,7 +62,7 @@ def plain_text(node: PlainNodeId) -> str:
 
 
 def nodes_text(nodes: Iterable[PlainNodeId]) -> str:
-    """`[N1, N2]`, ordered by id."""
+    """Format node ids as `[N1, N2]`, in order."""
     return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"
 
 

@@ -471,10 +471,10 @@ USER_TABLES: Final = (
     SYS_VQUEUE_META,
     SYS_VQUEUES,
 )
-"""What `POST /query` sees."""
+"""The tables that `POST /query` can read."""
 
 PARTITION_TABLES: Final = by_name(t for t in USER_TABLES if t.source is Source.PARTITIONS)
-"""What `ReadRows` may ask for."""
+"""The tables that `ReadRows` may ask for."""
 
 FLOW_TABLES: Final = by_name(
     [
@@ -486,10 +486,10 @@ FLOW_TABLES: Final = by_name(
         SYS_VQUEUES,
     ]
 )
-"""Leaders serve these since format 2. Before, they are empty."""
+"""The tables of flow control. Leaders serve them since format 2. Before, they are empty."""
 
 LISTED_TABLES: Final = by_name([SYS_INVOCATION, SYS_INVOCATION_STATUS])
-"""What can be read by time, and counted."""
+"""The tables whose rows can be read in the order of time, and counted."""
 
 COUNTED_COLUMNS: Final = frozenset(
     [
@@ -501,7 +501,7 @@ COUNTED_COLUMNS: Final = frozenset(
         "pinned_deployment_id",
     ]
 )
-"""What invocations are counted by."""
+"""The columns by which invocations can be counted."""
 
 ORDERS: Final = frozenset(["created_at", "modified_at"])
 """The columns by which invocations can be read in order."""
@@ -523,4 +523,4 @@ STATUSES: Final = {
         ["scheduled", "inboxed", "invoked", "suspended", "paused", "completed"]
     ),
 }
-"""All that the column `status` can be."""
+"""All values of the column `status`."""

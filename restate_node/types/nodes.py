@@ -91,7 +91,7 @@ class StorageState(Enum):
 
     @property
     def empty(self) -> bool:
-        """Known to have no records: it does not count in any quorum."""
+        """Whether the log server is known to have no records, so that it counts in no quorum."""
         return self is StorageState.DISABLED
 
     @property
@@ -166,9 +166,8 @@ class Node:
     worker_state: WorkerState = WorkerState.PROVISIONING
     binary_version: str | None = None
     stores_generation: int = 0
-    """Its stores have seen at least this generation (`cluster.store_generations`). Since format 3.
-    Release 0.2.0 keeps the field, and other writers may drop it: both are safe.
-    """
+    """The node's stores have seen at least this generation (`cluster.store_generations`). Since
+    format 3. Release 0.2.0 keeps the field, and other writers may drop it: both are safe."""
     ip: str | None = None
     """Where the host of `address` is, whatever DNS says. Since format 7. Writers may drop it."""
 

@@ -22,7 +22,7 @@ SERVICE_BUCKETS = 512
 """Number of partition keys over which the calls of an unkeyed service are spread."""
 
 _BUCKET_KEYS_MAX = 256
-"""Calls in a row often have the same bucket."""
+"""The size of the cache of bucket keys. Calls in a row often have the same bucket."""
 _UNSCOPED_SERVICE = "unscoped/service"
 
 

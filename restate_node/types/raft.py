@@ -103,7 +103,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, tag="meta"):
     index: Index = Index(0)
     term: Term = Term(0)
     members: Voters = Voters()
-    """A released argument, so it keeps Raft's word."""
+    """The voters at that entry. The field is a released argument, so it keeps Raft's word."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):

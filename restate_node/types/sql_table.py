@@ -64,11 +64,12 @@ class SqlTable:
     service_column: str | None = None
     key_column: str | None = None
     is_wide: bool = True
-    """Texts are Arrow's large ones, as clients expect of the tables about services."""
+    """Whether text columns have Arrow's large type, as clients expect of the tables about
+    services."""
     meaning: str = ""
     names: tuple[str, ...] = field(init=False)
     known: frozenset[str] = field(init=False)
-    """The same names, to look up."""
+    """The names of the columns as a set, for lookups."""
 
     def __post_init__(self) -> None:
         names = tuple(column.name for column in self.columns)
@@ -132,5 +133,5 @@ def columns_of(text: str, like: SqlTable | None = None) -> tuple[Column, ...]:
 
 
 def by_name(tables: Iterable[SqlTable]) -> Mapping[str, SqlTable]:
-    """For looking up."""
+    """The tables by their names."""
     return {table.name: table for table in tables}

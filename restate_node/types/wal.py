@@ -89,8 +89,9 @@ class PatchState(StrictStruct, frozen=True, tag="patch-state"):
 
 
 class EnqueueStatePatch(PatchState, frozen=True, tag="patch-state-in-turn"):
-    """The same, but after the invocation that holds the key and all that wait for it. The version
-    is compared at that time.
+    """Replace an object's state, after the invocation that holds the key and all that wait for it.
+
+    The version is compared at that time.
     """
 
     since = Feature.QUEUED_PATCHES.since
@@ -148,7 +149,7 @@ class Ingest(StrictStruct, frozen=True, tag="ingest"):
 
 
 class IngestWithBookmark(Ingest, frozen=True, tag="ingest-with-bookmark"):
-    """The same, with the producer's bookmark for the last call."""
+    """An `Ingest` that also has the producer's bookmark for the last call."""
 
     since = Feature.BOOKMARKS.since
     bookmark: bytes
@@ -199,7 +200,10 @@ class AnnounceTimeout(StrictStruct, frozen=True, tag="announce-timeout"):
 
 
 class WriteStream(StrictStruct, frozen=True, tag="write-stream"):
-    """A write of the run. With `replaces`, its step first loses what it had in that part."""
+    """Add a run's write to its stream.
+
+    With `replaces`, its step first loses what it had in that part.
+    """
 
     since = Feature.STREAMS.since
     invocation: RawInvocationId
@@ -209,7 +213,7 @@ class WriteStream(StrictStruct, frozen=True, tag="write-stream"):
 
 
 class AmendStream(StrictStruct, frozen=True, tag="amend-stream"):
-    """It follows the write that has brought the amendment."""
+    """Apply an amendment to a stream. This record follows the write that has brought it."""
 
     since = Feature.STREAM_AMENDMENTS.since
     invocation: RawInvocationId
@@ -302,7 +306,10 @@ class EndCancelledJob(StrictStruct, frozen=True, tag="end-cancelled-job"):
 
 
 class ApplyControl(StrictStruct, frozen=True, tag="operate"):
-    """An operator's request. `ticket` identifies the caller that gets the result."""
+    """Apply an operator's request to an invocation.
+
+    `ticket` identifies the caller that gets the result.
+    """
 
     ticket: bytes
     invocation: RawInvocationId
@@ -314,7 +321,7 @@ class ApplyControl(StrictStruct, frozen=True, tag="operate"):
 
 
 class ApplyControlAs(ApplyControl, frozen=True, tag="operate-as"):
-    """The same, with the name of the operator, which the record of the invocation keeps."""
+    """An `ApplyControl` with the operator's name, which the record of the invocation keeps."""
 
     since = Feature.OPERATORS.since
     by: str = ""
@@ -350,7 +357,7 @@ class PauseStranded(StrictStruct, frozen=True, tag="strand"):
 
 
 class PauseIncompatible(PauseStranded, frozen=True, tag="strand-as"):
-    """The same for code that has changed within its deployment. It needs no pin."""
+    """Pause an invocation that does not fit the changed code of its deployment. It needs no pin."""
 
     since = Feature.ANNOUNCED_MISFITS.since
     by: str
@@ -452,7 +459,10 @@ NOTHING: Final = TruncateOutbox(0)
 
 
 class ChangeSchedule(StrictStruct, frozen=True, tag="change-schedule"):
-    """An operator's request. `ticket` identifies the caller that gets the result."""
+    """Apply an operator's change to a schedule.
+
+    `ticket` identifies the caller that gets the result.
+    """
 
     since = Feature.SCHEDULES.since
     ticket: int
@@ -537,4 +547,5 @@ class UndecodableRecord:
 
     reason: str
     is_newer: bool = False
-    """A newer release wrote it: nothing is corrupted, and this release must not continue."""
+    """Whether a newer release wrote the record. Nothing is corrupted then, but this release must
+    not continue."""

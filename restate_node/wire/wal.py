@@ -46,9 +46,8 @@ from restate_node.types.wal import (
 from restate_node.wire.service_notifications import signal
 
 LARGE_BYTES: Final = 128 * 1024
-"""Above it, the report of an attempt may hold a result that format 2 stores in another place.
-Release 0.1.0 can read smaller ones, so most clusters can go back to it.
-"""
+"""The size above which an attempt's report may hold a result that format 2 stores in another place.
+Release 0.1.0 can read smaller ones, so most clusters can go back to it."""
 TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Command))
 
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
@@ -68,12 +67,12 @@ _decoder = msgspec.msgpack.Decoder(Envelope)
 
 
 def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
-    """The record to append. All nodes of the cluster know the format `known`."""
+    """Encode a record for the log. All nodes of the cluster know the format `known`."""
     return b"".join(_parts(envelope, known))
 
 
 def encode_batch(envelope: Envelope, known: int) -> RecordBatch:
-    """A batch of that one record. It saves a copy of the payload."""
+    """Encode a record as a batch of one, which saves a copy of the payload."""
     return pack_parts(*_parts(envelope, known))
 
 
@@ -104,7 +103,10 @@ def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
 
 
 def _may_stop_or_restart(command: Command) -> bool:
-    """Format 5 applies these differently: see `Feature.STOPS` and `Feature.OPEN_RESTARTS`."""
+    """Whether the command may stop or restart an invocation, which format 5 applies differently.
+
+    See `Feature.STOPS` and `Feature.OPEN_RESTARTS`.
+    """
     match command:
         case Notify():
             return command.signal == _CANCELLATION

@@ -31,7 +31,8 @@ import msgspec
 from restate_node.types.workers.link import why_no_name
 
 TOKEN_PREFIX: Final = "rst_"
-"""Lets scanners for secrets, and a node whose file is outdated, recognize a token."""
+"""The prefix of each token. It lets scanners for secrets, and a node whose file is outdated,
+recognize one."""
 CALLER_HEADER: Final = "x-restate-caller"
 """Tells a handler the name of its caller."""
 TOKENS_MAX: Final = 10_000
@@ -149,7 +150,10 @@ class TokenEntry(msgspec.Struct, frozen=True):
 
 
 class _StoredToken(msgspec.Struct, forbid_unknown_fields=True):
-    """A misspelt key must not leave a token without its limit."""
+    """One token in the file.
+
+    Unknown keys are rejected: a misspelt one must not leave a token without its limit.
+    """
 
     name: str
     hash: str
@@ -242,7 +246,10 @@ def tokens_text(entries: Iterable[TokenEntry]) -> str:
 
 
 def _table(entry: TokenEntry) -> str:
-    """The required key `roles` comes last, so a token in a cut file cannot lose its limits."""
+    """The TOML table of a token.
+
+    The required key `roles` comes last, so a token in a cut file cannot lose its limits.
+    """
     values: dict[str, object] = {"name": entry.name, "hash": entry.hash}
     if entry.services:
         values["services"] = entry.services

@@ -23,7 +23,10 @@ class ConfigurationChanged(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ClusterConfiguration:
-    """If `partition_replication` is None, every worker node has every partition."""
+    """The settings of the whole cluster.
+
+    If `partition_replication` is None, every worker node has every partition.
+    """
 
     partition_count: int
     partition_replication: ReplicationProperty | None

@@ -24,7 +24,7 @@ class ClusterSecret:
 
     value: str = field(repr=False)
     is_required: bool = True
-    """False while some nodes do not have it yet."""
+    """Whether peers must prove the secret. False while some nodes do not have it yet."""
     previous: str | None = field(default=None, repr=False)
     """The value that some nodes and operators still have, during a rotation."""
 

@@ -23,4 +23,4 @@ class DecisionEvent:
     reason: str
     inputs: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     alternatives: tuple[str, ...] = ()
-    """Each one includes the reason against it."""
+    """The alternatives that were not chosen, each with the reason against it."""

@@ -63,4 +63,5 @@ class MetadataObject(msgspec.Struct, frozen=True, array_like=True):
     version: int
     blob: bytes
     whole_checksum: int | None = None
-    """Set if the blob has only the changes (`cluster.chain_changes`)."""
+    """The checksum of the whole object. Set if the blob has only the changes
+    (`cluster.chain_changes`)."""

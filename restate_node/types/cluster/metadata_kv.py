@@ -77,7 +77,7 @@ class Delete(msgspec.Struct, frozen=True, array_like=True, tag="delete"):
 
 
 class Provision(msgspec.Struct, frozen=True, array_like=True, tag="provision"):
-    """Found the cluster: write the first nodes configuration unless it exists."""
+    """Provision the cluster: write the first nodes configuration unless it exists."""
 
     request: RequestId
     nodes_configuration: VersionedValue
@@ -93,7 +93,7 @@ class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
 
 
 class Provisioned(msgspec.Struct, frozen=True, array_like=True, tag="provisioned"):
-    """The cluster exists. `newly_provisioned` tells whether this command founded it."""
+    """The cluster exists. `newly_provisioned` tells whether this command provisioned it."""
 
     newly_provisioned: bool
 

@@ -23,10 +23,11 @@ PROTOCOL_VERSION_MAX: Final = 7
 """Versions of the service protocol that this server supports."""
 
 PYTHON_SDK: Final = "restate-sdk-python"
-"""Begins the version that the SDK for Python reports."""
+"""The prefix of the version that the SDK for Python reports."""
 
 THROTTLED: Final = "the throttle worker.invoker."
-"""Begins the column `waits_for` of an invocation that waits for a rate limit of its node."""
+"""The prefix of the column `waits_for` for an invocation that waits for a rate limit of its
+node."""
 
 JOURNAL_MISMATCH: Final = 570
 """The SDK found that the journal does not match its code."""
@@ -105,9 +106,8 @@ class SessionStart(msgspec.Struct, frozen=True):
     random_seed: int = 0
     idempotency_key: str | None = None
     is_bidirectional: bool = True
-    """If False, the server sends everything it knows, then the SDK answers. Nothing can be sent
-    after that.
-    """
+    """Whether messages can flow both ways at once. If not, the server sends everything it knows,
+    then the SDK answers. Nothing can be sent after that."""
     scope: str | None = None
     limit_key: str | None = None
 
@@ -137,18 +137,20 @@ class AttemptFailure(msgspec.Struct, frozen=True, array_like=True):
     behavior: FailureBehavior = FailureBehavior.RETRY
     error_code: ErrorCode = ErrorCode.SERVICE_ERROR
     suspicion: int = 0
-    """Above 0 if its worker has crashed. See `protocol.invocation.crashes`."""
+    """The number of crashes of workers that ran this invocation. See
+    `protocol.invocation.crashes`."""
 
 
 class FailureCounts(msgspec.Struct, frozen=True, array_like=True):
     """How many attempts of an invocation have failed in a row."""
 
     against_policy: int = 0
-    """Since the handler last got further. Its retry policy limits this number."""
+    """The failures since the handler last made progress. Its retry policy limits this number."""
     since_entry: int = 0
-    """Since it last added an entry. SDKs compare this with the policy of a step."""
+    """The failures since the handler last added an entry. SDKs compare this with the policy of a
+    step."""
     in_step: int = 0
-    """In the step of the last failure, or outside of steps. Users see this."""
+    """The failures in the step of the last one, or outside of steps. Users see this number."""
 
     @property
     def attempts(self) -> int:

@@ -18,11 +18,12 @@ from restate_node.types.execution.invocation_filters import Selection
 
 PLAN_PATH: Final = "/internal/batches/plan"
 APPLY_PATH: Final = "/internal/batches/apply"
-"""`node.cancel` of applications uses it, too, so later releases must keep it."""
+"""The route that applies a part of a batch. `node.cancel` of applications uses it, too, so later
+releases must keep it."""
 SUBJECTS_MAX: Final = 100
-"""In one part. The audit trail names them all."""
+"""The most invocations in one part. The audit trail names them all."""
 BATCH_BITS: Final = 53
-"""Browsers round larger numbers."""
+"""The size of a batch's random id. Browsers round larger numbers."""
 
 
 class BatchAction(StrEnum):
@@ -37,7 +38,7 @@ class BatchAction(StrEnum):
 
     @property
     def done(self) -> str:
-        """The past participle."""
+        """The action's past participle, for messages."""
         return "cancelled" if self is BatchAction.CANCEL else f"{self.removesuffix('e')}ed"
 
 
@@ -68,7 +69,7 @@ class ItemRejection(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str
     error: str
     is_unconfirmed: bool = False
-    """No leader has answered, so the action may have taken effect."""
+    """Whether no leader has answered, so that the action may have taken effect."""
 
 
 class BatchPlan(msgspec.Struct, frozen=True):
@@ -77,12 +78,13 @@ class BatchPlan(msgspec.Struct, frozen=True):
     batch: int
     """Identifies the batch in its parts."""
     subjects: list[BatchItem]
-    """The oldest first."""
+    """The invocations to act on, oldest first."""
     refusals: list[ItemRejection]
     matched: int
-    """The subjects, and the existing invocations that are refused."""
+    """The number of subjects, plus the existing invocations that are refused."""
     left_alone: int
-    """Those that match, but whose chain gets the action elsewhere. Some may be refused, too."""
+    """The number of invocations that match, but whose chain of calls gets the action elsewhere.
+    Some may be refused, too."""
     has_workflows: bool
     notes: list[str]
     """Sentences that the operator must read before confirming."""
@@ -103,11 +105,13 @@ class PartResults(msgspec.Struct):
     """What has become of the subjects of a part."""
 
     done: int = 0
-    """Changed by this batch, also if an earlier copy of the part did that."""
+    """The number of invocations that this batch has changed, also through an earlier copy of the
+    part."""
     changed: int = 0
-    """They no longer needed the action."""
+    """The number of invocations that no longer needed the action."""
     gone: int = 0
-    """They no longer existed, and the action may delete. An earlier copy of the part may have."""
+    """The number of invocations that no longer existed, if the action may delete. An earlier copy
+    of the part may have deleted them."""
     refusals: list[ItemRejection] = []
     restarts: dict[str, str] = {}
     """The new id of each restarted invocation."""

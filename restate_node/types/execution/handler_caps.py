@@ -20,7 +20,7 @@ from restate_node.types.options.retry import InvocationRetryOptions
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandlerCaps(Durations[int | None]):
-    """None means no cap."""
+    """An operator's upper bounds for the options of handlers. None means no cap."""
 
     attempts_max: int | None = None
 
@@ -44,7 +44,7 @@ class HandlerCaps(Durations[int | None]):
         return tuple(name for name in NAMES if is_exceeded(f"{name}_ms"))
 
     def capped_durations(self, durations: Mapping[str, Any]) -> dict[str, Any]:
-        """The same arguments for `Durations`, with none above its cap."""
+        """The given arguments for `Durations`, each lowered to its cap."""
         fields = (f"{name}_ms" for name in self.exceeded_by(durations))
         return {**durations, **{field: getattr(self, field) for field in fields}}
 

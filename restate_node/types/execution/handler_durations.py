@@ -22,7 +22,10 @@ _UNSET: Final[Any] = None
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Durations(Generic[_Ms]):
-    """The table. `HandlerDefaults` has the default of each, from an option of the node."""
+    """The durations that users can set.
+
+    `HandlerDefaults` has the default of each, from an option of the node.
+    """
 
     idempotency_retention_ms: _Ms = _UNSET
     workflow_completion_retention_ms: _Ms = _UNSET
@@ -33,7 +36,7 @@ class Durations(Generic[_Ms]):
 
 NAMES: Final = tuple(field.name.removesuffix("_ms") for field in fields(Durations))
 COMMON_NAMES: Final = tuple(name for name in NAMES if name != "workflow_completion_retention")
-"""Those that each handler has."""
+"""The names of the durations that each handler has."""
 
 
 def with_durations(

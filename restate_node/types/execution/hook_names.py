@@ -22,7 +22,7 @@ class HookName(NamedTuple):
 
 
 def parse_hook_name(text: str) -> HookName:
-    """Raises ValueError with the expected form."""
+    """Parse the name of a hook. Raises ValueError with the expected form."""
     service, _, rest = text.partition("/")
     key, _, handler = rest.rpartition("/")
     if not service or not handler or len(text) > NAME_CHARACTERS_MAX:

@@ -17,9 +17,8 @@ RECONCILER: Final = "release keeper"
 CHECK: Final = "replay check"
 """The name under which records note that a check has paused an invocation that does not fit."""
 CHECK_OF_WAIT: Final = "replay check of a wait"
-"""The same for an invocation whose wait does not fit. A pause drops that wait, so no later check
-can tell that other code fits.
-"""
+"""The name under which records note that a check has paused an invocation whose wait does not fit.
+A pause drops that wait, so no later check can tell that other code fits."""
 CHECKS: Final = (RECONCILER, CHECK, CHECK_OF_WAIT)
 """An invocation that was paused under one of these names continues on code that fits."""
 

@@ -22,9 +22,10 @@ FAILURE_SQL: Final = "coalesce(completion_failure, last_failure)"
 LIST_PATH: Final = "/internal/batches/list"
 SELECTED_MAX: Final = 100_000
 FAILURE_CHARACTERS_MAX: Final = 1000
-"""A list has only the start of a longer failure."""
+"""The length to which lists cut the text of a failure."""
 TIME_MS_MAX: Final = 7_258_118_400_000
-"""The year 2200. SQL compares times in nanoseconds, which cover only some centuries."""
+"""The latest time in a filter: the year 2200. SQL compares times in nanoseconds, which cover only
+some centuries."""
 _STOP_FAILURES: Final = tuple(f"[409] {text}" for text in STOP_TEXTS)
 _OPEN_STATUSES: Final = frozenset(
     ("pending", "scheduled", "ready", "running", "backing-off", "suspended", "paused")
@@ -67,7 +68,7 @@ class Status(StrEnum):
 
 
 class Selection(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """An invocation must match all that is given."""
+    """Filters for invocations. An invocation must match all that are given."""
 
     ids: tuple[str, ...] = ()
     service: str | None = None
@@ -120,7 +121,7 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
     id: str
     status: str
     created_at: int
-    """In milliseconds since 1970."""
+    """The creation time, in milliseconds since 1970."""
     target: str | None = None
     target_service_name: str | None = None
     target_handler_name: str | None = None
@@ -143,7 +144,7 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def failure(self) -> str | None:
-        """The same as `FAILURE_SQL`."""
+        """The text of the invocation's failure, as `FAILURE_SQL` computes it."""
         return self.last_failure if self.completion_failure is None else self.completion_failure
 
     def state(self, cluster_format: int) -> Status:
@@ -165,13 +166,14 @@ class Condition:
     test: Callable[[SelectedRow], bool] = lambda _: True
     statuses: frozenset[str] = _OPEN_STATUSES | {"completed"}
     selection: Selection = field(default_factory=Selection)
-    """What it was made from. With `statuses`, it tells a reader which rows it can skip."""
+    """The selection that the condition was made from. With `statuses`, it tells a reader which rows
+    it can skip."""
 
     def holds(self, row: SelectedRow) -> bool:
         return row.status in self.statuses and self.test(row)
 
     def __and__(self, other: Condition) -> Condition:
-        """Both. It keeps the selection on the left."""
+        """The condition that both hold. It keeps the selection of the left one."""
         return Condition(
             f"({self.sql}) and ({other.sql})",
             lambda row: self.test(row) and other.test(row),
@@ -186,8 +188,9 @@ def in_status(*statuses: str) -> Condition:
 
 
 def retrying_or(*statuses: str) -> Condition:
-    """It waits for a retry, or has one of these statuses. A call with a scope frees its slot for
-    that wait, and then is `ready`.
+    """The condition that an invocation waits for a retry, or has one of these statuses.
+
+    A call with a scope frees its slot for that wait, and then is `ready`.
     """
     return in_status(*statuses, "backing-off", "ready") & Condition(
         "status <> 'ready' or next_retry_at is not null",
@@ -196,13 +199,13 @@ def retrying_or(*statuses: str) -> Condition:
 
 
 def has(column: str, value: str | None) -> Condition:
-    """The column has this value, or is null."""
+    """The condition that the column has this value, or for None that it is null."""
     sql = f"{column} is null" if value is None else f"{column} = {literal(value)}"
     return Condition(sql, lambda row: getattr(row, column) == value)
 
 
 def _is_stopped(cluster_format: int, row: SelectedRow) -> bool:
-    """The same as `stopped_sql`."""
+    """Whether the row's invocation was killed or cancelled, as `stopped_sql` decides."""
     if cluster_format < Feature.STOPS.since:
         return row.completion_failure in _STOP_FAILURES
     return row.stop_reason is not None and (row.completion_failure or "").startswith("[409]")

@@ -79,7 +79,8 @@ NOT_READY: Final = Failure(470, "not ready")
 STOP_TEXTS: Final = ("killed", "canceled", "cancelled", "Canceled", "Cancelled")
 """The messages of a 409 by which releases before format 5 recognised a `TerminationKind`."""
 ACTED_ON_AT_ONCE_MAX: Final = 32
-"""By one request of `restatectl` 0.4.0. The audit trail names them all."""
+"""The most invocations that one request of `restatectl` 0.4.0 acts on. The audit trail names them
+all."""
 
 
 class TerminationKind(IntEnum):
@@ -144,6 +145,7 @@ class Invocation(msgspec.Struct, frozen=True, array_like=True):
     pieces: int = 0
     """If not 0, `argument` refers to this many pieces that a client has sent. Since format 2."""
     limit_key: str | None = None
-    """Only with a scope in the target (`types.execution.scopes`). Since format 2."""
+    """The limit key. Set only with a scope in the target (`types.execution.scopes`). Since format
+    2."""
     trace: InvocationTrace | None = None
-    """Since format 2. Release 0.1.0 ignores it."""
+    """The invocation's place in its trace. Since format 2. Release 0.1.0 ignores it."""

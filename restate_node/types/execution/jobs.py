@@ -23,7 +23,8 @@ STATUS_PARAMETER: Final = "job"
 """With this query parameter, the ingress adds a `JobStatus` of the same name to a status."""
 INPUT_ROUTE: Final = "/internal/invocations/{invocation}/input"
 NO_WORKER: Final = "no worker can run this job yet: "
-"""Begins the reason why a job waits for other code. A worker declines a job with such an error."""
+"""The prefix of the reason why a job waits for other code. A worker declines a job with such an
+error."""
 
 # ---------------------------------------------------------------- headers of a job
 
@@ -33,7 +34,8 @@ EARLY_HEADER: Final = "x-restate-early-send"
 a job that was accepted in this way has this header, too.
 """
 POSITIONS_HEADER: Final = "job-positions"
-"""The caller has checked the arguments against its own code, and has given so many by position."""
+"""The number of arguments given by position. It also shows that the caller has checked them against
+its own code."""
 SIGNATURE_HEADER: Final = "job-signature"
 """A digest of the parameters that the task has in the code of the caller."""
 UNSET_HEADER: Final = "job-unset-fields"
@@ -50,11 +52,11 @@ EXPIRY_HEADER: Final = "job-expires-at"
 # ---------------------------------------------------------------- headers of an attempt
 
 RESULT_BYTES_HEADER: Final = "x-restate-job-result-max"
-"""The node fails a job whose result has more bytes."""
+"""The size limit of the result. The node fails a job whose result has more bytes."""
 ATTEMPT_HEADER: Final = "x-restate-job-attempt"
 """The number of this attempt. The first attempt lacks it."""
 TIMED_OUT_HEADER: Final = "x-restate-job-timed-out"
-"""The timeout of its step has ended the previous attempt."""
+"""Present if the previous attempt was ended by the timeout of its step."""
 ATTEMPTS_CAP_HEADER: Final = "x-restate-job-attempts-max"
 """The node's `max-retry-policy-max-attempts`, if it is set."""
 RETENTION_CAP_HEADER: Final = "x-restate-job-retention-max"

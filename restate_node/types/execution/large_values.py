@@ -29,7 +29,8 @@ INLINE_BYTES_MAX: Final = 1024 * 1024
 """A larger value is cut into pieces."""
 PIECE_BYTES: Final = 256 * 1024
 MARK: Final = b"\xc1\xfflargevalue"
-"""Not UTF-8, and longer than a number: in a row or an entry, only the value can contain it."""
+"""The prefix of each reference. It is not UTF-8, and longer than a number, so in a row or an entry
+only the value can contain it."""
 _FIRST_OF_MARK: Final = MARK[0]
 REFERENCE_BYTES: Final = 24
 

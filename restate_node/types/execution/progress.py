@@ -24,7 +24,7 @@ class Callee(msgspec.Struct, frozen=True, array_like=True):
     kind: TargetKind
     retention: Retention
     trace: InvocationTrace | None = None
-    """Since format 2. Release 0.1.0 ignores it."""
+    """The callee's place in its trace. Since format 2. Release 0.1.0 ignores it."""
 
 
 class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
@@ -34,9 +34,9 @@ class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
     payload: bytes
     callee: Callee | None = None
     is_scoped: bool = False
-    """The command names a scope, so its record has format 2."""
+    """Whether the command names a scope, so that its record has format 2."""
     held_ms: int = 0
-    """How long before its record the command has reached the leader. Since format 7."""
+    """How long the leader held the command before it wrote the record. Since format 7."""
 
 
 class PinnedDeployment(msgspec.Struct, frozen=True, array_like=True):
@@ -93,6 +93,5 @@ COUNTS: Final = "Counts"
 format 4.
 """
 RETRY_AT: Final = "RetryAt"
-"""Nor does one of this kind. It has the time at which the retry of the last failure is due, in
-milliseconds since 1970. Since format 10.
-"""
+"""A `JournalEvent` of this kind adds no event. It has the time at which the retry of the last
+failure is due, in milliseconds since 1970. Since format 10."""

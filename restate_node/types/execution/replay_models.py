@@ -69,7 +69,7 @@ class MismatchGroup(msgspec.Struct, frozen=True):
 
     @property
     def counted(self) -> str:
-        """`3 open invocations`."""
+        """The number of invocations as text, such as `3 open invocations`."""
         return counted(self.count, _NOUNS[self.subject])
 
 
@@ -109,7 +109,10 @@ class CheckReport:
             self.add_skipped(handler)
 
     def add_mismatches(self, group: MismatchGroup) -> None:
-        """The entry and the detail may differ within a group, as they do in a loop."""
+        """Merge a group into the report.
+
+        The entry and the detail may differ within a group, as they do in a loop.
+        """
         reason = replace(group.misfit, entry=None, step=None, detail="")
         key = group.handler, group.subject, group.deployment, reason
         known = self._misfits.get(key) or replace(group, count=0, ids=[])
@@ -122,7 +125,10 @@ class CheckReport:
         self._skipped[skipped.handler] = replace(skipped, count=count)
 
     def page(self, following: str | None = None) -> CheckPage:
-        """All of it as one page. Completed invocations come last, else the largest groups first."""
+        """The whole report as one page.
+
+        Completed invocations come last, else the largest groups first.
+        """
         misfits = sorted(self._misfits.values(), key=lambda g: (g.subject == "completed", -g.count))
         skipped = [self._skipped[handler] for handler in sorted(self._skipped)]
         return CheckPage(self.fit, self.completed_fit, misfits, skipped, following)

@@ -17,7 +17,7 @@ from restate_node.types.execution.journal import AwaitPoint, Entry
 from restate_node.types.execution.targets import Target
 
 CHECK_HEADER: Final = "x-restate-replay-check"
-"""Each request of a check has it, with the value `true`."""
+"""The header that each request of a check has, with the value `true`."""
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 """A larger journal is neither checked nor exported."""
 
@@ -43,14 +43,14 @@ class Journal(msgspec.Struct, frozen=True, array_like=True):
     idempotency_key: str | None = None
     limit_key: str | None = None
     is_failing: bool = False
-    """Its last attempt has failed, or the invocation has."""
+    """Whether the last attempt has failed, or the whole invocation."""
     paused_by: str | None = None
-    """The operator who has paused it, while it is paused."""
+    """The operator who has paused the invocation, while it is paused."""
     awaiting: AwaitPoint | None = None
-    """What it waits for after its last entry, if its partition knows that."""
+    """What the invocation waits for after its last entry, if its partition knows that."""
     last_wait: LastWait | None = None
     is_event: bool = False
-    """Its input is the event of a failure hook."""
+    """Whether the input is the event of a failure hook."""
 
 
 class MismatchCause(StrEnum):
@@ -69,7 +69,7 @@ class MismatchCause(StrEnum):
     """The service gave no answer, or none that decides: see `InconclusiveReason`."""
     TOO_LARGE = "too-large"
     BUSY = "busy"
-    """It fits, but it cannot move while its handler works."""
+    """The invocation fits, but cannot move while its handler works."""
 
     @property
     def is_certain(self) -> bool:
@@ -137,7 +137,7 @@ class ReplaySkipped(msgspec.Struct, frozen=True):
 
 
 Verdict: TypeAlias = Mismatch | ReplaySkipped | None
-"""None: the journal fits."""
+"""The result of checking a journal. None means that it fits."""
 
 
 class Compatibility(StrEnum):

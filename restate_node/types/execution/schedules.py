@@ -104,14 +104,14 @@ class ScheduleRecord(_StrictStruct, frozen=True):
     schedule: Schedule
     retention: Retention
     next: FireTime | None
-    """Later than all moments that had a run. None after the last moment."""
+    """The next moment, later than all that had a run. None after the last moment."""
     timer_number: int = 0
     """Changes when the timer is removed, or its step is outdated: the leader proposes each key of a
     timer only once.
     """
     is_paused: bool = False
     problem: str | None = None
-    """Why the leader has paused it."""
+    """Why the leader has paused the schedule."""
     last: Run | PreviousRun | None = None
     running: RawInvocationId | None = None
     """The invocation of the last run, until it ends."""
@@ -169,7 +169,8 @@ class Update(_StrictStruct, frozen=True, tag=5):
     at_ms: int
     first: FireTime | None
     keeps_moments: bool = False
-    """By the definition that the caller has read. It has then not looked for missed moments."""
+    """Whether the update keeps the moments of the definition that the caller has read. The caller
+    has then not looked for missed moments."""
 
 
 class Detach(_StrictStruct, frozen=True, tag=6):
@@ -206,7 +207,7 @@ class ChangeStatus(IntEnum):
 
 
 class SubmitScheduleChange(msgspec.Struct, frozen=True, array_like=True):
-    """Safe to repeat with the same ticket, which is a random number."""
+    """Ask the leader to change a schedule. Safe to repeat with the same ticket, a random number."""
 
     partition: PartitionId
     ticket: int

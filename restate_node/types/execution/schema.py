@@ -35,7 +35,7 @@ from restate_node.types.options.retry import InvocationRetryOptions
 
 WORKFLOW_RUN_HANDLER: Final = "run"
 CONNECTED: Final = "connect://"
-"""Begins the address of a deployment whose workers dial in."""
+"""The prefix of the address of a deployment whose workers dial in."""
 _INACTIVITY_MS: Final = 60_000
 _ABORT_MS: Final = 600_000
 _STEP_MS: Final = 3_600_000
@@ -148,12 +148,12 @@ class Overrides(Durations[int | None]):
     call.
     """
     eager_state_keys: tuple[str, ...] = ()
-    """State that is sent with the call nevertheless."""
+    """The keys of state that is sent with the call despite `enable_lazy_state`."""
     retry: RetryOverrides = RetryOverrides()
 
     @property
     def tells_preload(self) -> bool:
-        """Whether it determines which state is sent with a call."""
+        """Whether these options determine which state is sent with a call."""
         return self.enable_lazy_state is not None or bool(self.eager_state_keys)
 
     @property
@@ -171,7 +171,7 @@ class Handler:
     name: str
     kind: TargetKind
     public: bool | None = None
-    """If None, the service's value applies."""
+    """Whether the ingress accepts calls of the handler. If None, the service's value applies."""
     input: InputRules = InputRules()
     output: OutputRules = OutputRules()
     documentation: str | None = None
@@ -215,7 +215,7 @@ class Deployment:
     """One version of a user's code, and how to reach it."""
 
     id: str
-    """`dp_1…`."""
+    """The deployment's id, such as `dp_1…`."""
     uri: str
     """`http(s)://…`, `connect://…`, or the ARN of a function on AWS Lambda."""
     mode: ProtocolMode
@@ -226,7 +226,7 @@ class Deployment:
     compression: Compression | None = None
     """The compression of large requests to a function."""
     additional_headers: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
-    """Sent with every request. They often contain credentials."""
+    """Headers that are sent with every request. They often contain credentials."""
     metadata: Mapping[str, str] = field(default_factory=dict[str, str])
     created_at_ms: int = 0
     protocol_version_min: int = 5
@@ -257,7 +257,7 @@ class HandlerDefaults(Durations[int]):
     retry: InvocationRetryOptions = field(default_factory=InvocationRetryOptions)
     on_failure: str = ""
     has_timeouts: bool = False
-    """Whether the configuration sets one of the two."""
+    """Whether the configuration sets the inactivity or the abort timeout."""
     caps: HandlerCaps = field(default_factory=HandlerCaps)
 
     @staticmethod
@@ -292,18 +292,19 @@ class ResolvedHandler(Durations[int]):
     input: InputRules
     output: OutputRules
     preload: tuple[str, ...] | None
-    """See `Overrides.preload`."""
+    """The keys of the state that is sent with a call. None means all."""
     retry: InvocationRetryOptions
     tells_preload: bool = False
     """Whether handler or service has chosen `preload`. Otherwise the size of the state counts."""
     on_failure: str = ""
     """The name of its hook (`types.execution.hook_names`). Empty if it has none."""
     is_session: bool = False
-    """Its service has the metadata of a session object, whose attempts ignore the journal."""
+    """Whether the service has the metadata of a session object, whose attempts ignore the
+    journal."""
     has_timeouts: bool = False
     """Whether handler, service or configuration sets the inactivity or the abort timeout."""
     is_task: bool = False
-    """Its invocations are jobs (`types.execution.jobs`)."""
+    """Whether the handler is a task, whose invocations are jobs (`types.execution.jobs`)."""
     capped: tuple[str, ...] = ()
     """The names of the durations that a cap has shortened."""
 
@@ -337,7 +338,7 @@ class Schema:
 
     version: Version
     deployments: Mapping[str, Deployment] = field(default_factory=dict[str, Deployment])
-    """By id."""
+    """The deployments, by id."""
     subscriptions: tuple[Any, ...] = ()
     """Subscriptions of other servers on this cluster. Kept unchanged."""
     problem: str | None = None
@@ -400,7 +401,7 @@ class Schema:
     def accepted_handler(
         self, service: str, handler: str, defaults: HandlerDefaults
     ) -> ResolvedHandler | None:
-        """As `handler`, in the deployment of `home_of`."""
+        """Resolve a handler as `handler` does, but in the deployment of `home_of`."""
         home = self.home_of(service, handler)
         return home and self.handler(service, handler, defaults, home.id)
 

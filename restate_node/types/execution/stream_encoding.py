@@ -14,7 +14,8 @@ from typing import Final
 from restate_node.types.execution.streams import RESPONSE_HEADERS
 
 PLAIN_BYTES_MAX: Final = 4096
-"""A response that begins with more has a backlog."""
+"""The most bytes with which an uncompressed response begins. More show that the reader has a
+backlog."""
 _ACCEPTS_GZIP: Final = re.compile(r"\bgzip\b(?!\s*;\s*q=0(?![.0]*[1-9]))", re.IGNORECASE)
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 _LAST_BLOCK: Final = b"\x03\0"
@@ -24,7 +25,9 @@ class ResponseEncoder:
     """The content encoding of one response."""
 
     def __init__(self, accept_encoding: str, first: bytes) -> None:
-        """`first` only decides the encoding."""
+        """Choose the encoding by `accept_encoding` and the size of the `first` events, which are
+        not sent.
+        """
         self._is_gzip = len(first) > PLAIN_BYTES_MAX and bool(_ACCEPTS_GZIP.search(accept_encoding))
         self._checksum = 0
         self._size_bytes = 0

@@ -15,7 +15,8 @@ import msgspec
 
 ROW_OVERHEAD_BYTES: Final = 256
 CHUNK_OVERHEAD_BYTES: Final = 16
-"""With these two, a limit on bytes also bounds the numbers of rows and chunks."""
+"""What each chunk adds to the size of a write. With the overhead of a row, a limit on bytes also
+bounds the numbers of rows and chunks."""
 
 
 class StreamWrite(msgspec.Struct, frozen=True, array_like=True):
@@ -23,15 +24,16 @@ class StreamWrite(msgspec.Struct, frozen=True, array_like=True):
 
     part: str
     writer: str
-    """Unique within the attempt."""
+    """The writer's name, unique within the attempt."""
     sequence: int
     """Counts the requests of the writer, from 0."""
     chunks: tuple[bytes, ...]
     is_last: bool = False
     step: str = ""
-    """The same in each attempt, and for no other step. Empty if the writer does not know it."""
+    """The step's name, the same in each attempt and unique to it. Empty if the writer does not know
+    it."""
     is_replayed: bool = False
-    """The writer is outside of all steps, so each attempt writes its passage again."""
+    """Whether the writer is outside of all steps, so that each attempt writes its passage again."""
     step_number: int | None = None
     """The number of steps before its own in the journal, if the writer knows it."""
 

@@ -22,16 +22,17 @@ INCOMPLETE_MESSAGE: Final = 0x03FF
 sends it in the attempt's response, so that readers learn of the missing text.
 """
 SECRET_PREFIX: Final = "v2-"
-"""Only a leader that begins the secret with this understands that message."""
+"""The prefix of the secret by which a leader shows that it understands `INCOMPLETE_MESSAGE`."""
 RESUME_HEADER: Final = "last-event-id"
 END_ID: Final = "end"
 """The id of the last event."""
 
 CHUNK_BYTES_MAX: Final = 64 * 1024
-"""Of a text in UTF-8, or of any other value as JSON."""
+"""The size limit of a chunk: of a text in UTF-8, or of any other value as JSON."""
 WRITE_CHUNKS_MAX: Final = 1024
 WRITE_BYTES_MAX: Final = 512 * 1024
-"""The largest chunk fits, also if JSON escapes each of its characters."""
+"""The size limit of a write. The largest chunk fits, also if JSON escapes each of its
+characters."""
 STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
 NAME_CHARACTERS_MAX: Final = 128
 NOT_UPGRADED: Final = "streams need release 0.5.0 on all nodes: finish the upgrade"
@@ -41,7 +42,7 @@ RESPONSE_HEADERS: Final = {
     "cache-control": "no-store, no-transform",
     "x-accel-buffering": "no",
 }
-"""Proxies must neither cache nor buffer the events."""
+"""The headers that keep proxies from caching or buffering the events."""
 HEARTBEAT: Final = b":\n\n"
 """A comment. It keeps proxies from closing the connection, and fails if the reader has left."""
 
@@ -68,7 +69,7 @@ class StreamEvent:
     part: str | None
     data: Any
     id: str = ""
-    """A reader that has processed the event can resume with this."""
+    """The event's id, with which a reader that has processed it can resume."""
 
     def encode(self) -> bytes:
         """The server-sent event, for an application that passes the stream on."""

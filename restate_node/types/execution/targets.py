@@ -21,7 +21,7 @@ from restate_node.types.texts import textual_ids
 
 
 class ServiceType(Enum):
-    """The value is the name in SQL, and `label` the one in JSON."""
+    """The type of a service. The value is its name in SQL, and `label` that in JSON."""
 
     SERVICE = "service"
     VIRTUAL_OBJECT = "virtual_object"
@@ -85,7 +85,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     handler: str
     key: str = ""
     scope: str | None = None
-    """See `types.execution.scopes`. Since format 2."""
+    """The scope of the call, if any. See `types.execution.scopes`. Since format 2."""
 
     def __str__(self) -> str:
         if self.kind.is_keyed:

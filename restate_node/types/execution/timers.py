@@ -11,7 +11,7 @@ TIMER_HEAD: Final = struct.Struct(">QB")
 
 
 class TimerKind(IntEnum):
-    """The numbers are stored in rows, so they never change."""
+    """What a timer does when it fires. The numbers are stored in rows, so they never change."""
 
     START = 0
     """A scheduled invocation begins."""

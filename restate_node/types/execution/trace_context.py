@@ -22,7 +22,7 @@ class SpanContext(msgspec.Struct, frozen=True, array_like=True):
     trace_id: str
     span_id: str
     is_sampled: bool = True
-    """If False, nodes export no spans, and pass this decision on."""
+    """Whether the trace is recorded. If not, nodes export no spans, and pass this decision on."""
     state: str = ""
 
     def child(self, bits: int) -> SpanContext:
@@ -45,7 +45,7 @@ class InvocationTrace(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def parent(self) -> SpanContext | None:
-        """That span, unless the call has begun a new trace."""
+        """The span that made the call, unless the call has begun a new trace."""
         return self.cause if self.cause and self.cause.trace_id == self.start.trace_id else None
 
 
@@ -55,7 +55,10 @@ def hex_id(bits: int, digits: int) -> str:
 
 
 def parse_span_context(headers: Mapping[str, str]) -> SpanContext | None:
-    """None if `traceparent` is missing or malformed. An unusable `tracestate` is left out."""
+    """Parse the trace headers.
+
+    None if `traceparent` is missing or malformed. An unusable `tracestate` is left out.
+    """
     found = _TRACEPARENT.fullmatch(headers.get("traceparent", "").strip())
     if found is None or (found["version"] == "00" and found["more"]):
         return None

@@ -94,7 +94,7 @@ class SealMarker:
     permanent: bool = False
     created_at: int | None = None
     origin: str | None = field(default=None, repr=False, compare=False)
-    """As in `ReplicatedSegment`."""
+    """The text that the marker was read from: a newer release may have written more."""
 
     @property
     def is_by_order(self) -> bool:

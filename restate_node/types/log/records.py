@@ -20,7 +20,8 @@ from itertools import islice
 import msgspec
 
 RECORD_BYTES_MAX = 128 * 1024 * 1024
-"""The upper limit for every configuration. Frames, windows and buffers are designed for it."""
+"""The upper limit of a record's size in every configuration. Frames, windows and buffers are
+designed for it."""
 RECORD_BYTES_MAX_AT_FIRST = 32 * 1024 * 1024
 """The limit of nodes with format 1 (`protocol.cluster_format`), and the default limit."""
 

@@ -17,7 +17,8 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.texts.decoding import UNDECODABLE
 
 RESTORE_ADVICE: Final = "restore the node's whole data directory from one copy"
-"""For a node without peers. The stores of a node fit together only as they were at one time."""
+"""The advice for a node without peers that has lost its log store. The stores of a node fit
+together only as they were at one time."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,7 +102,10 @@ def shortage(replication: ReplicationProperty, nodes: Iterable[Node]) -> str | N
 
 
 def shared_hosts_text(nodes: Collection[Node]) -> str:
-    """Follows a number of nodes in an error. Empty if each has a host of its own."""
+    """The note about shared hosts that follows a number of nodes in an error.
+
+    Empty if each has a host of its own.
+    """
     hosts = len({node.host for node in nodes})
     if hosts == len(nodes):
         return ""

@@ -18,9 +18,9 @@ class VerificationResult(msgspec.Struct, frozen=True):
 
     at_ms: int
     problem: str | None = None
-    """The first one."""
+    """The first problem that was found, if any."""
     is_restorable: bool = True
-    """A restore of the newest time meets no problem."""
+    """Whether a restore of the newest time meets no problem."""
 
 
 class BackupCorruption(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ class GetBackupStatus(msgspec.Struct, frozen=True, array_like=True):
 
     after_upload: bool = False
     has_verified: bool = False
-    """The sender has changed the `VerificationRecord`, or has failed to verify."""
+    """Whether the sender has changed the `VerificationRecord`, or has failed to verify."""
 
 
 class RestoreEstimate(msgspec.Struct, frozen=True):
@@ -57,7 +57,7 @@ class RestoreEstimate(msgspec.Struct, frozen=True):
 
     total_ms: int
     replay_ms: int
-    """The part that a new full backup would save."""
+    """The time for replaying records, which a new full backup would save."""
     records: int
 
 
@@ -66,7 +66,7 @@ class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
 
     uploader: PlainNodeId | None = None
     uploaded: dict[PartitionId, Lsn] = {}
-    """The backup does not need these records from the logs any more."""
+    """For each partition, the LSN up to which the backup no longer needs the log."""
     restorable_ms: int | None = None
     """The newest time that can be restored."""
     gap: TimeRange | None = None
@@ -79,7 +79,8 @@ class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
     verified: VerificationResult | None = None
     restore_time: RestoreEstimate | None = None
     is_unread: bool = False
-    """The destination was not read yet, so the fields above say nothing about its content."""
+    """Whether the destination was not read yet, so that the other fields say nothing about its
+    content."""
 
 
 class UploadRecords(msgspec.Struct, frozen=True, array_like=True):
@@ -89,13 +90,16 @@ class UploadRecords(msgspec.Struct, frozen=True, array_like=True):
     after: Positions
     ends: dict[PartitionId, Lsn]
     logs_version: Version
-    """The leader reads with chains that are at least as new."""
+    """The least version of the chains with which the leader reads."""
     receipt: bytes
-    """Random. The leader writes it after its files, which shows where they have gone."""
+    """Random bytes that the leader writes after its files, to show where they have gone."""
 
 
 class RecordsUploaded(msgspec.Struct, frozen=True, array_like=True):
-    """The files have all records up to the positions, which may lie before or after the ends."""
+    """The answer to UploadRecords.
+
+    The files have all records up to the positions, which may lie before or after the ends.
+    """
 
     positions: Positions
     files: tuple[SnapshotFile, ...]
@@ -157,10 +161,10 @@ class BackupListing(msgspec.Struct, frozen=True):
     full_backups: list[FullBackupInfo]
     problems: list[str]
     newest_ms: int | None = None
-    """The time of a restore without one. Ranges omit it while it is in doubt."""
+    """The time that a restore uses if none is given. Ranges omit it while it is in doubt."""
     restore_time: RestoreEstimate | None = None
     verified: VerificationResult | None = None
-    """Only the cluster knows it."""
+    """The result of the last verification. Only the cluster knows it."""
     is_from_cluster: bool = False
 
 
@@ -174,7 +178,7 @@ class VerificationReport(msgspec.Struct):
     problems: list[str] = []
     rows: int = 0
     full_backup: str | None = None
-    """The newest one."""
+    """The name of the newest full backup."""
     damage: str | None = None
     """The problem that a restore of the newest time meets."""
 
@@ -185,10 +189,10 @@ class DrillResult(msgspec.Struct, frozen=True):
     found: VerificationReport
     history: str
     took_ms: int
-    """For the restore alone."""
+    """The duration of the restore alone."""
     partitions: int
     compared: int
-    """How many of them were compared with the running cluster."""
+    """How many partitions were compared with the running cluster."""
     warnings: list[str]
 
 
@@ -201,11 +205,11 @@ class ExpiryResult(msgspec.Struct, frozen=True):
 
 
 class ReclaimResult(msgspec.Struct, frozen=True):
-    """The cluster writes to its destination."""
+    """The answer to a reclaim, after which the cluster writes to its destination."""
 
     destination: str
     former_history: str | None
-    """That of the cluster that had it. None if nothing has changed."""
+    """The history of the cluster that had the destination. None if nothing has changed."""
 
 
 class RestoreSpec(msgspec.Struct, frozen=True):
@@ -235,7 +239,7 @@ class RestoreSummary(msgspec.Struct, frozen=True, kw_only=True):
 
     order: RestoreSpec
     cluster_name: str
-    """Of the cluster that wrote the backup."""
+    """The name of the cluster that wrote the backup."""
     restored_ms: int
     full_backup: str
     records: int

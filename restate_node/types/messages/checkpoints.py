@@ -18,7 +18,8 @@ class OpenCheckpoint(msgspec.Struct, frozen=True, array_like=True):
 
     partition: PartitionId
     is_chosen: bool = False
-    """An operator has chosen this replica, so it answers even if the replicas differ."""
+    """Whether an operator has chosen this replica, so that it answers even if the replicas
+    differ."""
 
 
 class CheckpointOpened(msgspec.Struct, frozen=True, array_like=True):

@@ -32,11 +32,13 @@ class Swimlane(IntEnum):
     READ = 3
     INGRESS = 4
     TRANSFER = 5
-    """Since format 3."""
+    """The lane for copies of partition stores. Since format 3."""
     PROBE = 6
-    """Since format 3. This lane never takes a detour, because it tests the direct link."""
+    """The lane for probes. It never takes a detour, because it tests the direct link. Since format
+    3."""
     LARGE_PROBE = 7
-    """Since format 9. Like `PROBE`. A lost large packet would block the small probes behind it."""
+    """The lane for large probes, apart from `PROBE`: a lost large packet would block the small
+    probes behind it. Since format 9."""
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -77,7 +79,8 @@ class ChallengeResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
     nonce: bytes
     code: bytes
     newer_code: bytes = b""
-    """During a rotation, `code` proves the previous secret. Releases before 0.7.0 ignore this."""
+    """The proof of the newer secret during a rotation, while `code` proves the previous one.
+    Releases before 0.7.0 ignore this."""
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True):

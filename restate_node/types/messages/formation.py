@@ -15,20 +15,19 @@ import msgspec
 
 
 class FormationState(IntEnum):
-    """A node's relation to the cluster. When a cluster is founded, a higher standing has
-    precedence.
-    """
+    """A node's relation to the cluster. For provisioning it, a higher state has precedence."""
 
     LOOKING = 0
-    """It knows no cluster and founds none."""
+    """The node knows no cluster, and provisions none."""
     CANDIDATE = 1
-    """It founds the cluster by itself (`auto-provision`) unless another node has precedence."""
+    """The node provisions the cluster by itself (`auto-provision`), unless another has
+    precedence."""
     ORDERED = 2
-    """An operator has asked it to found the cluster."""
+    """An operator has asked the node to provision the cluster."""
     FOUNDING = 3
-    """It is founding the cluster, and nothing stops it any more."""
+    """The node is provisioning the cluster, and nothing stops it any more."""
     JOINED = 4
-    """It belongs to a cluster, or its data does."""
+    """The node belongs to a cluster, or its data does."""
 
 
 class PeerInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -43,10 +42,10 @@ class PeerInfo(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[str, ...] = ()
     """The addresses of the metadata servers, if the sender has joined."""
     change: int = 0
-    """Counts the changes of its standing, because an old answer may arrive after a newer question.
-    """
+    """Counts the changes of the node's state, because an old answer may arrive after a newer
+    question."""
     awaits_operator: bool = False
-    """It has the role admin, and its `auto-provision` is off."""
+    """Whether the node has the role admin, and its `auto-provision` is off."""
 
 
 class DiscoverPeer(msgspec.Struct, frozen=True, array_like=True):
@@ -56,7 +55,7 @@ class DiscoverPeer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DiscoverPeerReply(msgspec.Struct, frozen=True, array_like=True):
-    """The answer."""
+    """The answer to DiscoverPeer."""
 
     me: PeerInfo
     others: tuple[PeerInfo, ...] = ()

@@ -55,7 +55,7 @@ class Heartbeat(Message, frozen=True):
     broken_links: tuple[BrokenLink, ...] = ()
     """The broken links that begin at the node. With its beat, they reach their other end, too."""
     is_demoted: bool = False
-    """Broken links separate the node from the majority. Since format 9."""
+    """Whether broken links separate the node from the majority. Since format 9."""
 
 
 class Leadership(Message, frozen=True):
@@ -65,7 +65,7 @@ class Leadership(Message, frozen=True):
     epoch: LeaderEpoch
     node: GenerationalNodeId
     has_ended: bool = False
-    """The node no longer leads. Within one epoch, this replaces the announcement."""
+    """Whether the node no longer leads. Within one epoch, this replaces the announcement."""
 
 
 class DiskReport(Message, frozen=True):
@@ -96,9 +96,10 @@ class Gossip(Message, frozen=True):
     disk_is_full: bool = False
     """Whether the sender's disk is full."""
     disk: DiskReport | None = None
-    """None from a node that is starting, and from release 0.3.0 and older."""
+    """The health of the sender's disk. None from a node that is starting, and from release 0.3.0
+    and older."""
     needs_trim: bool = False
-    """The sender's log store will soon fill its disk. Release 0.7.0 and older ignore it."""
+    """Whether the sender's log store will soon fill its disk. Release 0.7.0 and older ignore it."""
 
 
 class GossipRequest(Message, frozen=True):

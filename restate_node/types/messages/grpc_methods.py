@@ -23,7 +23,7 @@ class Method(Generic[Request, Response]):
     """The fields that unary and streaming methods share."""
 
     service: str
-    """With its package, such as `restate.node_ctl_svc.NodeCtlSvc`."""
+    """The service's name with its package, such as `restate.node_ctl_svc.NodeCtlSvc`."""
     name: str
     request: type[Request]
     response: type[Response]

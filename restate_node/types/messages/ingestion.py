@@ -20,7 +20,8 @@ from restate_node.types.ids import PartitionId
 FIRST_WINDOW_BYTES: Final = 32 * 1024
 """The bytes that a producer may send before the first response."""
 TEXT_BYTES_MAX: Final = 128 * 1024
-"""Names, keys and headers of one call. Each header counts `HEADER_OVERHEAD_BYTES` more."""
+"""The size limit for the names, keys and headers of one call. Each header counts
+`HEADER_OVERHEAD_BYTES` more."""
 HEADER_OVERHEAD_BYTES: Final = 16
 
 
@@ -113,9 +114,9 @@ class IngestBatch(msgspec.Struct, frozen=True, array_like=True):
     producer: bytes
     calls: tuple[OffsetCall, ...]
     is_burst: bool
-    """The producer sends faster than invocations can start."""
+    """Whether the producer sends faster than invocations can start."""
     bookmark: bytes = b""
-    """That of the last call."""
+    """The producer's bookmark for the last call."""
 
 
 class IngestReply(msgspec.Struct, frozen=True, array_like=True):
@@ -140,6 +141,6 @@ class ReadLastRecords(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LastRecords(msgspec.Struct, frozen=True, array_like=True):
-    """Of the producers that the partition knows."""
+    """The answer to ReadLastRecords, for the producers that the partition knows."""
 
     records: tuple[LastRecord, ...]

@@ -74,7 +74,7 @@ class SubmitReply(Message, frozen=True):
     expires_at_ms: int | None = None
     """When the outcome will be deleted."""
     large: LargeValue | None = None
-    """Present if the result in `outcome` is a reference. Since format 2."""
+    """The large value to which the result in `outcome` refers, if any. Since format 2."""
 
 
 class AttachInvocation(Message, frozen=True):
@@ -84,9 +84,8 @@ class AttachInvocation(Message, frozen=True):
     invocation: RawInvocationId
     wait: bool
     random_seed: int | None = None
-    """Only the submitter knows it. With it, the caller also gets an outcome without retention.
-    Since format 2 (`protocol.cluster_format`).
-    """
+    """The invocation's seed, which only its submitter knows. With it, the caller also gets an
+    outcome without retention. Since format 2 (`protocol.cluster_format`)."""
     stored_bytes_max: int = 0
     """If a stored outcome is larger than this, return only its size. 0 sets no limit."""
 
@@ -116,9 +115,10 @@ class AttachReply(Message, frozen=True):
     large_outcome_bytes: int = 0
     """The size of an outcome that is missing because it exceeds the limit of the request."""
     large: LargeValue | None = None
-    """As in `SubmitReply`."""
+    """The large value to which the result in `outcome` refers, if any."""
     job_status: JobStatus | None = None
-    """Only for a request that has not waited. Leaders before 0.9.0 leave it out."""
+    """The status as a job, only for a request that has not waited. Leaders before 0.9.0 leave it
+    out."""
 
 
 class NotifyInvocation(Message, frozen=True):
@@ -176,7 +176,7 @@ class ControlInvocation(Message, frozen=True):
 
 
 class ControlInvocationAs(ControlInvocation, frozen=True):
-    """The same, with the name of the operator. Since format 3."""
+    """A `ControlInvocation` with the name of the operator. Since format 3."""
 
     by: str = ""
 
@@ -254,7 +254,7 @@ class RestartPreview(Message, frozen=True):
     last_entry: int = 0
     is_restarted: bool = False
     uses_state: bool = False
-    """The kept entries have read or written the state of an object."""
+    """Whether the kept entries have read or written the state of an object."""
     later_steps: tuple[str, ...] = ()
     """The first steps and calls that ran after the step of the restart."""
 
@@ -272,9 +272,8 @@ class Reading(IntEnum):
     last column. `id` and `created_at` are those of the oldest one.
     """
     COUNTED_BUT_INVOKED = 4
-    """The same for stored statuses, but each invocation that is invoked has its own row. Only these
-    rows have an `id`.
-    """
+    """Like COUNTED for stored statuses, but each running invocation has its own row. Only these
+    rows have an `id`."""
     SELECTED = 5
     """Newest first if the filters let few invocations pass, else by key. For state: in the order
     of the index of objects, if that saves reading.

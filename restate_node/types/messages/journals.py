@@ -40,8 +40,10 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MoveInvocation(msgspec.Struct, frozen=True, array_like=True):
-    """The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED, or PIN_FIXED
-    while an attempt may be executing a step.
+    """Pin an invocation to another deployment.
+
+    The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED, or PIN_FIXED while
+    an attempt may be executing a step.
     """
 
     partition: PartitionId
@@ -49,13 +51,14 @@ class MoveInvocation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PauseStrandedInvocation(msgspec.Struct, frozen=True, array_like=True):
-    """The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED if it has moved,
-    or PIN_FIXED while a worker runs it. Since format 5.
+    """Pause an invocation whose deployment has no worker.
+
+    The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED if it has moved, or
+    PIN_FIXED while a worker runs it. Since format 5.
     """
 
     partition: PartitionId
     change: StrandedReason
     by: str = RECONCILER
-    """Since format 6. Any other name makes it a `wal.PauseIncompatible`, which also ends an
-    attempt.
-    """
+    """Who pauses the invocation. A name other than the default makes it a `wal.PauseIncompatible`,
+    which also ends an attempt. Since format 6."""

@@ -78,7 +78,7 @@ class Store(Message, frozen=True):
     count: int
     body: bytes
     expires_at_ms: int = 0
-    """No release sets it. It keeps the position of the next field."""
+    """Unused: no release sets it. It keeps the position of the next field."""
     repair: bool = False
     """Sent by a repair: accepted on a sealed loglet and from any node."""
 

@@ -46,13 +46,13 @@ class KvRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ValueFound(msgspec.Struct, frozen=True, array_like=True, tag="value"):
-    """`value` is None if the key does not exist."""
+    """The answer to ReadValue. `value` is None if the key does not exist."""
 
     value: VersionedValue | None
 
 
 class VersionFound(msgspec.Struct, frozen=True, array_like=True, tag="version"):
-    """`version` is None if the key does not exist."""
+    """The answer to ReadVersion. `version` is None if the key does not exist."""
 
     version: Version | None
 
@@ -186,7 +186,7 @@ class RemoveFromMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
     node: PlainNodeId
     created_at_millis: int | None = None
     voters: tuple[PlainNodeId, ...] = ()
-    """Only if all these nodes are still voters. Releases up to 0.10.0 ignore it."""
+    """A precondition: all these nodes must still be voters. Releases up to 0.10.0 ignore it."""
 
 
 class VoterChangeStatus(Enum):

@@ -26,13 +26,13 @@ class MemberChecked(msgspec.Struct, frozen=True, array_like=True):
     is_serving: bool
     schema: Version
     connections: int
-    """Those of its clients."""
+    """The number of the member's connections to clients."""
     lacks_key: bool
     why_not_ready: str | None = None
 
 
 class ReadMemberMetrics(msgspec.Struct, frozen=True, array_like=True):
-    """Sent for each scrape of the first member."""
+    """Asks a further member for its metrics, at each scrape of the first member."""
 
 
 class MemberMetrics(msgspec.Struct, frozen=True, array_like=True):

@@ -81,9 +81,10 @@ class ProcessorStatus(Message, frozen=True):
     problem: str | None = None
     """Why the processor does not run, and what to do. Earlier releases ignore it."""
     transfer: StoreTransfer | None = None
-    """From its beginning until the replica has caught up. Since format 3."""
+    """The transfer of the store, from its beginning until the replica has caught up. Since format
+    3."""
     differs_at_lsn: Lsn | None = None
-    """The last comparison found that the replicas differ there. Since format 3."""
+    """The LSN at which the last comparison found the replicas to differ. Since format 3."""
 
 
 class GetNodeState(Message, frozen=True):
@@ -142,7 +143,7 @@ class PatchState(Message, frozen=True):
     new_state: dict[str, bytes]
     expected_version: str | None = None
     scope: str | None = None
-    """Since format 2: an older leader would ignore it."""
+    """The scope of the object, if any. Since format 2: an older leader would ignore it."""
 
 
 class ProposeReply(Message, frozen=True):

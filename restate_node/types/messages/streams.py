@@ -23,14 +23,15 @@ class SubmitWrite(Message, frozen=True):
     write: StreamWrite
     amendment: Amendment | None = None
     is_cancellable: bool = False
-    """The sender understands `CANCELLED`. Leaders before format 6 ignore both."""
+    """Whether the sender understands `CANCELLED`. Leaders before format 6 ignore this field and
+    `amendment`."""
 
 
 class WriteStatus(IntEnum):
     """The result of a write."""
 
     DONE = 0
-    """The log has it before any later result of the attempt."""
+    """The log has the write before any later result of the attempt."""
     STALE = 1
     """No running attempt has the secret."""
     OUT_OF_ORDER = 2
@@ -49,7 +50,7 @@ class InvocationActivity(IntEnum):
     """What readers learn of an open invocation."""
 
     RUNNING = 0
-    """Also while it waits for its turn, or is suspended."""
+    """The invocation runs, waits for its turn, or is suspended."""
     RETRYING = 1
     PAUSED = 2
 
@@ -65,7 +66,7 @@ class ReadStream(Message, frozen=True):
     start: int
     wait: bool
     activity: InvocationActivity | None = None
-    """Any other one is news."""
+    """The activity that the reader knows. Any other one counts as news."""
 
 
 class ReadStatus(IntEnum):
@@ -74,7 +75,7 @@ class ReadStatus(IntEnum):
     FOUND = 0
     NOT_FOUND = 1
     OTHER_STREAM = 2
-    """It has another mark, or ends before `start`."""
+    """The stream has another mark, or ends before `start`."""
 
 
 class StreamPage(Message, frozen=True):
@@ -91,6 +92,6 @@ class StreamPage(Message, frozen=True):
     has_ended: bool = False
     """The invocation has ended, and this is the last page."""
     outcome: Outcome | None = None
-    """On the last page, unless it is large."""
+    """The invocation's outcome, on the last page, unless it is large."""
     activity: InvocationActivity = InvocationActivity.RUNNING
     is_incomplete: bool = False

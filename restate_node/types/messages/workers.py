@@ -23,7 +23,10 @@ class WorkerGroup(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorkerState(IntEnum):
-    """See `protocol.workers.versions`. If nodes differ, the lowest counts."""
+    """The state of a version's workers (`protocol.workers.versions`).
+
+    If nodes differ, the lowest counts.
+    """
 
     CONNECTED = 0
     DRAINING = 1
@@ -46,9 +49,9 @@ class HolderState(IntEnum):
     """What a node knows of a worker. Of two reports on one connection, the higher state counts."""
 
     EXPIRED = 0
-    """It has not reconnected in time."""
+    """The worker has not reconnected in time."""
     MISSING = 1
-    """Its node has died, so it may hold a lease on any invocation."""
+    """The worker's node has died, so it may hold a lease on any invocation."""
     DISCONNECTED = 2
     CONNECTED = 3
     DEAD = 4
@@ -59,13 +62,13 @@ class LeaseHolder(msgspec.Struct, frozen=True, array_like=True):
 
     process: str
     connection: int
-    """See `ServeRequest` for both."""
+    """The number of the process's connection. `ServeRequest` explains it, and `process`."""
     uri: str
     state: HolderState
     invocations: tuple[str, ...] | None = None
-    """None if they are not known."""
+    """The invocations on which the worker has leases. None if they are not known."""
     is_stopping: bool = False
-    """It or its node has begun an orderly stop. Nodes of 0.6.0 ignore this."""
+    """Whether the worker or its node has begun an orderly stop. Nodes of 0.6.0 ignore this."""
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
@@ -76,7 +79,8 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
     version: int = 0
     """Orders the messages of one generation."""
     departures: tuple[WorkerDisconnect, ...] = ()
-    """Of two for one service, the later counts. Nodes of 0.5.0 ignore them."""
+    """The workers that have left the node. Of two for one service, the later counts. Nodes of 0.5.0
+    ignore them."""
 
 
 class FenceAttempts(msgspec.Struct, frozen=True, array_like=True):
@@ -95,7 +99,7 @@ class ReleaseLease(msgspec.Struct, frozen=True, array_like=True):
     invocation: str
     partition: int
     epoch: int
-    """A former leader may not know the invocation yet."""
+    """The epoch of the sender. A former leader may not know the invocation yet."""
     note: str = ""
     """`CANCELLED` or `MOVED`, if the lease must stay for now."""
 
@@ -106,13 +110,16 @@ class StoreStepResult(msgspec.Struct, frozen=True, array_like=True):
     partition: PartitionId
     invocation: RawInvocationId
     uri: str
-    """That of the worker. That deployment MUST have the service."""
+    """The address of the worker's deployment, which MUST have the service."""
     step: FinishedStep
     value: bytes
 
 
 class StepResultStored(msgspec.Struct, frozen=True, array_like=True):
-    """If `is_stored`, each further attempt finds the result in its journal."""
+    """The answer to StoreStepResult.
+
+    If `is_stored`, each further attempt finds the result in its journal.
+    """
 
     is_stored: bool
 
@@ -136,7 +143,7 @@ class CheckPipe(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ClosePipe(msgspec.Struct, frozen=True, array_like=True):
-    """One-way. If it is lost, the next check fails."""
+    """Closes a pipe between two nodes. One-way: if it is lost, the next check fails."""
 
     pipe: int
 

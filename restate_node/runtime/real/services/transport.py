@@ -1,9 +1,9 @@
 """`ServiceTransport` over sockets: HTTP/2 with prior knowledge or TLS, and HTTP/1.1.
 
-    transport ─▶ pool ─▶ http2 | http1 ─▶ connecting
+    transport ─▶ pool ─▶ http2 | http1 ─▶ connector
     exchanges    per     streams          sockets, TLS, guard
        │         address
-       └───────▶ functions                 on AWS Lambda, by their ARN
+       └───────▶ lambda_transport          functions on AWS Lambda, by their ARN
 
 A request that the service did nothing with (refused stream, GOAWAY, end of an idle connection) is
 sent once more on another connection without its caller noticing: connections end all the time, and
