@@ -28,11 +28,15 @@ class AddressCheck(msgspec.Struct, frozen=True):
 
     verifiers: tuple[str, ...] = ()
     needs_answer: bool = False
-    """Only a new host waits if none answers. Others must start while the other hosts are down."""
+    """Whether the node waits if no other answers. Only a new host does: others must start while the
+    other hosts are down."""
 
 
 def is_loopback_address(address: str) -> bool:
-    """A pinned address is none: an operator has said where it is reached."""
+    """Whether the address is loopback.
+
+    A pinned one never is: an operator has said where it is reached.
+    """
     url = urlsplit(address)
     return not url.fragment and is_loopback(url.hostname or "")
 

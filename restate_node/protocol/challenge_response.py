@@ -43,7 +43,10 @@ NONE_HERE: Final = "one node requires the cluster-secret, and the other one has 
 
 
 def _nonce(secret: ClusterSecret | None, rng: Random) -> bytes:
-    """Derived with the secret, because `rng` alone can be predicted from its earlier output."""
+    """Draw a nonce.
+
+    It is derived with the secret, because `rng` alone can be predicted from its earlier output.
+    """
     return b"" if secret is None else secret.code("nonce", rng.randbytes(NONCE_BYTES))
 
 

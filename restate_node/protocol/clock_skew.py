@@ -30,7 +30,7 @@ from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.options.gossip import GossipOptions
 
 TICKS: Final = 50
-"""The length of a measurement."""
+"""The length of a measurement, in ticks."""
 
 
 class ClockSkews:
@@ -79,7 +79,9 @@ class ClockSkews:
                 known.pop(node, None)
 
     def is_settled(self, others: Iterable[PlainNodeId]) -> bool:
-        """Most of the compared clocks agree, or no clock of these nodes is left to compare."""
+        """Whether most of the compared clocks agree, or no clock of these nodes is left to
+        compare.
+        """
         return self._agreed is not None or self._origins.keys() >= set(others)
 
     def cluster_ms(self, unix_ms: int, now: float) -> int:

@@ -29,9 +29,10 @@ from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment, S
 from restate_node.types.nodes import NodesConfiguration
 
 RESERVE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Databases write about as much to empty their memory tables."""
+"""The largest size of the reserved file. Databases write about as much to empty their memory
+tables."""
 RESERVE_PART: Final = 20
-"""On a small disk, only a twentieth is reserved."""
+"""Divides the size of a small disk: only a twentieth of it is reserved."""
 LOW_SHARE: Final = 0.1
 LOW_BYTES: Final = 10 * 1024**3
 """With this much free space, no disk counts as nearly full, however large it is."""

@@ -1,4 +1,4 @@
-"""Decides which node founds the cluster: at most one, in any order of addresses and starts.
+"""Decides which node provisions the cluster: at most one, in any order of addresses and starts.
 
 A configured address does not identify a node: a name may resolve to all nodes, the first address
 may be this node's own, and any of them may be down. So a node asks all addresses, and decides by
@@ -56,7 +56,8 @@ class ProbedAddress:
 
     address: str
     seed: int | None
-    """Position of its address in the configured list. None for a node that introduced itself."""
+    """The position of the address in the configured list. None for a node that introduced
+    itself."""
     answer: PeerInfo | None = None
     problem: str = ""
     """Why there is no answer."""
@@ -64,7 +65,7 @@ class ProbedAddress:
     is_foreign: bool = False
     """A node of another cluster has refused to talk."""
     is_name: bool = False
-    """Found through a name that may resolve to more nodes later."""
+    """Whether the address was found through a name that may resolve to more nodes later."""
 
 
 class KnownProcess(msgspec.Struct, frozen=True):
@@ -73,7 +74,7 @@ class KnownProcess(msgspec.Struct, frozen=True):
     who: PeerInfo
     at: float
     in_person: bool
-    """True if the process itself gave it, False if a third node did."""
+    """True if the process itself gave the information, False if a third node did."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +84,7 @@ class PollResult:
     me: PeerInfo
     """The introduction that this node sent in this round."""
     goal: FormationState
-    """The standing that this node wants: LOOKING, CANDIDATE or ORDERED."""
+    """The state that this node wants: LOOKING, CANDIDATE or ORDERED."""
     asked: Sequence[ProbedAddress]
     known: Sequence[KnownProcess]
     looking_since: float
@@ -100,18 +101,18 @@ class JoinCluster(msgspec.Struct, frozen=True):
 
 
 class ClaimBootstrap(msgspec.Struct, frozen=True):
-    """Ask all addresses again at once, with this standing."""
+    """Ask all addresses again at once, with this state."""
 
     standing: FormationState
 
 
 @dataclass(frozen=True, slots=True)
 class BootstrapCluster:
-    """Found the cluster now, before answering any other message."""
+    """Provision the cluster now, before answering any other message."""
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Ask again later, with this standing. `reason` is for operators."""
+    """Ask again later, with this state. `reason` is for operators."""
 
     reason: str
     standing: FormationState
@@ -156,7 +157,7 @@ def contact_of(me: PeerInfo, asked: Sequence[ProbedAddress]) -> str | None:
 
 
 def _rival(poll: PollResult) -> str | None:
-    """Describe another node that founds the cluster, or may be about to."""
+    """Describe another node that provisions the cluster, or may be about to."""
     for known in poll.known:
         who = known.who
         if who.standing is FormationState.LOOKING:
@@ -172,7 +173,7 @@ def _rival(poll: PollResult) -> str | None:
 
 
 def _precedence(who: PeerInfo) -> tuple[int, str, int]:
-    """The node with the lowest value founds the cluster."""
+    """The rank of a candidate. The node with the lowest value provisions the cluster."""
     return -who.standing, who.name, who.process
 
 

@@ -46,7 +46,7 @@ class JoiningProcess:
     auto_join_metadata: bool = True
     ip: str | None = None
     has_joined_before: bool = False
-    """Its data directory says so."""
+    """Whether the data directory shows that the node has joined before."""
 
 
 class JoinResult(msgspec.Struct, frozen=True):
@@ -74,7 +74,7 @@ def first_configuration(
     features: tuple[str, ...],
     now_hlc: int,
 ) -> NodesConfiguration:
-    """The configuration that founds a cluster: the founder alone, in its first generation."""
+    """The configuration that provisions a cluster: the founder alone, in its first generation."""
     me = GenerationalNodeId(candidate.force_node_id or PlainNodeId(1), 1)
     node = replace(_new_node(candidate, me), metadata_server_state=MetadataServerState.MEMBER)
     return NodesConfiguration(

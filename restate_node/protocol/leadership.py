@@ -40,9 +40,9 @@ class RunState(Enum):
     CLAIMING = "claiming"
     """Requesting an epoch from the metadata store."""
     CANDIDATE = "candidate"
-    """Owns an epoch, and has announced itself in the log."""
+    """The node owns an epoch, and has announced itself in the log."""
     BECOMING_LEADER = "becoming-leader"
-    """Has won, and is starting the leader's tasks."""
+    """The node has won, and is starting the leader's tasks."""
     LEADER = "leader"
 
 

@@ -28,7 +28,8 @@ import msgspec
 from restate_node.types.options.settings import MEBIBYTE
 
 AUTOMATIC_MAX: Final = 12
-"""Each then has two of the 24 partitions that a cluster has by default."""
+"""The most members that a host gets automatically. Each then has two of the 24 partitions that a
+cluster has by default."""
 AUTOMATIC_BYTES_MIN: Final = 512 * MEBIBYTE
 
 
@@ -36,9 +37,9 @@ class MemberPlan(msgspec.Struct, frozen=True):
     """The members of one host."""
 
     wanted: int
-    """With the first."""
+    """The number of members that the host should have, including the first."""
     further: tuple[int, ...]
-    """The numbers of the others, also of those that must retire."""
+    """The numbers of the further members, also of those that must retire."""
     first_bytes: int
     further_bytes: int
 
@@ -68,7 +69,7 @@ class MemberAction(Enum):
 def action_for(
     *, is_wanted: bool, is_in_cluster: bool, is_marked: bool, has_data: bool
 ) -> MemberAction:
-    """See the table above."""
+    """Decide what to do with a further member, by the table in this module's docstring."""
     if is_in_cluster:
         return MemberAction.RUN if is_wanted and not is_marked else MemberAction.RETIRE
     if is_marked:

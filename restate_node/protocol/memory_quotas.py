@@ -33,7 +33,7 @@ STORES_BYTES_MAX: Final = 72 * MEBIBYTE
 FREE_HEAP_BYTES_MAX: Final = 256 * MEBIBYTE
 STATE_CACHE_BYTES_MAX: Final = 16 * MEBIBYTE
 QUEUED_RUN_BYTES: Final = 256
-"""What an entry of `protocol.invocation.run_queue` takes."""
+"""The memory that an entry of `protocol.invocation.run_queue` takes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,14 +50,18 @@ from restate_node.types.raft import Index
 
 
 class MetadataLimits(msgspec.Struct, frozen=True):
-    """All replicas must have the same limits, because they affect the outcomes."""
+    """The limits of the store.
+
+    All replicas must have the same, because they affect the outcomes.
+    """
 
     keys_max: int = 65_536
-    """Keys in the store."""
+    """The most keys in the store."""
     clients_max: int = 1_024
-    """Clients whose outcomes are remembered."""
+    """The most clients whose outcomes are remembered."""
     outcomes_max: int = 256
-    """Outcomes remembered per client. This also limits its concurrent requests."""
+    """The most outcomes that are remembered for each client. This also limits its concurrent
+    requests."""
 
 
 class _ClientSession(msgspec.Struct, array_like=True):

@@ -25,7 +25,7 @@ def are_allowed(names: Sequence[str], patterns: Sequence[str]) -> bool:
 
 
 def _usual(name: str) -> str:
-    """OpenSSL writes `FD00:0:0:0:0:0:0:1` for `fd00::1`."""
+    """Normalize a name. OpenSSL writes `FD00:0:0:0:0:0:0:1` for `fd00::1`."""
     try:
         return str(IPv6Address(name.strip().strip("[]")))
     except ValueError:

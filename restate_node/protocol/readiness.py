@@ -48,9 +48,9 @@ class StartProgress:
     reached_by: Set[PlainNodeId]
     """The peers that have connected to this process, and need no detour."""
     votes: bool
-    """It is a voter, follows a leader, and has the entries up to its own start."""
+    """Whether the node is a voter, follows a leader, and has the entries up to its own start."""
     leaders: Mapping[PartitionId, GenerationalNodeId]
-    """The living ones."""
+    """The living leaders, by partition."""
     behind: Set[PartitionId]
     """The partitions whose replica on this node has not caught up, or does not run yet."""
     full: Collection[PlainNodeId] = ()
@@ -87,7 +87,10 @@ def awaits_repair_text(node: PlainNodeId) -> str:
 
 
 def _can_elect(start: StartProgress) -> bool:
-    """Whether enough nodes live. The next one may be started only when this one is ready."""
+    """Whether enough nodes live for an election.
+
+    The next may be started only when this one is ready.
+    """
     one, provider = ReplicationProperty.of_nodes(1), start.logs.configuration
     needs = {Role.ADMIN: one, Role.WORKER: start.table.replication or one}
     if provider.kind is ProviderKind.REPLICATED:

@@ -82,7 +82,10 @@ def _meant(name: str, value: object) -> str | None:
 
 @lru_cache(maxsize=_FIELDS_MAX)
 def _named(name: str) -> str | None:
-    """Comparing is slow, and the rules of one request have the same fields."""
+    """The limit that a field's name resembles.
+
+    Cached: comparing is slow, and the rules of one request have the same fields.
+    """
     words = [word.lower() for word in _WORD.findall(name)]
     for known, meant in _WORDS.items():
         has_letters = sorted(known) in map(sorted, words)

@@ -25,7 +25,10 @@ _OF_HANDLER: Final = {
 
 
 def differences(known: Deployment, found: Deployment) -> list[str]:
-    """One phrase for each. Options that operators can change for a service are left out."""
+    """One phrase for each difference.
+
+    Options that operators can change for a service are left out.
+    """
     phrases = list(_of_deployment(known, found))
     if len(phrases) > DIFFERENCES_MAX:
         phrases[DIFFERENCES_MAX:] = [f"{len(phrases) - DIFFERENCES_MAX} more"]

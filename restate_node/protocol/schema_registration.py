@@ -212,7 +212,10 @@ def _next_revision(schema: Schema, service: str) -> int:
 def _overwritten(
     schema: Schema, known: Deployment, discovered: Deployment
 ) -> Mapping[str, Service]:
-    """Existing services keep their revision, so new calls go to the same deployment as before."""
+    """The services after an overwrite.
+
+    Existing ones keep their revision, so new calls go to the same deployment as before.
+    """
     return {
         name: replace(
             service,

@@ -22,7 +22,8 @@ from restate_node.protocol.log.durability import is_worth_proposing
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 
 JITTER_RATIO_MAX: Final = 0.1
-"""Partitions that were created together should not always be exported together."""
+"""The largest jitter of the interval, so that partitions that were created together are not always
+exported together."""
 URGENT_INTERVAL_MS: Final = 10_000
 
 

@@ -20,9 +20,10 @@ from restate_node.types.options.auth import JwtOptions
 NAME_CHARACTERS_MAX: Final = 256
 CLAIMED_CHARACTERS_MAX: Final = 512
 _OTHER_NAMES: Final = ("sub", "client_id", "azp")
-"""For a token without the name claim: those of programs have no `email`."""
+"""The claims that name the caller if the name claim is missing: tokens of programs have no
+`email`."""
 _JOINERS: Final = "\u200c\u200d"
-"""Persian and Indic names contain them."""
+"""The zero-width joiners, which Persian and Indic names contain."""
 _LOGOUT_EVENT: Final = "http://schemas.openid.net/event/backchannel-logout"
 
 
@@ -86,7 +87,7 @@ def _readings(claims: Mapping[str, Any], path: str) -> Iterator[object]:
 
 
 def _words(claim: object) -> list[str]:
-    """A claim is a list, a text with spaces between its words, or an object with them as keys."""
+    """The words of a claim, which is a list, a text with spaces, or an object with them as keys."""
     if isinstance(claim, str):
         return claim.split()
     if isinstance(claim, dict):
@@ -96,5 +97,7 @@ def _words(claim: object) -> list[str]:
 
 
 def _grants(value: object) -> bool:
-    """`true`, or details such as the organizations that Zitadel lists."""
+    """Whether a claim's value grants its role: `true`, or details such as Zitadel's
+    organizations.
+    """
     return bool(value) and isinstance(value, bool | dict | list)

@@ -12,10 +12,11 @@ from typing import Final
 
 COOKIE: Final = "restate_token"
 PAGE_HEADER: Final = b"x-restate-page"
-"""Browsers also send the cookie for pages at other ports of the host, but not this header."""
+"""The header that proves a request of the web UI. Browsers also send the cookie for pages at other
+ports of the host, but not this header."""
 COOKIE_BYTES_MAX: Final = 4000
 COOKIES: Final = (COOKIE, *(f"{COOKIE}_{number}" for number in range(1, 5)))
-"""Together, they have room for the longest JWT."""
+"""The names of the cookies for a token. Together, they have room for the longest JWT."""
 _NAME: Final = COOKIE.encode()
 _STARTS: Final = tuple(f"{name}=".encode() for name in COOKIES)
 

@@ -17,7 +17,7 @@ LINES_MAX: Final = 20
 
 
 class DenialLogSampler:
-    """The lines of one port in one process."""
+    """Decides which refusals are logged, for one port in one process."""
 
     def __init__(self) -> None:
         self._ends_s = -math.inf

@@ -80,7 +80,10 @@ class Keyring:
         self.by_address = lru_cache(ADDRESSES_MAX)(self._by_address)
 
     def by_token(self, token: bytes, now_ms: int, grace_ms: int = 0) -> Principal | Unauthenticated:
-        """Its owner. For `grace_ms`, this node's files may just be late with the token or key."""
+        """The owner of a token.
+
+        For `grace_ms`, this node's files may just be late with the token or key.
+        """
         digest = sha256(token).digest()
         found = self._listed.get(digest) or self._verified.get(digest)
         if found is None:

@@ -50,7 +50,10 @@ class Denial(NamedTuple):
 
     @property
     def header(self) -> tuple[str, str]:
-        """What the client should do. A challenge would make it discard a token that may be good."""
+        """The header that tells the client what to do.
+
+        A challenge would make it discard a token that may be good.
+        """
         if self.status == 503:
             return "retry-after", str(RETRY_AFTER_S)
         return "www-authenticate", self.challenge
@@ -61,14 +64,14 @@ class Principal(msgspec.Struct, frozen=True):
 
     name: str
     roles: frozenset[AccessRole]
-    """With all roles that these include."""
+    """The caller's roles, with all roles that these include."""
     services: frozenset[str] | None = None
-    """The only services that it may invoke. None: all."""
+    """The only services that the caller may invoke. None means all."""
     expires_at_ms: int = NEVER_MS
     claimed: str | None = None
     """The roles as a JWT has them, also those that mean nothing here."""
     serve_grants: frozenset[Grant] = frozenset({Grant(AccessRole.SERVE)})
-    """What it may serve, if it has that role."""
+    """What the caller may serve, if it has the role serve."""
     has_shared_scope: bool = False
     """One list of services limits both invoke and serve."""
 
@@ -97,7 +100,7 @@ class Principal(msgspec.Struct, frozen=True):
         )
 
     def denial(self, role: AccessRole, service: str | None = None) -> Denial | None:
-        """Why it may not act in that role, for the `service` that it invokes; None if it may."""
+        """Why the caller may not act in that role, or invoke that `service`. None if it may."""
         if role not in self.roles:
             return self._lack(role)
         if self.services is None or service is None or service in self.services:
@@ -105,7 +108,7 @@ class Principal(msgspec.Struct, frozen=True):
         return self._lack(f"{role} for {service[:_SERVICE_CHARACTERS_MAX]}")
 
     def denial_to_serve(self, application: str, services: Iterable[str]) -> Denial | None:
-        """Why it may not serve these services of that application; None if it may."""
+        """Why the caller may not serve these services of that application. None if it may."""
         if AccessRole.SERVE not in self.roles:
             return self._lack(AccessRole.SERVE)
         if not (allowed := self._served_in(application)):
@@ -115,8 +118,8 @@ class Principal(msgspec.Struct, frozen=True):
         return self._lack(f"serve for {min(others)[:_SERVICE_CHARACTERS_MAX]}")
 
     def takeovers(self, application: str) -> frozenset[str]:
-        """The services that it may take from HTTP deployments: those that its role serve names. A
-        shared scope grants none, since it may name a service only to allow calls.
+        """The services that the caller may take from HTTP deployments: those that its role serve
+        names. A shared scope grants none, since it may name a service only to allow calls.
         """
         named = filter(None, self._served_in(application))
         return frozenset(() if self.has_shared_scope else named)
@@ -135,7 +138,7 @@ class Unauthenticated(msgspec.Struct, frozen=True):
 
     reason: str
     has_our_token: bool = False
-    """Its token was made for this cluster. Any other one may be meant for a handler."""
+    """Whether the token was made for this cluster. Any other one may be meant for a handler."""
     name: str = ANONYMOUS
     has_token: bool = True
     is_retryable: bool = False

@@ -16,9 +16,11 @@ from typing import Final
 
 CREDENTIALS_MAX: Final = 1024
 KEY_FETCH_GRACE_MS: Final = 15_000
-"""By then, the node has asked the OIDC provider again, or knows that it is down."""
+"""The grace period of an unknown signing key. By then, the node has asked the OIDC provider again,
+or knows that it is down."""
 FILE_GRACE_MS: Final = 120_000
-"""Kubernetes can take over a minute to update a mounted file."""
+"""The grace period of an unknown token. Kubernetes can take over a minute to update a mounted
+file."""
 
 
 def key_digest(key_id: str | None) -> bytes:
@@ -27,14 +29,14 @@ def key_digest(key_id: str | None) -> bytes:
 
 
 class UnknownCredentialCache:
-    """Those of one process, by their digests. It outlives the keyrings."""
+    """Remembers the unknown credentials of one process, by digest. It outlives the keyrings."""
 
     def __init__(self) -> None:
         self._known = frozenset[bytes]()
         self._since_ms: dict[bytes, float] = {}
 
     def set_known(self, digests: Iterable[bytes]) -> None:
-        """The node now has these credentials. Others that it had before are revoked."""
+        """Set the credentials that the node has now. Others that it had before are revoked."""
         known = frozenset(digests)
         for revoked in sorted(self._known - known):
             self._remember(revoked, -inf)

@@ -10,7 +10,7 @@ right time. So a time is *in doubt* if two eras have shown it, or if the clock h
 was also set back across that leap. Any other leap is a time in which the cluster did not run, or
 did not upload.
 
-Driven by `roles.worker.backup.increments`; `ranges` applies the result.
+Driven by `roles.worker.backup.increments`; `recovery_windows` applies the result.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from typing import Final, NamedTuple
 from restate_node.types.archives.backups import ClockStep, FullBackup, Increment, TimeRange
 
 TOLERANCE_MS: Final = 2000
-"""Clocks that agree differ by less. Within it, the times of increments stop for a moment."""
+"""The difference below which clocks count as agreeing. Within it, the times of increments stop for
+a moment."""
 LEAP_MS_MIN: Final = 15_000
-"""A shorter pause beyond the upload interval is a change of the uploader."""
+"""The shortest pause beyond the upload interval that counts as a leap. A shorter one is a change of
+the uploader."""
 STEPS_MAX: Final = 32
 
 assert TOLERANCE_MS < LEAP_MS_MIN, "clocks that agree make no leap"
@@ -83,7 +85,7 @@ class RestorableSpan(NamedTuple):
     first: int
     """The first increment that has such a time."""
     era: int | None
-    """The number of the increment that began it, or 0. None for a leap."""
+    """The number of the increment that began the era, or 0. None for a leap."""
 
 
 def spans_of(

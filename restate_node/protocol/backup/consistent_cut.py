@@ -46,7 +46,7 @@ class MessageHistory:
     """The messages that one partition creates, accepts and deletes, from the floor on."""
 
     def __init__(self, partition: PartitionId, table: PartitionTable, rows: TableReader) -> None:
-        """`rows` are those at the floor."""
+        """`rows` are the partition's rows at the floor of the cut."""
         self.last = tables.read_applied(rows, partition)
         self._partition = partition
         self._table = table
@@ -89,7 +89,7 @@ class MessageHistory:
         return accepted[index][1] if index < len(accepted) else NEVER
 
     def needs_of_accepted(self, others: Mapping[PartitionId, MessageHistory]) -> list[Dependency]:
-        """Nothing invented."""
+        """The dependencies by which each accepted message must have been created within the cut."""
         return [
             Dependency(lsn, sender, others[sender].creation_of(number))
             for sender, accepted in self._accepted.items()
@@ -98,7 +98,7 @@ class MessageHistory:
         ]
 
     def needs_of_deleted(self, others: Mapping[PartitionId, MessageHistory]) -> list[Dependency]:
-        """Nothing lost."""
+        """The dependencies by which each deleted message must have been accepted within the cut."""
         return [
             Dependency(lsn, receiver, others[receiver].acceptance_of(self._partition, number))
             for lsn, receiver, number in self._deleted

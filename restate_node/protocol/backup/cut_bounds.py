@@ -43,7 +43,7 @@ class CutBounds:
     """Takes the increments of a series in order, from the first one of the full backup on."""
 
     def __init__(self, catalog: Catalog, base: BaseBackup, at_ms: int | None, now_ms: int) -> None:
-        """Without a time, everything is restored."""
+        """Without `at_ms`, the bounds are those for restoring everything."""
         self.base = base
         self.at_ms = at_ms
         self.start: Increment | None = None
@@ -100,11 +100,11 @@ class CutBounds:
             self._refuse_after_anchor()
 
     def floor(self, partition: PartitionId) -> Lsn:
-        """The cut is not lower."""
+        """The lowest LSN that the partition's cut can have."""
         return self._floor[partition].lsn if self._floor else INVALID_LSN
 
     def ceiling(self, partition: PartitionId) -> Lsn:
-        """The cut is not higher."""
+        """The highest LSN that the partition's cut can have."""
         assert self.last is not None, "the window is anchored"
         return self.last.positions[partition].lsn
 
@@ -121,7 +121,10 @@ class CutBounds:
         return written_ms > self.at_ms
 
     def _refuse_after_anchor(self) -> None:
-        """The time of the anchor itself needs no other clock, so it passes."""
+        """Refuse a time after the anchor.
+
+        The anchor's own time needs no other clock, so it passes.
+        """
         assert self._anchor is not None and self.last is not None and self.at_ms is not None
         if self.at_ms > (sure_ms := self._anchor.written_ms):
             doubt = TimeRange(sure_ms, self.last.written_ms)

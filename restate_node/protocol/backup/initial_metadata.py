@@ -20,8 +20,10 @@ from restate_node.types.partitions import FIRST_VERSION, EpochMetadata
 def replication_for(
     configured: ReplicationProperty, former_copies: int, nodes: int
 ) -> ReplicationProperty:
-    """The default: that of the node's options, raised to the copies of the former cluster as far as
-    there are nodes for them.
+    """The default replication of a restored cluster.
+
+    It is that of the node's options, raised to the copies of the former cluster as far as there are
+    nodes for them.
     """
     copies = min(former_copies, nodes)
     return configured if configured.copies >= copies else ReplicationProperty.of_nodes(copies)

@@ -18,7 +18,7 @@ from restate_node.types.log.offsets import Lsn
 
 
 class LogDiverged(Exception):
-    """The message says what has happened to the log."""
+    """A log no longer continues what was uploaded. The message says what has happened to it."""
 
 
 def new_records(position: LogPosition, delivery: RecordRun | TrimGap) -> RecordRun | None:

@@ -15,7 +15,8 @@ from restate_node.types.archives.backups import OwnershipClaim
 
 SILENT_INTERVALS: Final = 3
 SILENT_MS_MIN: Final = 15_000
-"""Longer than a change of the uploader takes."""
+"""The least silence after which an owner counts as stopped: longer than a change of the uploader
+takes."""
 ON_HOLD: Final = "it is on hold: run `restatectl release`"
 
 

@@ -13,15 +13,15 @@ from restate_node.types.messages.backups import RestoreEstimate
 
 CORES: Final = 2
 RECORDS_PER_MS: Final = 10
-"""On one core."""
+"""The records that one core replays in a millisecond."""
 BYTES_PER_MS: Final = 50_000
-"""To download them, and to read or write their rows."""
+"""The bytes that are downloaded, and read or written as rows, in a millisecond."""
 INCREMENT_MS: Final = 5
-"""For the requests of one increment, beside those of others."""
+"""The time for the requests of one increment, beside those of others."""
 
 
 def work_ms(*, records: int = 0, size_bytes: int = 0) -> int:
-    """How long one core takes for that."""
+    """How long one core takes to replay so many records and bytes."""
     return records // RECORDS_PER_MS + size_bytes // BYTES_PER_MS
 
 

@@ -50,7 +50,10 @@ class UploadAssigner:
         return shares
 
     def failed(self, leader: GenerationalNodeId, now_s: float) -> None:
-        """It gets no share for a while, and for longer after each failure in a row."""
+        """Record a leader's failure.
+
+        It gets no share for a while, and for longer after each failure in a row.
+        """
         failures = self._pauses[leader].failures if leader in self._pauses else 0
         self._pauses[leader] = _BackoffState(
             failures + 1, now_s + LEADER_BACKOFF.exact_pause_s(failures)

@@ -21,7 +21,8 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.options.worker import WorkerOptions
 
 GRACE_S: Final = 10.0
-"""Enough for the restart of a process, and for the nodes of a cluster that start together."""
+"""How long all replicas stay on a node that is down: enough for the restart of a process, and for
+the nodes of a cluster that start together."""
 STABLE_S: Final = 60.0
 """Absences add up unless the node lives this long between them: a crash loop is one absence."""
 
@@ -32,7 +33,7 @@ class Absences:
     def __init__(self) -> None:
         self._since: dict[PlainNodeId, float] = {}
         self._returned: dict[PlainNodeId, tuple[float, float]] = {}
-        """When each has come back, and after how many seconds."""
+        """When each node has come back, and after how many seconds."""
 
     def note(self, down: Iterable[PlainNodeId], now: float) -> None:
         """Record all worker nodes that are down now."""

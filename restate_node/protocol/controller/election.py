@@ -24,7 +24,8 @@ from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Ro
 from restate_node.types.partitions import PartitionTable
 
 REST_PER_PARTITION_S: Final = 0.0002
-"""Several times the CPU time that a partition adds to one poll."""
+"""The pause that each partition adds after a poll: several times the CPU time that it adds to the
+poll."""
 REST_MAX_S: Final = 1.0
 STRAGGLERS_S: Final = 1.5
 """The probations of nodes that return together end this far apart at most."""
@@ -64,7 +65,10 @@ class MinorityGuard:
         silent_ms: Callable[[PlainNodeId], int],
         now_s: float,
     ) -> bool:
-        """`silent_ms` returns the time since a node's last sign of life."""
+        """Whether the controller must decide nothing now.
+
+        `silent_ms` returns the time since a node's last sign of life.
+        """
         everyone = nodes.all_nodes()
         voters = [n.id for n in everyone if n.metadata_server_state is MetadataServerState.MEMBER]
         absent = {voter for voter in voters if states.get(voter) in _ABSENT}

@@ -44,7 +44,8 @@ from restate_node.types.partitions import (
 )
 
 BALANCING_PASSES_MAX: Final = 8
-"""A move can make room for another one. The next poll finds those that remain."""
+"""The most passes that balance leaders, since a move can make room for another one. The next poll
+finds those that remain."""
 _HASH_SEED = 1609587929392839161
 
 

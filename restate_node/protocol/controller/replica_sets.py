@@ -174,7 +174,10 @@ class _Assignment:
         return self.view.expected_back if works and not must_move else self.view.in_grace
 
     def _move_one(self, partitions_for: Callable[[PlainNodeId], Iterable[PartitionId]]) -> bool:
-        """`partitions_for` returns those that may move to a node."""
+        """Move one partition to a less loaded node.
+
+        `partitions_for` returns those that may move to a node.
+        """
         fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))
         known = self.eligible.keys() - self.view.unreported
         emptiest_first = sorted(known, key=lambda n: (self.load[n], n))

@@ -96,8 +96,9 @@ class Retirement:
         return {step: count for step, count in counts.items() if count}
 
     def with_members(self) -> list[Retirement]:
-        """Those of all nodes that leave with this one, and then this one. Further members come
-        before the first member of their host.
+        """The retirements of all nodes that leave with this one, and then its own.
+
+        Further members come before the first member of their host.
         """
         named = [node for node in self.nodes.all_nodes() if node.id in self.together]
         leaving = {

@@ -422,4 +422,4 @@ PASSING: Final = frozenset(
         FindingCode.TOO_FEW_REPLICAS,
     )
 )
-"""A sound cluster has these for a moment, at its start or when a leader moves."""
+"""The findings that a sound cluster has for a moment, at its start or when a leader moves."""

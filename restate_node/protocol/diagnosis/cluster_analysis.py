@@ -228,7 +228,9 @@ class ClusterAnalysis:
             yield f"without {'the host of ' * is_shared}{which}, {outage} would stop"
 
     def named(self, nodes: Collection[PlainNodeId]) -> str:
-        """`N3 (node-3)`, `N3 and N6 (all members of node-3)`, or only the ids of many nodes."""
+        """Name nodes as `N3 (node-3)` or `N3 and N6 (all members of node-3)`, or many only by
+        id.
+        """
         whole = [host for host, known in self.hosts.items() if known.issubset(nodes)]
         if len(whole) == self.host_count(nodes) < len(nodes):
             return f"{nodes_listed(nodes)} (all members of {listed(whole)})"

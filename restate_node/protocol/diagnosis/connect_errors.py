@@ -19,7 +19,8 @@ _REMEDIES: Final = {
         "run"
     ),
 }
-"""The first cause that occurs is named. A node whose certificate is refused sees only a reset."""
+"""The remedy for each cause, in order: the first cause that occurs is named. A node whose
+certificate is refused sees only a reset."""
 
 
 class ConnectErrors:

@@ -14,7 +14,7 @@ _SIZE_UNITS: Final = ((1024**4, "TiB"), (1024**3, "GiB"), (1024**2, "MiB"))
 
 
 def listed(names: Iterable[object]) -> str:
-    """`a`, `a and b`, `a, b and c`; of many, the first and the number of the others."""
+    """Join names as `a, b and c`. Of many, it lists the first ones and counts the others."""
     *first, last = map(str, names)
     if len(first) >= NAMED_MAX:
         first, last = first[: NAMED_MAX - 1], f"{len(first) - NAMED_MAX + 2} more"
@@ -22,22 +22,22 @@ def listed(names: Iterable[object]) -> str:
 
 
 def node_ids(nodes: Iterable[PlainNodeId]) -> list[str]:
-    """`N1`, `N2`, in order."""
+    """The ids of the nodes as text, such as `N1`, in order."""
     return [plain_text(node) for node in sorted(set(nodes))]
 
 
 def nodes_listed(nodes: Iterable[PlainNodeId]) -> str:
-    """`N1 and N2`."""
+    """Join node ids for a sentence, as in `N1 and N2`."""
     return listed(node_ids(nodes))
 
 
 def numbered(noun: str, numbers: Iterable[int]) -> list[str]:
-    """`partition 1`, `partition 2`, in order."""
+    """Each number with the noun, such as `partition 1`, in order."""
     return [f"{noun} {number}" for number in sorted(set(numbers))]
 
 
 def some(noun: str, numbers: Collection[int]) -> str:
-    """`partition 3`, `partitions 1 and 2`, `12 partitions`."""
+    """Name numbered things: `partition 3`, `partitions 1 and 2`, or `12 partitions`."""
     if len(numbers) > NAMED_MAX:
         return counted(len(numbers), noun)
     return f"{by_number(numbers, noun, noun + 's')} {listed(sorted(numbers))}"
@@ -49,7 +49,7 @@ def by_number(things: Collection[object] | int, one: str, several: str) -> str:
 
 
 def span(duration_ms: int) -> str:
-    """`45 s`, `4 min`, `30 h`, `3 days`."""
+    """Format a duration roughly: `45 s`, `4 min`, `30 h`, `3 days`."""
     for unit_ms, unit in _TIME_UNITS:
         if duration_ms >= 2 * unit_ms:
             return f"{round(duration_ms / unit_ms)} {unit}"
@@ -57,6 +57,6 @@ def span(duration_ms: int) -> str:
 
 
 def size(size_bytes: int) -> str:
-    """`1.5 GiB`."""
+    """Format a size, such as `1.5 GiB`."""
     unit_bytes, unit = next((u for u in _SIZE_UNITS if size_bytes >= u[0]), _SIZE_UNITS[-1])
     return f"{size_bytes / unit_bytes:.1f} {unit}"

@@ -149,8 +149,10 @@ def too_few_writable(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _lacks_writable_servers(cluster: ClusterAnalysis) -> bool:
-    """By the stored states alone. Other findings cover log servers that are down or have lost their
-    data, and stopped logs for which no drained log server can be taken back.
+    """Whether too few log servers are writable, by their stored states alone.
+
+    Other findings cover log servers that are down or have lost their data, and stopped logs for
+    which no drained log server can be taken back.
     """
     will_return = _in_state(cluster, StorageState.DATA_LOSS, StorageState.PROVISIONING)
     if _is_enough(cluster, (*_in_state(cluster, StorageState.READ_WRITE), *will_return)):

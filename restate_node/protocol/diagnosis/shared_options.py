@@ -12,7 +12,7 @@ class SharedOption(NamedTuple):
 
     prefix: str
     role: Role | None = None
-    """Only nodes with this role read them."""
+    """The role of the nodes that read these options. None means all nodes."""
     concerns_data: bool = False
 
 

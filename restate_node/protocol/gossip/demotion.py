@@ -39,7 +39,8 @@ from restate_node.types.nodes import MetadataServerState, NodesConfiguration
 from restate_node.types.partitions import PartitionTable
 
 DEMOTED_AFTER_S: Final = 6.0
-"""A fault of five seconds stays below this, also with the pauses of TCP's retransmissions."""
+"""How long a node may be outside of the serving group before it is demoted. A fault of five seconds
+stays below this, also with the pauses of TCP's retransmissions."""
 WINDOW_S: Final = 60.0
 
 _Group = frozenset[PlainNodeId]
@@ -143,7 +144,10 @@ def _by_node(living: Set[PlainNodeId], links: Iterable[BrokenLink]) -> _Conflict
 def _largest_group(
     nodes: NodesConfiguration, conflicts: _Conflicts, can_work: Callable[[_Group], bool]
 ) -> _Group | None:
-    """A greedy search from each node, because an exact one takes exponential time."""
+    """The largest group without conflicts that can work.
+
+    It searches greedily from each node, because an exact search takes exponential time.
+    """
     groups = dict.fromkeys(_grown(frozenset({node}), conflicts) for node in conflicts)
     by_size = sorted(groups, key=lambda group: (-_host_count(nodes, group), -len(group)))
     return next(filter(can_work, by_size), None)

@@ -28,7 +28,10 @@ def is_cut_off(
     missing: Set[PlainNodeId],
     led: Iterable[tuple[PlainNodeId, Segment]],
 ) -> bool:
-    """`led` has the leader and the end of the log of each partition whose leader is alive."""
+    """Whether this node is cut off.
+
+    `led` has the leader and the end of the log of each partition whose leader is alive.
+    """
     if not missing:
         return False
     hosts = by_host(nodes.all_nodes()).values()

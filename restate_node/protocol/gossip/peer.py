@@ -85,7 +85,7 @@ class PeerRecord:
         self.seen_at: float | None = None
         """Monotonic time at which any generation was last heard, for operators."""
         self.is_connected = False
-        """This node has an open connection to the other one."""
+        """Whether this node has an open connection to the peer."""
         self._begin(node, 0, at)
 
     def _begin(self, node: GenerationalNodeId, instance_ts: int, at: float) -> None:

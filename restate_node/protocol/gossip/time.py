@@ -17,7 +17,10 @@ STEP_TICKS_MAX: Final = 3
 
 
 class PauseAwareClock:
-    """Seconds that count, since the start. Driven by ticks, as of `gossip.FailureDetector`."""
+    """A clock that stops while this node is stalled.
+
+    The ticks of `gossip.FailureDetector` drive it.
+    """
 
     __slots__ = ("_elapsed", "_stepped_at", "_tick_s")
 

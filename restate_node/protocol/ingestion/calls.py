@@ -30,7 +30,7 @@ OFFSETS_PER_BUCKET: Final = 256
 MUST never change, because of the invariant.
 """
 START_AT_MS_MAX: Final = 253_402_300_799_999
-"""The end of the year 9999."""
+"""The latest start time of a call: the end of the year 9999."""
 SHOWN_CHARACTERS_MAX: Final = 200
 _RESERVED: Final = "x-restate-"
 _address_of: Final = attrgetter(

@@ -47,9 +47,9 @@ from restate_node.types.texts.textual_ids import digest_of
 BURST_RECORDS: Final = 200
 """A round with more records is a burst. Starting them all at once would hold the event loop."""
 ROUND_BYTES_MAX: Final = 1024 * 1024
-"""A larger call has a round of its own."""
+"""The size limit of a round. A larger call has a round of its own."""
 WINDOW_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""Clients count the window in 32 bits."""
+"""The largest window. Clients count it in 32 bits."""
 BOOKMARK_BYTES_MAX: Final = 256
 CALL_OVERHEAD_BYTES: Final = 256
 
@@ -58,11 +58,11 @@ CALL_OVERHEAD_BYTES: Final = 256
 class _WriteBatch:
     calls: list[OffsetCall] = field(default_factory=list[OffsetCall])
     bookmarks: dict[int, bytes] = field(default_factory=dict[int, bytes])
-    """By offset."""
+    """The producer's bookmarks, by offset."""
     window_bytes: int = 0
     """The size of the records as the producer sent them."""
     log_bytes: int = 0
-    """An upper bound of their size in the log, where each call repeats the defaults."""
+    """An upper bound of the records' size in the log, where each call repeats the defaults."""
 
 
 class IngestionStream:
@@ -96,7 +96,10 @@ class IngestionStream:
         return len(self._waiting) > 1
 
     def receive(self, request: Request, now_ms: int) -> None:
-        """Raises StreamError. The records before the error can still be committed."""
+        """Take a producer's message.
+
+        Raises StreamError. The records before the error can still be committed.
+        """
         try:
             match request:
                 case Start():
@@ -175,7 +178,7 @@ class IngestionStream:
 
 
 def producer_named(producer_id: str) -> bytes:
-    """How the partitions know a producer."""
+    """The id by which the partitions know a named producer."""
     return digest_of(b"producer", producer_id.encode()).to_bytes(PRODUCER_ID_BYTES)
 
 

@@ -56,7 +56,7 @@ from restate_node.types.raft import (
 
 STALLED_TIMEOUTS_MAX: Final = 10
 EMPTY_ENTRY_TICKS: Final = 600
-"""A minute, by default."""
+"""The interval at which a leader appends an empty entry, in ticks: a minute, by default."""
 
 
 class Leader:

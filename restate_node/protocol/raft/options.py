@@ -16,23 +16,23 @@ class RaftOptions:
     heartbeat_ticks: int = 2
     """The interval between heartbeats of a leader."""
     append_entries_max: int = 256
-    """Entries per `AppendEntries`."""
+    """The most entries in one `AppendEntries`."""
     append_bytes_max: int = MIB
-    """Bytes of entry data per `AppendEntries`. A larger entry is sent alone."""
+    """The most bytes of entry data in one `AppendEntries`. A larger entry is sent alone."""
     in_flight_max: int = 64
-    """Unanswered `AppendEntries` per follower."""
+    """The most unanswered `AppendEntries` for each follower."""
     uncommitted_entries_max: int = 4096
     """Uncommitted entries at which a leader rejects proposals."""
     proposal_bytes_max: int = 33 * MIB
-    """Bytes of one proposal."""
+    """The size limit of one proposal."""
     apply_entries_max: int = 1024
-    """Committed entries per `Ready`."""
+    """The most committed entries in one `Ready`."""
     reads_max: int = 4096
-    """Linearizable reads that wait for a quorum."""
+    """The most linearizable reads that may wait for a quorum."""
     outbox_messages_max: int = 4096
     """With this many unsent messages, as when its disk hangs, a replica drops incoming messages."""
     story_events_max: int = 32
-    """Recent events that the message of an `IllegalState` includes."""
+    """How many recent events the message of an `IllegalState` includes."""
 
     def validate(self) -> None:
         """Check the options. Raises ValueError if the options contradict each other."""

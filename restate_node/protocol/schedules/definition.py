@@ -240,5 +240,8 @@ def _encoded_body(body: object) -> bytes:
 
 
 def _shown_body(argument: bytes) -> object:
-    """Releases up to 0.9.0 stored bodies of any depth."""
+    """A schedule's argument as its view shows it.
+
+    Releases up to 0.9.0 stored bodies of any depth.
+    """
     return msgspec.json.decode(pruned(argument, BODY_LEVELS_MAX)) if argument else msgspec.UNSET

@@ -26,10 +26,10 @@ from restate_node.protocol.schedules.wall_clock import WallClock
 from restate_node.types.execution.schedules import FireTime, Timing
 
 LATE_MS_MAX: Final = 10_000
-"""A later run counts as missed. A change of leader takes less."""
+"""The delay beyond which a run counts as missed. A change of leader takes less."""
 INTERVAL_MS_MIN: Final = 1000
 TIME_MS_MAX: Final = 221_845_392_000_000
-"""The year 9000. All schedules end before Python's dates do."""
+"""The latest time of a schedule: the year 9000, well before Python's dates end."""
 
 Zones: TypeAlias = Callable[[str], tzinfo]
 """Finds a time zone, as `zoneinfo.ZoneInfo` does."""
@@ -85,13 +85,16 @@ class Recurrence:
         return NextFireTimes(None if is_dropped else moment.at_ms, following)
 
     def _latest_due(self, since: FireTime, now_ms: int) -> FireTime:
-        """A binary search, because millions of moments may lie between."""
+        """The latest moment that is due.
+
+        It uses a binary search, because millions may lie between.
+        """
         times = range(since.at_ms, now_ms, INTERVAL_MS_MIN)
         beyond = bisect_left(times, True, key=lambda at: not _is_due(self.after(at), now_ms))
         return self.after(times[beyond - 1]) or since
 
     def _delay_ms(self, at_ms: int) -> int:
-        """Jitter. It takes at most half of the time to the next moment, so runs stay apart."""
+        """The jitter of a moment: at most half of the time to the next one, so runs stay apart."""
         if not self._timing.jitter_ms:
             return 0
         delay_ms_max = min(self._timing.jitter_ms, (self._by_rule(at_ms) - at_ms) // 2)
@@ -118,7 +121,9 @@ def _by_cron(expression: str, zone: tzinfo, after_ms: int) -> int:
 
 
 def _match_after(expression: str, wall: datetime) -> datetime | None:
-    """cronsim gets no zone, because it misses times after some changes of the clock."""
+    """The next wall time that matches. cronsim gets no zone, because it misses times after some
+    changes of the clock.
+    """
     from cronsim import CronSim, CronSimError
 
     try:

@@ -44,7 +44,7 @@ class MissingFile(CorruptBackup):
 
 
 class TimeRange(msgspec.Struct, frozen=True):
-    """Both ends belong to it."""
+    """A range of times that includes both of its ends."""
 
     from_ms: int
     to_ms: int
@@ -59,7 +59,8 @@ class OwnershipClaim(msgspec.Struct, frozen=True):
     cluster_name: str
     fingerprint: int
     former: tuple[int, ...] = ()
-    """The clusters that wrote there before it, oldest first. They have one origin."""
+    """The clusters that wrote to the destination before this one, oldest first. They have one
+    origin."""
 
     @property
     def histories(self) -> tuple[int, ...]:
@@ -110,7 +111,7 @@ class ClockStep(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def times(self) -> TimeRange:
-        """Those that the clock has leapt over, in either direction."""
+        """The range of times that the clock has jumped over, forwards or backwards."""
         return TimeRange(*sorted((self.before_ms, self.after_ms)))
 
 
@@ -122,23 +123,24 @@ class Increment(msgspec.Struct, frozen=True, kw_only=True):
     series: int
     """The number of the first increment of its series. That one has no records."""
     is_whole: bool
-    """It reaches the tail that each log had when the round began."""
+    """Whether the increment reaches the tail that each log had when the round began."""
     complete_ms: int
     """The series has every record that was committed before this time, and after its beginning."""
     written_ms: int
-    """All its records were committed before this time."""
+    """The time before which all records of the increment were committed."""
     positions: Positions
     files: tuple[SnapshotFile, ...] = ()
-    """Each has a list of `ArchivedRun`."""
+    """The files of records. Each has a list of `ArchivedRun`."""
     schemas: tuple[MetadataVersion, ...] = ()
-    """The last version of the increment before it, and all newer ones. The same for rule books."""
+    """The versions of the schema: the last one of the previous increment, and all newer ones. The
+    field for rule books works alike."""
     rule_books: tuple[MetadataVersion, ...] = ()
     steps: tuple[ClockStep, ...] = ()
-    """Of the whole history, oldest first. Since format 4."""
+    """The clock steps of the whole history, oldest first. Since format 4."""
     record_bytes: int = 0
     """The size of all records of the history, before their compression. Since format 4."""
     stream_signing_key: bytes | None = None
-    """As in the metadata store, once the cluster has one. Since format 6."""
+    """The key that signs stream addresses, once the cluster has one. Since format 6."""
 
 
 class StoreCheckpoint(msgspec.Struct, frozen=True):
@@ -150,7 +152,7 @@ class StoreCheckpoint(msgspec.Struct, frozen=True):
     format: int
     files: tuple[SnapshotFile, ...]
     rows: int | None = None
-    """How many the leader has read from these files. Before format 4, leaders read none."""
+    """How many rows the leader has read from these files. Before format 4, leaders read none."""
 
     @property
     def size_bytes(self) -> int:
@@ -164,20 +166,21 @@ class FullBackup(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     series: int
     first: int
-    """Each store has applied all increments before this one."""
+    """The first increment to replay: each store has applied all earlier ones."""
     last: int
     """A whole increment whose round began after all stores were copied."""
     at_ms: int
-    """The earliest time that it restores."""
+    """The earliest time that the backup restores."""
     copies: int
     """The replication of the cluster."""
     stores: tuple[StoreCheckpoint, ...]
     is_extra: bool = False
-    """It only shortens the replay, and expires when newer ones do that. Since format 4."""
+    """Whether the backup only shortens the replay, and so expires when newer ones do that. Since
+    format 4."""
 
     @property
     def is_read(self) -> bool:
-        """Whether its rows were readable when it was taken."""
+        """Whether the backup's rows were read, and were readable, when it was taken."""
         return all(store.rows is not None for store in self.stores)
 
     @property

@@ -99,7 +99,7 @@ class RetainedSnapshot:
 
     @property
     def path(self) -> str:
-        """Its directory, relative to that of the partition."""
+        """The snapshot's directory, relative to that of the partition."""
         return snapshot_path(self.min_applied_lsn, self.snapshot_id)
 
 

@@ -50,9 +50,9 @@ class ReplicaPosition(_Facts, frozen=True):
 
     applied_lsn: int = 0
     last_lsn: int = 0
-    """The last record of its log that it knows of."""
+    """The last record of the log that the replica knows of."""
     is_writing: bool = False
-    """It leads, and some of its records wait for the log."""
+    """Whether the replica leads, and some of its records wait for the log."""
 
 
 class ReplicaFacts(_Facts, frozen=True):
@@ -63,7 +63,7 @@ class ReplicaFacts(_Facts, frozen=True):
     is_active: bool = False
     progress: ReplicaPosition = ReplicaPosition()
     earlier: ReplicaPosition | None = None
-    """Its progress some seconds ago. None if it was not asked then."""
+    """The replica's position some seconds ago. None if it was not asked then."""
     obstacle: BlockedReason | None = None
     problem: str | None = None
     """The text of the obstacle. That of `RECORD` may contain users' text."""
@@ -100,15 +100,15 @@ class FailureGroup(_Facts, frozen=True):
     for_ms: int
     error_code: str = ""
     message: str = ""
-    """Users' text."""
+    """The message of the failure. It is users' text."""
     deployment: str = ""
     address: str = ""
     is_stranded: bool = False
-    """The release reconciler has paused the example."""
+    """Whether the release reconciler has paused the example invocation."""
     is_misfit: bool = False
-    """A check of changed code has paused the example."""
+    """Whether a check of changed code has paused the example invocation."""
     is_suspect: bool = False
-    """The example has run on several workers when they crashed."""
+    """Whether the example invocation has run on several workers when they crashed."""
 
 
 class AwaitedWorkers(_Facts, frozen=True):
@@ -120,7 +120,7 @@ class AwaitedWorkers(_Facts, frozen=True):
     for_ms: int
     has_workers: bool
     is_latest: bool = True
-    """New calls of the service go to this version."""
+    """Whether new calls of the service go to this version."""
     dropped: dict[str, str] = {}
     """The handlers of these attempts that a release lacks, each with its address."""
 
@@ -145,7 +145,7 @@ class LockedKey(_Facts, frozen=True):
     """For how long the holder has made no progress."""
     waiting_ms: int
     key: str | None = None
-    """Users' text."""
+    """The object's key. It is users' text."""
 
 
 class UndeliveredMessage(_Facts, frozen=True):
@@ -164,7 +164,7 @@ class MissedRuns(_Facts, frozen=True):
     running: str | None = None
     """The earlier run that is in the way."""
     problem: str | None = None
-    """Why the leader has paused it."""
+    """Why the leader has paused the schedule."""
 
 
 class WorkFacts(_Facts, frozen=True):
@@ -181,7 +181,7 @@ class WorkFacts(_Facts, frozen=True):
     backlog: int = 0
     """Calls that wait for their turn, or in the backlogs of producers."""
     earlier_backlog: int = 0
-    """The same a minute ago, if there has been a backlog since."""
+    """The backlog a minute ago, if there has been one ever since."""
     paused_queues: dict[str, int] = {}
     """For each paused queue, how many milliseconds calls have waited in it."""
     hook_problems: tuple[str, ...] = ()
@@ -198,7 +198,7 @@ class BackupGap(_Facts, frozen=True):
     length_ms: int
     ended_ms: int
     is_open: bool = False
-    """No later time can be restored yet."""
+    """Whether the gap is still open, so that no later time can be restored yet."""
 
 
 class VerificationFacts(_Facts, frozen=True):
@@ -207,11 +207,11 @@ class VerificationFacts(_Facts, frozen=True):
     age_ms: int
     problem: str | None = None
     is_restorable: bool = True
-    """The problem concerns only earlier times than the newest."""
+    """Whether the newest time can be restored, because any problem concerns only earlier times."""
 
 
 class BackupFacts(_Facts, frozen=True):
-    """What a worker with a destination knows."""
+    """What a worker node with a backup destination knows of the backup."""
 
     destination: str
     interval_ms: int
@@ -234,13 +234,14 @@ class BackupFacts(_Facts, frozen=True):
     """The part of `restore_ms` that replays the records since the full backup."""
     replay_ms_max: int = 0
     claim_wait_ms: int | None = None
-    """Set if `problem` is only a hold, or this wait for the silence of the former cluster."""
+    """The remaining wait for the former cluster's silence. Set if `problem` is only that wait, or a
+    hold."""
     is_unread: bool = False
     """The destination was not read since the start, so its content is not known."""
 
 
 class RestoreFacts(_Facts, frozen=True):
-    """Why a new node does not found an empty cluster."""
+    """Why a new node does not provision an empty cluster."""
 
     reason: str
     source: str | None = None
@@ -278,13 +279,14 @@ class DiskFacts(_Facts, frozen=True):
     size_bytes: int = 0
     is_full: bool = False
     full_in_ms: int | None = None
-    """Set while the free space shrinks steadily."""
+    """The forecast time until the disk is full. Set while the free space shrinks steadily."""
     delay_ms: int = 0
     """How long a small write takes."""
     is_failing: bool = False
-    """It hangs or is slow, or did so a moment ago: other nodes should lead."""
+    """Whether the disk hangs or is slow, or did so a moment ago, so that other nodes should
+    lead."""
     usage: DiskUsage | None = None
-    """Set while it is full, or filling."""
+    """What takes the disk's space. Set while the disk is full, or filling."""
 
 
 class LogStoreFacts(_Facts, frozen=True):
@@ -299,7 +301,7 @@ class LogStoreFacts(_Facts, frozen=True):
 
 
 class VoteFacts(_Facts, frozen=True):
-    """The view of a metadata server."""
+    """What a metadata server knows of its Raft group."""
 
     votes: bool = False
     leads: bool = False
@@ -314,14 +316,14 @@ class CertificateFacts(_Facts, frozen=True):
 
     file: str
     left_ms: int
-    """Negative after it has expired."""
+    """The time until the certificate expires. Negative after that."""
     lifetime_ms: int
     is_renewed: bool = False
-    """The node has seen it replaced."""
+    """Whether the node has seen the certificate replaced."""
 
     @property
     def needs_renewal(self) -> bool:
-        """Whether an operator has to replace it now."""
+        """Whether an operator has to replace the certificate now."""
         notice_ms = CERTIFICATE_NOTICE_MS
         if self.is_renewed:
             notice_ms = min(notice_ms, self.lifetime_ms // RENEWED_NOTICE_PART)
@@ -329,7 +331,7 @@ class CertificateFacts(_Facts, frozen=True):
 
 
 class SecurityFacts(_Facts, frozen=True):
-    """The ports of a process."""
+    """The certificates and tokens that protect the ports of a process."""
 
     certificates: tuple[CertificateFacts, ...] = ()
     open_ports: tuple[str, ...] = ()
@@ -389,7 +391,7 @@ class PeerFacts(_Facts, frozen=True):
 
 
 class BundleDetails(_Facts, frozen=True):
-    """What a bundle has for people. The judge does not read it."""
+    """The details that a support bundle has for people. The diagnosis does not read them."""
 
     configuration: dict[str, str]
     metrics: tuple[str, ...]
@@ -427,7 +429,8 @@ class NodeFacts(_Facts, frozen=True):
     abandoned_threads: dict[str, int] = {}
     """By handler, in the workers of this node: the threads that no invocation needs."""
     replacements_in_ms: dict[PlainNodeId, int] = {}
-    """Of the controller: the nodes that are down, and how much longer they keep their replicas."""
+    """Only from the controller: the nodes that are down, and how much longer they keep their
+    replicas."""
 
 
 class UnresponsiveNode(_Facts, frozen=True):
@@ -436,7 +439,7 @@ class UnresponsiveNode(_Facts, frozen=True):
     name: str
     reason: str
     is_refused: bool = False
-    """Its machine answers, but no process listens."""
+    """Whether the node's machine answers, but no process listens."""
 
 
 # ---------------------------------------------------------------- the cluster
@@ -470,7 +473,7 @@ class Topology(_Facts, frozen=True):
 
 
 class ClusterFacts(_Facts, frozen=True):
-    """The document. Without a layout, no node that answered has joined a cluster."""
+    """The facts of all nodes. Without a layout, no node that answered has joined a cluster."""
 
     taken_at_ms: int = 0
     layout: Topology | None = None

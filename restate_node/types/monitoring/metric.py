@@ -10,7 +10,7 @@ QUANTILES: Final = (0.5, 0.9, 0.99, 1.0)
 
 
 class MetricKind(Enum):
-    """The value is the type in the format of Prometheus."""
+    """The kind of a metric. The value is its type in the format of Prometheus."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -19,7 +19,7 @@ class MetricKind(Enum):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Metric:
-    """Compared by identity, which makes it a cheap key."""
+    """The declaration of one metric. It is compared by identity, which makes it a cheap key."""
 
     name: str
     kind: MetricKind

@@ -11,9 +11,8 @@ import msgspec
 from msgspec import inspect
 
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""msgspec raises other exceptions for invalid UTF-8 and for deeply nested values than for other
-malformed data.
-"""
+"""The exceptions of msgspec for malformed data. Invalid UTF-8 and deeply nested values have their
+own."""
 UNSIGNED: Final = msgspec.Meta(ge=0)
 """Annotates a number of 64 bits in msgpack, which has no higher ones."""
 _WRONG_CHOICE: Final = re.compile(r"Invalid (?:enum )?value .* - at `\$.*\.(\w+)`", re.DOTALL)

@@ -73,7 +73,7 @@ def parse_duration_ms(text: str) -> int:
 
 
 def duration_text(duration_ms: int) -> str:
-    """For example `1d`, `1m 30s` or `500ms`. `0s` for zero."""
+    """Format a duration, such as `1d`, `1m 30s` or `500ms`. Zero is `0s`."""
     assert duration_ms >= 0, f"{duration_ms} ms is no duration"
     parts: list[str] = []
     for unit, length in _PRINTED:

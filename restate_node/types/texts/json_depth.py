@@ -51,7 +51,10 @@ def pruned(text: bytes, levels_max: int) -> bytes:
 
 
 def _is_deeper(text: bytes, levels: int) -> bool:
-    """Without a loop over the tokens, because a text may have megabytes."""
+    """Whether JSON is nested deeper than `levels`.
+
+    It does not loop over the tokens, because a text may have megabytes.
+    """
     marks = text.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_AS_ARRAYS, _OTHER_BYTES)
     brackets = b"".join(marks.replace(b'""', b"").split(b'"')[::2])
     if b"[" * (levels + 1) in brackets:

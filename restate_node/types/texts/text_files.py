@@ -13,7 +13,7 @@ UTF16_MARKS: Final = (BOM_UTF16_LE, BOM_UTF16_BE)
 
 
 class NotText(UnicodeDecodeError):
-    """The content of a file has neither encoding."""
+    """A file is neither UTF-8 nor UTF-16."""
 
     def __str__(self) -> str:
         return "it is neither UTF-8 nor UTF-16 with a byte-order mark: save it as UTF-8"

@@ -127,12 +127,12 @@ def _digest(*parts: str | None) -> int:
 
 @lru_cache(_KEY_TEXTS_MAX)
 def _key_text(partition_key: bytes) -> str:
-    """Cached, because consecutive calls often have the same partition key."""
+    """Encode a partition key. Cached, because consecutive calls often have the same one."""
     return _INVOCATION_PREFIX + _encode(partition_key, _U64_CHARACTERS)
 
 
 def _encode(number: bytes, width_characters: int) -> str:
-    """Four digits at a time, because each call needs its id as text."""
+    """Encode a number in base 62, four digits at a time, since each call needs its id as text."""
     remaining, text = int.from_bytes(number, "little"), ""
     while remaining:
         remaining, four = divmod(remaining, 62**4)

@@ -31,5 +31,5 @@ def parse_moment_ms(text: str, now_ms: int) -> int:
 
 
 def moment_text(unix_ms: int) -> str:
-    """`2026-12-24T18:00:00.000Z`."""
+    """Format a time as `2026-12-24T18:00:00.000Z`."""
     return utc_of(unix_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")

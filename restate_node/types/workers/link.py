@@ -26,20 +26,23 @@ MAGIC: Final = b"RSTL"
 """The first bytes on TCP. They tell a link from the tunnel of an SDK."""
 PING_S: Final = 3.0
 SILENT_S_MAX: Final = 12
-"""On TCP, the worker sends pings. The node closes a link on which nothing arrives so long."""
+"""The silence after which the node closes a link on TCP, where the worker sends pings."""
 LEASE_S: Final = 5.0
-"""For a worker to reconnect after its link has dropped, or after its node has started again."""
+"""The time that a worker has to reconnect after its link has dropped, or after its node has started
+again."""
 REDIAL_S: Final = 9
-"""A worker gives up a silent link earlier than the node does, so it returns within its lease."""
+"""The silence after which a worker gives up a link. That is earlier than the node does, so it
+returns within its lease."""
 TAKE_BACK_S: Final = 2
 """On TCP, the node may reset an attempt with `LEFT` that has had no answer for so long."""
 
 OWN_PATHS: Final = "link:"
-"""Other paths are those of the ingress, or of an SDK."""
+"""The prefix of the link's own paths. Other paths are those of the ingress, or of an SDK."""
 JOIN: Final = "link:join"
 """The first request, with a `JoinRequest`. The answer is 200 with a `JoinResponse`, or a reason."""
 SERVE: Final = "link:serve"
-"""With a `ServeRequest`. The answer is 200 with a `ServeResponse`, or a reason."""
+"""The request that offers handlers, with a `ServeRequest`. The answer is 200 with a
+`ServeResponse`, or a reason."""
 SLOTS: Final = "link:slots"
 """How many attempts the process takes from now on, as a number."""
 LIMITS: Final = "link:limits"
@@ -60,29 +63,29 @@ After 200 the journal has it. After `REFUSED`, only an attempt can store it.
 """
 HEARTBEAT: Final = "link:heartbeat"
 EXITED: Final = "link:exited"
-"""Both from the watchdog of a process, with its `ServeRequest.process`: it is alive, or it has
-ended.
-"""
+"""A watchdog's report that its process has ended, with `ServeRequest.process`. The path above
+reports that it is alive."""
 TOKEN: Final = "link:token"
-"""Its header `authorization` replaces that of the join."""
+"""The request that renews the token: its header `authorization` replaces that of the join."""
 LEAVE: Final = "link:leave"
 """The process wants no further attempts. Answered when its attempts have ended."""
 IDLE: Final = "link:idle"
-"""Answered when the invocations of the application are completed or paused."""
+"""The request that is answered when the application's invocations are completed or paused."""
 METRICS: Final = "link:metrics"
 DECLARATIONS: Final = "link:declarations"
-"""`DeclarationsRequest`. The answer is 304 if the worker knows the present ones."""
+"""The path for a `DeclarationsRequest`. The answer is 304 if the worker knows the present
+declarations."""
 ADMIN: Final = "link:admin"
-"""Precedes a path of the admin API."""
+"""The prefix before a path of the admin API."""
 LOG: Final = "link:log"
-"""The answer of an embedded node has no end: its log, as lines of JSON."""
+"""The request for an embedded node's log. The answer is an endless stream of JSON lines."""
 MOVE: Final = "link:move"
 """The node asks the process to join another one. The attempts on this link may still end."""
 PROBE: Final = "link:probe"
 """From either side. Any answer, also 404, shows that the other's loop has read up to here."""
 
 NOT_NOW: Final = 503
-"""The status of a reason that passes. Any other one needs a change."""
+"""The status of a temporary refusal. Any other refusal needs a change before a retry."""
 REFUSED: Final = 409
 LEFT: Final = "left"
 """The reason of a reset in a graceful stop. The request may be repeated, and has not failed."""
@@ -100,7 +103,7 @@ WAITING: Final = "waiting"
 """A note: the process has read the head of an attempt, which waits before it begins."""
 
 CHECK_HEADER: Final = "x-restate-replay-check"
-"""That of `execution.replays`, whose imports an application must not load."""
+"""A copy of the header in `execution.replays`, whose imports an application must not load."""
 INVOCATION_HEADER: Final = "x-restate-invocation-id"
 LEASE_HEADER: Final = "x-restate-lease"
 """The steps of this attempt may outlive it. Only a reset ends its stream."""
@@ -117,7 +120,7 @@ TICKET_HEADER: Final = "x-restate-ticket"
 """Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
 TICKET_BYTES: Final = 26
 SERIES_BYTES: Final = 2
-"""The beginning of a ticket. It chooses the partition of a call that may run on any."""
+"""The length of a ticket's beginning, which chooses the partition of a call that may run on any."""
 
 VERSION_CHARACTERS_MAX: Final = 128
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
@@ -128,7 +131,7 @@ class JoinRequest:
     """How a process introduces itself."""
 
     release: str
-    """Of restate-node. All releases have this field, and recognize each other by it."""
+    """The release of restate-node. All releases have this field, and recognize each other by it."""
     application: str = ""
     host: str = ""
     pid: int = 0
@@ -146,16 +149,16 @@ class ServeRequest:
     """The code that a process runs."""
 
     version: str | None = None
-    """Its name: the given one, or else one that follows from the source tree."""
+    """The name of the version: the given one, or else one that follows from the source tree."""
     slots: int | None = None
-    """None: any number of attempts."""
+    """The most attempts that the process runs at once. None means any number."""
     stop_timeout_s: float = 5.0
     program: str = ""
     """The file that has called `embedded`. Empty if it has given the version."""
     since: int | None = None
-    """From the `ServeResponse` of the process's first offer."""
+    """The `since` in the `ServeResponse` to the process's first offer."""
     digest: str = ""
-    """Of the source tree. Empty if that is not known."""
+    """The digest of the source tree. Empty if that is not known."""
     is_outdated: bool = False
     """The files have changed since the process loaded them, so its version is not a new one."""
     process: str = ""
@@ -163,23 +166,26 @@ class ServeRequest:
     connection: int = 0
     """Counts the offers of the process."""
     leases: tuple[str, ...] = ()
-    """The invocations of which it has attempts, steps or results."""
+    """The invocations of which the process has attempts, steps or results."""
     handler_slots: int | None = None
-    """How many attempts of each handler it takes at first."""
+    """How many attempts of each handler the process takes at first."""
     is_leaving: bool = False
-    """It takes only the attempts of its leases."""
+    """Whether the process is leaving, and so takes only the attempts of its leases."""
     sources: dict[str, str] = field(default_factory=dict[str, str])
     """For an embedded node, if the version is derived: a digest of each file that the program can
     reach. A change elsewhere in the source tree, such as a new script, replaces no running process.
     """
     has_failed: bool = False
-    """It is leaving because its program ends with an error."""
+    """Whether the process is leaving because its program ends with an error."""
     assigned: str | None = None
-    """From the last `ServeResponse`."""
+    """The version that the node has assigned in its last `ServeResponse`."""
 
     @property
     def only_registers(self) -> bool:
-        """As the master of a web server does. A later offer may have no slots left."""
+        """Whether the process only registers its code, as the master of a web server does.
+
+        A later offer may have no slots left.
+        """
         return self.slots == 0 and self.connection == 1
 
 
@@ -192,19 +198,19 @@ class ServeResponse:
     notice: str = ""
     """Why the process may get no work."""
     assigned: str | None = None
-    """The version that it has joined at an embedded node. See `ServeRequest.sources`."""
+    """The version that the process has joined at an embedded node. See `ServeRequest.sources`."""
 
 
 @dataclass(frozen=True, slots=True)
 class FinishedStep:
-    """Says whose result a `RESULT` is."""
+    """Identifies the step whose result a `RESULT` request carries."""
 
     invocation: str
     seed: int
     position: int
     name: str
     failure_code: int | None = None
-    """With it, the body is the message of a terminal failure."""
+    """The code of a terminal failure. If it is set, the body is the failure's message."""
 
 
 def why_no_name(name: object) -> str | None:
@@ -236,21 +242,21 @@ class DeclarationsRequest:
     known: str = ""
     """The tag of the last answer that the worker has stored. Empty at its start."""
     has_settled: bool = False
-    """That answer was of a fallback, which has lasted long enough."""
+    """Whether the last answer was a fallback to an older version, and has lasted long enough."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeclarationsResponse:
-    """The dictionaries are by the name of the task."""
+    """What the current version declares for its tasks. The dictionaries are by task name."""
 
     tag: str
     revision: int
-    """That of the service. Each change of its current version adds one."""
+    """The revision of the service. Each change of its current version adds one."""
     tasks: dict[str, Any]
-    """See `types.execution.jobs.DECLARATION_KEY`."""
+    """The limits and schedule of each task. See `types.execution.jobs.DECLARATION_KEY`."""
     rules: dict[str, Any]
     """The rules that must change, for `PUT /limits/rules`."""
     is_fallback: bool = False
-    """A newer version may return, so nothing is removed or raised yet."""
+    """Whether a newer version may return, so that nothing is removed or raised yet."""
     held: tuple[str, ...] = ()
-    """The tasks whose rule stays stricter for that reason."""
+    """The tasks whose rule stays stricter because a newer version may return."""

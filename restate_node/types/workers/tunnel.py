@@ -20,17 +20,16 @@ from restate_node.types.workers.link import VERSION_CHARACTERS_MAX
 
 START: Final = "/_/start-tunnel"
 DRAIN: Final = "/_/drain-tunnel"
-"""The worker dials again, and ends its attempts on this connection."""
+"""The request that makes the worker dial again, and end its attempts on this connection."""
 PREFIX: Final = "/http/in-process/9080"
-"""Signatures do not cover it."""
+"""The prefix of the paths on a tunnel. Signatures do not cover it."""
 DRAINING_HEADER: Final = "x-restate-tunnel-draining"
-"""The worker leaves, and has not begun this request."""
+"""The header with which a worker that is leaving says that it has not begun this request."""
 
 UNAUTHORIZED: Final = "unauthorized"
 BAD_NAME: Final = "bad-tunnel-name"
-"""After these two verdicts, a worker ends all its connections for good. It logs any other text,
-and dials again.
-"""
+"""The verdict for an invalid name. After it, or `UNAUTHORIZED`, a worker ends all its connections
+for good. It logs any other text, and dials again."""
 
 ENVIRONMENT_PREFIX: Final = "env_"
 NO_SIGNING_KEY: Final = (

@@ -30,8 +30,6 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.sql_table import SqlTable, by_name
 
-"""Large packages that only nodes with the role admin need. An installation may leave them out."""
-
 
 class QueryResources:
     """What the queries of all engines of a node share: processes, and memory. Each query gets
