@@ -29,7 +29,7 @@ from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 
 _OFF, _REQUIRE = AuthMode.OFF, AuthMode.REQUIRE
-"""Each call compares them, and a value of an enumeration is slow to look up."""
+"""Two modes as plain names: each call compares them, and a member of an enum is slow to look up."""
 
 
 class AccessDenied(Exception):
@@ -42,7 +42,10 @@ class AccessDenied(Exception):
 
 
 class Authenticator:
-    """Lets all callers pass until `Authenticators.configure` gives it a mode."""
+    """Identifies the callers of one port.
+
+    It lets all pass until `Authenticators.configure` gives it a mode.
+    """
 
     def __init__(self, port: str, clock: Clock, meters: Meters, *, is_for_ui: bool = False) -> None:
         """An authenticator for the web UI also accepts its cookie, and never passes
@@ -51,7 +54,8 @@ class Authenticator:
         self.mode = AuthMode.OFF
         self.keyring = Keyring(AuthOptions())
         self.is_idle = not is_for_ui
-        """Requests need no `AuthContext`: there is nothing to check, and nothing to remove."""
+        """Whether requests need no `AuthContext`, because there is nothing to check or to
+        remove."""
         self.is_for_ui = is_for_ui
         self.refusals = DenialLog(port, clock, meters)
         self._unix_ms = clock.unix_ms
@@ -105,7 +109,7 @@ class AuthContext:
         self._is_reported = False
         self.caller = caller
         self.headers = headers
-        """Those that may go further."""
+        """The request's headers that may be passed on, without removed credentials."""
 
     @property
     def name(self) -> str | None:
@@ -150,11 +154,12 @@ class Authenticators:
         self.admin = Authenticator("admin", clock, meters, is_for_ui=True)
         self.ingress = Authenticator("ingress", clock, meters)
         self.ui_calls = Authenticator("admin", clock, meters, is_for_ui=True)
-        """For calls that the web UI starts. They use both ports, so the stricter mode applies."""
+        """The authenticator for calls that the web UI starts. They use both ports, so the stricter
+        mode applies."""
         self.workers = Authenticator("workers", clock, meters)
 
     def configure(self, options: NodeOptions, keyring: Keyring) -> None:
-        """Applies to the next request, also on open connections."""
+        """Apply options and keys from the next request on, also on open connections."""
         self.admin.mode, self.ingress.mode = options.auth_modes
         self.ui_calls.mode = max(options.auth_modes, key=list(AuthMode).index)
         self.ingress.is_idle = self.ui_calls.mode is AuthMode.OFF

@@ -29,7 +29,10 @@ def has_moved_away(epoch: EpochMetadata, me: PlainNodeId) -> bool:
 
 
 def is_redundant(applied: Lsn, replicas: Mapping[PlainNodeId, ProcessorStatus | None]) -> bool:
-    """Whether the replicas replace a store with that applied LSN. None: it has not answered."""
+    """Whether the replicas make a store with that applied LSN redundant.
+
+    A status of None means that a replica has not answered.
+    """
     return bool(replicas) and all(
         status is not None and is_sound(status) and (status.durable_lsn or 0) >= applied
         for status in replicas.values()

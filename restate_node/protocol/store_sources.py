@@ -18,7 +18,8 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
 
 WORTH_A_TRANSFER: Final = Lsn(1000)
-"""A new replica reads a shorter log from its beginning, unless that was trimmed."""
+"""The length of a log from which a new replica copies a store. It reads a shorter log from its
+beginning, unless that was trimmed."""
 
 
 def is_sound(status: ProcessorStatus, *, is_chosen: bool = False) -> bool:

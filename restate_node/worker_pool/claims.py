@@ -24,7 +24,7 @@ class ClaimState(Enum):
 
 
 class SlotClaim(Protocol):
-    """Its owner MUST end it with `open` or `cancel`."""
+    """A claim for a worker's slot. Its owner MUST end it with `open` or `cancel`."""
 
     state: ClaimState
 
@@ -47,5 +47,8 @@ class SlotProvider(Protocol):
     """A node that has workers."""
 
     def claim(self, wanted: SlotRequest, on_change: OnChange) -> SlotClaim:
-        """The claim may be queued or granted already. `on_change` gets all later states."""
+        """Claim a slot.
+
+        The claim may be queued or granted already, and `on_change` gets all later states.
+        """
         ...

@@ -25,11 +25,12 @@ CHECK_PAUSE_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = 10.0
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
 WINDOW_BYTES: Final = 8 * MESSAGE_BYTES_MAX
-"""What no check has confirmed yet. Far below the backlog at which the fabric drops messages."""
+"""The most bytes that no check has confirmed yet. It is far below the backlog at which the fabric
+drops messages."""
 
 
 class FabricPipe:
-    """One end. See `runtime.link.connection.Pipe`."""
+    """One end of a pipe between two nodes: a `runtime.link.connection.Pipe`."""
 
     def __init__(
         self, fabric: Fabric, peer: GenerationalNodeId, number: int, link: LinkConnection
@@ -40,7 +41,8 @@ class FabricPipe:
         self._link = link
         self._unsent = bytearray()
         self._room_bytes = 0
-        """0 at first: the fabric would drop messages until a check has opened its connection."""
+        """How many bytes may be sent now. 0 at first: the fabric would drop messages until a check
+        has opened its connection."""
         self._sent = 0
         self.received = 0
         self._is_closed = False

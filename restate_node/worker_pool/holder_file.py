@@ -30,15 +30,16 @@ PROMPT_HOLDERS_MAX: Final = 16
 WRITE_DELAY_S: Final = 1.0
 """A file with more workers is written with this delay, unless a new worker waits for it."""
 WRITE_TIMEOUT_S: Final = 1.0
-"""A hung or full disk must not keep workers out of a cluster."""
+"""The longest wait for a write: a hung or full disk must not keep workers out of a cluster."""
 RETRY_PAUSE_S: Final = WRITE_TIMEOUT_S / 4
-"""It does not grow, so that a retry comes before a new worker stops waiting."""
+"""The pause before a failed write is retried. It does not grow, so that a retry comes before a new
+worker stops waiting."""
 
 Holders: TypeAlias = list[tuple[PlainNodeId, LeaseHolder]]
 
 
 class HolderFile:
-    """A missing or corrupt file counts as empty."""
+    """Stores the workers that may hold leases. A missing or corrupt file counts as empty."""
 
     def __init__(self, disk: Disk, tasks: TaskCenter, current: Callable[[], Holders]) -> None:
         self._disk = disk
@@ -56,7 +57,7 @@ class HolderFile:
         """The revision since which each worker is in the file."""
 
     def update(self) -> None:
-        """The `current` holders may have changed."""
+        """Write the file again if the `current` holders have changed."""
         if len(self.holders) <= PROMPT_HOLDERS_MAX:
             self._write()
         elif not self._is_write_due:

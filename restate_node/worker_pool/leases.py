@@ -45,13 +45,13 @@ logger = structlog.get_logger(__name__)
 
 SHOWN_ID_CHARACTERS: Final = 8
 GONE_KEPT_S: Final = 60.0
-"""So long after a crash, a new leader still learns of it."""
+"""How long a crashed worker is still reported, so that a new leader learns of the crash."""
 FENCE_TIMEOUT_S: Final = 1.0
 FENCE_PAUSE_S: Final = 0.1
 
 
 class LeaseManager:
-    """Those of all workers, as one node knows them."""
+    """Tracks the leases of all workers, as one node knows them."""
 
     def __init__(
         self,
@@ -76,9 +76,9 @@ class LeaseManager:
         self._unheard = [(node, holder) for node, holder in stored if node != me.id]
         """The workers of the nodes that have not been alive since this one has started."""
         self._superseded: dict[str, LeaseHolder] = {}
-        """Absent here, and connected to another node. Its report may reach a third node after
-        ours, so we go on reporting them for `LEASE_S`: no table may lack their leases meanwhile.
-        """
+        """The workers that are absent here, and connected to another node. Its report may reach a
+        third node after ours, so we go on reporting them for `LEASE_S`: no table may lack their
+        leases meanwhile."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._is_refresh_due = False
         self.table = Watch(LeaseTable())
@@ -90,14 +90,16 @@ class LeaseManager:
     # ------------------------------------------------------------ workers
 
     def open_port(self) -> None:
-        """From now on, the workers from before the restart can reconnect."""
+        """Record that the port is open, so that the workers from before the restart can
+        reconnect.
+        """
         for node, holder in self._file.holders:
             if node == self.me.id and self._absent.get(holder.process) == holder:
                 self._timers.pop(holder.process).cancel()
                 self._await(holder, LEASE_S)
 
     def connect(self, worker: Worker, invocations: Iterable[str]) -> None:
-        """An admitted worker reports its leases."""
+        """Record the leases that an admitted worker reports."""
         assert worker.process is not None and worker.process.id is not None
         self._local.holders[worker.process.id.process] = worker
         worker.process.on_leases = self._changed
@@ -115,7 +117,7 @@ class LeaseManager:
         )
 
     def disconnect(self, worker: Worker, lease_s: float) -> None:
-        """Its link has closed. It keeps its leases for so long."""
+        """Record that a worker's link has closed. It keeps its leases for `lease_s`."""
         holder = _report_of(worker)
         if self._local.holders.get(holder.process) is worker:
             del self._local.holders[holder.process]
@@ -126,14 +128,14 @@ class LeaseManager:
             self._on_change()
 
     def renew(self, process: str) -> None:
-        """The process is alive, although it may not answer. It keeps its leases for `LEASE_S`."""
+        """Extend the leases of a process by `LEASE_S`: it is alive, although it may not answer."""
         if (holder := self.table.value.living(process)) is not None:
             is_known = holder.state is HolderState.DISCONNECTED
             self._await(holder if is_known else _missing(holder), LEASE_S)
             self._changed()
 
     def revoke(self, process: str) -> None:
-        """The process has ended, so nothing needs to wait for it."""
+        """End the leases of a process that has ended, so that nothing waits for it."""
         if (holder := self.table.value.living(process)) is not None:
             self._await(replace(holder, state=HolderState.DEAD), GONE_KEPT_S)
             self._changed()

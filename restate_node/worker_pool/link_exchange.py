@@ -55,19 +55,20 @@ class LinkedProcess:
         self.link = link
         self._signer = signer
         self.is_stored = True
-        """False while a restart of this node would not wait for its steps."""
+        """Whether the process is stored, so that a restart of this node would wait for its
+        steps."""
         self.is_leaving = False
-        """The process has announced its end. So the end of its link is no failure."""
+        """Whether the process has announced its end, so that the end of its link is no failure."""
         self.id: ProcessId | None = None
         self.limits: dict[str, int] = {}
-        """See `LIMITS`."""
+        """The process's limit of attempts for each handler, as sent in `LIMITS`."""
         self.abandoned: dict[str, int] = {}
-        """See `ABANDONED`."""
+        """The process's abandoned threads by handler, as sent in `ABANDONED`."""
         self._first_limit: float = inf
         self._attempts: dict[LinkStream, RequestHead] = {}
         self._lost_suspects = 0
         self.leases: dict[str, LinkStream] = {}
-        """By invocation. They stay here when the link closes."""
+        """The open `LEASE` requests, by invocation. They stay here when the link closes."""
         self.on_leases: Callable[[], None] = lambda: None
 
     def use_leases(self, offer: ServeRequest) -> None:
@@ -151,7 +152,10 @@ def relayed_reason(error: ServiceError) -> str:
 
 
 def relayed_cause(reason: str) -> tuple[FailureCause, str]:
-    """The inverse. The loss of the relay itself has no reason, and is no fault of the handler."""
+    """The failure for the reason of a relay's reset: the inverse of `relayed_reason`.
+
+    The loss of the relay itself has no reason, and is no fault of the handler.
+    """
     name, _, detail = reason.partition("\n")
     for cause in _LOSSES:
         if cause.value == name:
@@ -160,7 +164,7 @@ def relayed_cause(reason: str) -> tuple[FailureCause, str]:
 
 
 class LinkExchange:
-    """See `Exchange`."""
+    """An `Exchange` on a stream of a link."""
 
     def __init__(
         self,
@@ -192,7 +196,10 @@ class LinkExchange:
             raise self._broken() from None
 
     def release(self) -> None:
-        """A reset costs nothing here, and the service first reads the end of the request."""
+        """End the exchange with a reset.
+
+        That costs nothing here, and the service first reads the end of the request.
+        """
         self._stream.finish()
         self._stream.abort(RELEASED)
 

@@ -30,7 +30,7 @@ REPORTED_HANDLERS_MAX: Final = 16
 
 
 class LocalClaim:
-    """See `SlotClaim`."""
+    """A `SlotClaim` for a worker of this node."""
 
     __slots__ = ("_workers", "on_change", "state", "wanted", "worker")
 
@@ -69,7 +69,7 @@ class LocalWorkers:
         self._departed = deque[WorkerDisconnect](maxlen=DEPARTURES_MAX)
         self._draining: dict[Worker, WorkerDisconnect] = {}
         self.holders: dict[str, Worker] = {}
-        """The workers that can hold leases, by process. Also those that have left the pool."""
+        """The workers that can hold leases, by process, including those that have left the pool."""
         self._epochs: dict[int, int] = {}
 
     def __iter__(self) -> Iterator[Worker]:
@@ -77,7 +77,7 @@ class LocalWorkers:
 
     @property
     def departures(self) -> tuple[WorkerDisconnect, ...]:
-        """See `WorkerReport`."""
+        """The workers that have left this node, for its `WorkerReport`."""
         return (*self._departed, *dict.fromkeys(self._draining.values()))
 
     def abandoned_threads(self) -> dict[str, int]:
@@ -129,7 +129,7 @@ class LocalWorkers:
         return leader.epoch < self._epochs.get(leader.partition, 0)
 
     def claim(self, wanted: SlotRequest, on_change: OnChange) -> LocalClaim:
-        """See `SlotProvider`."""
+        """Claim a slot of a local worker. See `SlotProvider.claim`."""
         claim = LocalClaim(self, wanted, on_change)
         if wanted.holder:  # The steps of the lease have a slot already.
             claim.state = ClaimState.GRANTED
@@ -156,7 +156,7 @@ class LocalWorkers:
     def open(
         self, claim: LocalClaim, address: EndpointAddress, head: RequestHead
     ) -> SlottedExchange:
-        """See `SlotClaim`."""
+        """Begin an exchange in the claim's granted slot. See `SlotClaim.open`."""
         worker = claim.worker
         try:
             if worker is None or not (worker.is_in_pool or claim.wanted.holder):
@@ -183,7 +183,7 @@ class LocalWorkers:
         return exchange
 
     def cancel(self, claim: LocalClaim) -> None:
-        """See `SlotClaim`."""
+        """Withdraw a claim, and free its slot if it has one."""
         worker, claim.worker, uri = claim.worker, None, claim.wanted.uri
         if worker is not None and claim.wanted.needs_slot:
             worker.vacate(claim.wanted)
@@ -243,7 +243,10 @@ class LocalWorkers:
 
 
 def _has_lease(worker: Worker, invocation: str) -> bool:
-    """An attempt that is still open is one whose leader has lost its relay."""
+    """Whether the worker has a lease on the invocation.
+
+    An open attempt counts: its leader has lost its relay.
+    """
     assert worker.process is not None
     if invocation not in worker.process.leases:
         worker.process.end_attempts(lambda head: invocation_of(head) == invocation)

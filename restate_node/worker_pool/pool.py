@@ -74,7 +74,8 @@ class WorkerPool:
         self.local = LocalWorkers(self._refresh)
         self.leases: LeaseManager | None = None
         self.throttle: BacklogThrottle | None = None
-        """Not for an attempt that is cancelled, or that returns to the holder of its lease."""
+        """The throttle of backlogs. It does not delay an attempt that is cancelled, or that returns
+        to the holder of its lease."""
         self.versions = VersionStates(schema, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
@@ -82,7 +83,8 @@ class WorkerPool:
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
         self._queues: dict[SlotRequest, WaitQueue] = {}
         self._rerouted: dict[str, float] = {}
-        """Invocations that the last change of the schema has rerouted keep their waiting time."""
+        """The waiting times that invocations keep after the last change of the schema has rerouted
+        them."""
         self._loads: dict[str, Counter[SlotProvider]] = {}
         self._following: asyncio.Task[None] | None = None
         self._at_first_worker: Callable[[], None] | None = None
@@ -115,14 +117,17 @@ class WorkerPool:
     def open(
         self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None = None
     ) -> Awaitable[Exchange]:
-        """See the port. With `redirect`, the request may overflow to the previous version."""
+        """Begin an exchange. With `redirect`, the request may overflow to the previous version."""
         if address.uri.startswith(self.schemes):
             return self._open(address, head, redirect)
         assert self._others is not None, "only nodes that can call services do"
         return self._others.open(address, head)
 
     async def close(self) -> None:
-        """See the port. The owners of the workers close their connections."""
+        """Close the transport to the other services.
+
+        The owners of the workers close their connections.
+        """
         self._is_closed = True
         for queue in self._queues.values():
             queue.fail_all(FailureCause.CLOSED, "this node is stopping")
@@ -141,7 +146,7 @@ class WorkerPool:
         return counts
 
     def service_counts(self) -> Counter[tuple[str, str]]:
-        """The same, by address and service."""
+        """How many workers each address has for each service, on all nodes."""
         counts = Counter[tuple[str, str]]()
         for group in self._all_groups():
             counts.update({(group.uri, service): group.count for service in group.services})
@@ -246,7 +251,7 @@ class WorkerPool:
             queue.overflow_to(previous, self._holders(previous) if previous else {})
 
     def _holders(self, wanted: SlotRequest) -> dict[SlotProvider, int]:
-        """The nodes that have workers for it, with their number."""
+        """The nodes that have workers for this request, with their number."""
         if wanted.holder:
             return self._node_of(wanted.holder)
         holders: dict[SlotProvider, int] = {}

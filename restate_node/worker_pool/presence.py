@@ -82,7 +82,7 @@ class Presence:
         holders: tuple[LeaseHolder, ...],
         departures: tuple[WorkerDisconnect, ...],
     ) -> None:
-        """This node now has these workers."""
+        """Tell the other nodes that this node now has these workers."""
         if WorkerReport(groups, holders, self.own.version, departures) != self.own:
             self._own.set(WorkerReport(groups, holders, self.own.version + 1, departures))
             self._start()
@@ -111,7 +111,9 @@ class Presence:
             await first_change(*seen)
 
     def _send(self, node: GenerationalNodeId) -> None:
-        """One message at a time, so that an older one cannot arrive last."""
+        """Send this node's report to another, one at a time, so that an older one cannot arrive
+        last.
+        """
         generation, known = self._confirmed.get(node.id, (node, 0))
         is_news = self.own.version != (known if generation == node else 0)
         if is_news and node.id != self._me.id and node.id not in self._sending:

@@ -47,7 +47,7 @@ _STATES: Final = {note: state for state, note in _NOTES.items()}
 _WAYS: Final = {way.value: way for way in PreemptionReason}
 _HEADERS: Final = ("service", "path", "holder", "isolated")
 _PROCESS: Final = "process "
-"""Begins the note that names the worker, just before its slot is granted."""
+"""The prefix of the note that names the worker, just before its slot is granted."""
 _decode_process: Final = msgspec.json.Decoder(ProcessId).decode
 _decode_head: Final = msgspec.json.Decoder(RequestHead).decode
 
@@ -66,7 +66,7 @@ class RemoteWorkers:
 
 
 class _RemoteClaim:
-    """See `SlotClaim`."""
+    """A `SlotClaim` for a worker of another node."""
 
     def __init__(self, stream: LinkStream, on_change: OnChange) -> None:
         self._stream = stream

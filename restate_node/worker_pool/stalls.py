@@ -22,7 +22,7 @@ from restate_node.worker_pool.worker import Worker
 
 
 class StallDetector:
-    """Watches one link."""
+    """Detects that the worker on one link has blocked its loop."""
 
     def __init__(self, link: LinkConnection, offer: Callable[[Worker], None]) -> None:
         """`offer` gets the worker when its stall ends."""
@@ -31,10 +31,10 @@ class StallDetector:
         self._probe: LinkStream | None = None
         self._unanswered: list[LinkStream] = []
         self._unanswered_s = 0
-        """For how long the first of these has been the oldest."""
+        """For how long the oldest unanswered request has been the oldest."""
 
     def tick(self, worker: Worker, *, is_heard: bool) -> None:
-        """Call it each second. `is_heard`: anything has arrived since the last call."""
+        """Check the worker, once a second. `is_heard`: anything has arrived since the last call."""
         if self._probe is None and (worker.exchanges or self._link.asked):
             self._probe = self._link.open("GET", PROBE)
             self._probe.on_end = partial(self._probed, worker)

@@ -20,7 +20,10 @@ from restate_node.worker_pool.presence import Presence
 
 
 class VersionStates:
-    """The pool calls `observe` after each change of workers or nodes."""
+    """Tracks the workers of each version.
+
+    The pool calls `observe` after each change of workers or nodes.
+    """
 
     def __init__(self, schema: Watch[Schema], may_overflow: Callable[[], bool]) -> None:
         self._schema = schema
@@ -53,7 +56,10 @@ class VersionStates:
             self._availability.reconnected(uri)
 
     def forget(self) -> None:
-        """This node is cut off, so the absence of workers proves nothing."""
+        """Forget what was observed.
+
+        This node is cut off, so the absence of workers proves nothing.
+        """
         self._availability = Availability()
         self._observed = None
 
@@ -86,7 +92,7 @@ class VersionStates:
         await wait_at_most(START_S, self._schema.until(is_routed))
 
     def crash_loops(self) -> dict[str, int]:
-        """See `Availability`."""
+        """The versions whose workers keep crashing, with the number of crashes."""
         return self._availability.crash_loops(_now_s())
 
     def _update(self) -> None:

@@ -20,14 +20,16 @@ class SlotRequest(NamedTuple):
 
     uri: str
     service: str | None
-    """None: any worker of the deployment can answer."""
+    """The service that the request calls. With None, any worker of the deployment can answer."""
     needs_slot: bool
-    """Only attempts need a slot. Discoveries and the replays of a check run no step."""
+    """Whether the request needs a slot, as attempts do. Discoveries and the replays of a check run
+    no step."""
     path: str = ""
     """The path of an attempt's handler. Cancelled invocations have none, and so their own limit."""
     holder: str = ""
     is_isolated: bool = False
-    """See `DispatchInfo` for both."""
+    """Whether the attempt needs a worker without another suspect. `DispatchInfo` explains this
+    field and the one above."""
 
 
 class PreemptionReason(StrEnum):
@@ -110,9 +112,9 @@ class WorkerInfo:
     """What operators want to know of a worker."""
 
     kind: str = "link"
-    """`link` or `tunnel`."""
+    """The kind of connection: `link` or `tunnel`."""
     name: str = ""
-    """What it calls itself, such as its host and process id."""
+    """What the worker calls itself, such as its host and process id."""
     address: str = ""
     token: str | None = None
     """The name of its token."""
@@ -121,17 +123,21 @@ class WorkerInfo:
 
 @dataclass(eq=False, slots=True)
 class Worker:
-    """One connection. After a change of `slots` or `is_stalled`, call `LocalWorkers.offer`."""
+    """One connected worker.
+
+    After a change of `slots` or `is_stalled`, call `LocalWorkers.offer`.
+    """
 
     connection: WorkerConnection
     uri: str
     services: frozenset[str]
     slots: int | None
-    """None: any number."""
+    """The most attempts that the worker takes at once. None means any number."""
     origin: WorkerInfo = WorkerInfo()
     taken: int = 0
     is_stalled: bool = False
-    """It has left a request unanswered for a while, and gets no further ones until it answers."""
+    """Whether the worker has left a request unanswered for a while. It gets no further ones until
+    it answers."""
     is_in_pool: bool = False
     exchanges: dict[SlottedExchange, SlotRequest] = field(
         default_factory=dict[SlottedExchange, SlotRequest]
@@ -140,9 +146,9 @@ class Worker:
     process: LinkedProcess | None = field(init=False)
     """Its connection, if that is the link of a process with a step runner."""
     preemption: PreemptionReason = PreemptionReason.NOW
-    """What its attempts are asked for once it has left the pool."""
+    """What the worker's attempts are asked for once it has left the pool."""
     departure: WorkerState = WorkerState.CRASHED
-    """Why it has left the pool. Whoever knows better sets this before the removal."""
+    """Why the worker has left the pool. Code that knows the reason sets this before the removal."""
     _by_handler: Counter[str] = field(default_factory=Counter[str])
     _has_isolated: bool = False
 
@@ -151,7 +157,7 @@ class Worker:
         self.process = link if isinstance(link, LinkedProcess) and link.id else None
 
     def accepts(self, wanted: SlotRequest) -> bool:
-        """See `protocol.workers.slots.WorkerLoad`."""
+        """Whether the worker would give a free slot to such a request."""
         if wanted.service not in self.services or (wanted.is_isolated and self._has_isolated):
             return False
         if self.process is None:
@@ -183,7 +189,9 @@ class Worker:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether it is stalled, or attempts that this node no longer has hold all its slots."""
+        """Whether the worker is stalled, or attempts that this node no longer has hold all its
+        slots.
+        """
         return self.is_stalled or (self.slots is not None and self.slots <= 0)
 
     @property

@@ -18,7 +18,7 @@ FIRST_LIMIT: Final = 128
 
 
 class HandlerLoad(NamedTuple):
-    """A handler in one worker."""
+    """The load of one handler in one worker."""
 
     attempts: int
     delayed: int

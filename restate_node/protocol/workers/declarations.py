@@ -35,7 +35,7 @@ NO_LIMITS: Final = Limits()
 
 
 class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):
-    """See `DECLARATION_KEY`."""
+    """The limits and schedule that a task declares. See `DECLARATION_KEY`."""
 
     limits: Limits | None = None
     cron: str | None = None
@@ -43,7 +43,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def declarations_of(service: Service | None) -> dict[str, Declaration]:
-    """By the name of the task. Empty if the service is of workers that declare nothing."""
+    """The declarations of a service, by task name. Empty if its workers declare nothing."""
     handlers = service.handlers.items() if service else ()
     texts = ((name, handler.metadata.get(DECLARATION_KEY)) for name, handler in handlers)
     return {name: found for name, text in texts if text and (found := _decoded(text))}
@@ -126,7 +126,10 @@ def rule_changes(
 
 
 def stricter(one: Limits, other: Limits) -> Limits:
-    """The lower concurrency and the lower rate. Of equal rates, that of `one`."""
+    """The stricter of two limits: the lower concurrency and the lower rate.
+
+    Of equal rates, that of `one`.
+    """
     counts = filter(None, (one.concurrency, other.concurrency))
     rates = filter(None, (one.rate, other.rate))
     return Limits(min(counts, default=None), min(rates, key=_per_ms, default=None))

@@ -22,10 +22,10 @@ from restate_node.types.execution.schema import Deployment
 from restate_node.types.messages.workers import WorkerState
 
 BACKOFF: Final = Backoff(0.25, 60.0)
-"""Between passes that leave work."""
+"""The backoff between passes that leave work."""
 ROUND_S: Final = 2.0
 HANDOVER_ROUND_S: Final = 0.5
-"""While invocations may wake in a version without workers."""
+"""The pause between passes while invocations may wake in a version without workers."""
 
 
 class MigrationTarget(NamedTuple):
@@ -38,14 +38,17 @@ class MigrationTarget(NamedTuple):
 
 
 class DrainState:
-    """The passes of one version. An invocation is *idle* unless it is ready to run."""
+    """Tracks the passes that drain one version.
+
+    An invocation is *idle* unless it is ready to run.
+    """
 
     def __init__(self, handovers: Mapping[str, MigrationTarget]) -> None:
         self.handovers = handovers
         self._due_s = 0.0
         self._setbacks = 0
         self._runnable: int | None = None
-        """How many the last pass has left. None before the first."""
+        """How many runnable invocations the last pass has left. None before the first."""
         self._settled = 0
         self._postponed: set[tuple[str, bool]] = set()
         self._repeated: set[tuple[str, bool]] = set()
@@ -71,7 +74,7 @@ class DrainState:
         return now_s >= self._due_s
 
     def needs_pass(self, runnable: int, now_s: float) -> bool:
-        """An invocation that has woken does not wait for the backoff."""
+        """Whether a pass is due. An invocation that has woken does not wait for the backoff."""
         has_woken = self._runnable is None or runnable > self._runnable
         return has_woken or (bool(self._repeated or runnable) and self.is_due(now_s))
 
@@ -81,7 +84,10 @@ class DrainState:
         return not is_idle or (is_open and self.handovers[service].moves_idle)
 
     def must_pause(self, service: str, handler: str, verdict: Verdict, *, is_idle: bool) -> bool:
-        """A worker that dies in a replay looks like explicit recovery, so that needs two passes."""
+        """Whether an invocation with this verdict must be paused.
+
+        A worker that dies in a replay looks like explicit recovery, so that needs two passes.
+        """
         if isinstance(verdict, ReplaySkipped):
             is_final = (f"{service}/{handler}", is_idle) in self._repeated
         else:
@@ -97,7 +103,7 @@ class DrainState:
         self._postponed.add((f"{service}/{handler}", is_idle))
 
     def end_pass(self, runnable: int, now_s: float) -> None:
-        """`runnable` is the count from before the pass."""
+        """Record the end of a pass. `runnable` is the count from before the pass."""
         self._repeated, self._postponed = self._postponed, set()
         self._runnable = max(0, runnable - self._settled)
         self._settled = 0
@@ -108,7 +114,10 @@ class DrainState:
 
 
 def is_drained(use: DeploymentUsage) -> bool:
-    """Calls and schedules of a dropped service or handler still need this version."""
+    """Whether nothing needs the version any more.
+
+    Calls and schedules of a dropped service or handler still do.
+    """
     return not (use.pinned or use.waiting or use.schedules)
 
 

@@ -20,9 +20,11 @@ from restate_node.types.workers import link
 
 LEASE_S: Final = link.LEASE_S
 SILENT_LEASE_S: Final = 1.0
-"""After the node has closed a silent link. The worker has had the silence to reconnect."""
+"""How long leases last after the node has closed a silent link. The worker has had the silence to
+reconnect."""
 DEAD_NODE_LEASE_S: Final = 15.0
-"""After the death of its node. The worker may have to notice a silence first."""
+"""How long a worker's leases last after the death of its node. It may have to notice a silence
+first."""
 GONE: Final = (HolderState.EXPIRED, HolderState.DEAD)
 
 
@@ -32,12 +34,13 @@ class LeaseTable:
     def __init__(self, reports: Iterable[tuple[GenerationalNodeId, LeaseHolder]] = ()) -> None:
         self.holders: dict[str, LeaseHolder] = {}
         self.nodes: dict[str, GenerationalNodeId] = {}
-        """Both by process: the report that counts, and the node that has made it."""
+        """The node whose report counts for each process. The attribute above has that report."""
         for node, holder in sorted(reports, key=lambda one: (one[1].connection, one[1].state)):
             self.holders[holder.process] = holder
             self.nodes[holder.process] = node
         self.leases: dict[str, list[LeaseHolder]] = {}
-        """By invocation. It has several only if a worker has returned after its lease expired."""
+        """The holders of a lease, by invocation. It has several only if a worker has returned after
+        its lease expired."""
         for holder in self.holders.values():
             for invocation in () if holder.state in GONE else holder.invocations or ():
                 self.leases.setdefault(invocation, []).append(holder)
@@ -48,11 +51,14 @@ class LeaseTable:
         return None if holder is None or holder.state in GONE else holder
 
     def supersedes(self, holder: LeaseHolder) -> bool:
-        """Whether it has a later connection of the same process."""
+        """Whether the table has a later connection of the same process."""
         return self.holders.get(holder.process, holder).connection > holder.connection
 
     def holder_of(self, invocation: str, uris: Container[str]) -> LeaseHolder | None:
-        """Only the workers of these deployments count: others may not serve the invocation."""
+        """The worker with a lease on the invocation.
+
+        Only those of these deployments count: others may not serve it.
+        """
         return next((one for one in self.leases.get(invocation, ()) if one.uri in uris), None)
 
     def is_complete(self, uris: Container[str]) -> bool:

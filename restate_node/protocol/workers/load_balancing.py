@@ -16,9 +16,11 @@ from typing import Final, Protocol, TypeVar
 
 ASKED_MAX: Final = 256
 QUEUED_MAX: Final = 8
-"""Enough to bridge a round trip, and so few that the leaders of all nodes take turns."""
+"""The claims that a full node keeps: enough to bridge a round trip, and so few that the leaders of
+all nodes take turns."""
 LOCAL_BIAS: Final = 2
-"""A relay costs CPU time. So a worker of the leader's node gets up to twice the load."""
+"""The bias for workers of the leader's own node, which get up to twice the load, because a relay
+costs CPU time."""
 
 
 class CandidateNode(Protocol):

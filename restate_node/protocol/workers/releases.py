@@ -46,13 +46,14 @@ PROMOTION_KEY: Final = "restate-node.promotion"
 ORDER_KEY: Final = "restate-node.versions"
 OVERRULED_KEY: Final = "restate-node.overruled"
 PINNED_KEY: Final = "restate-node.pinned"
-"""These four have the `VersionHistory`. Lists are JSON."""
+"""With the three keys above, the metadata that holds the `VersionHistory`. Lists are JSON."""
 SOURCE_KEY: Final = "restate-node.source"
 """The digest of the source tree, if all workers of the version have had the same."""
 PROGRAMS_KEY: Final = "restate-node.programs"
 """A list with the services of each `Program`, between spaces."""
 UNRELEASED_KEY: Final = "restate-node.unreleased"
-"""The same, for the programs of an embedded application that have not run this version yet."""
+"""Like `PROGRAMS_KEY`, for the programs of an embedded application that have not run this version
+yet."""
 UNCHECKED_KEY: Final = "restate-node.unchecked"
 """The services, between spaces, whose open invocations began with other code."""
 ROLLOUT_KEY: Final = "restate-node.rollout"
@@ -70,7 +71,7 @@ class WorkerRegistration:
     """The services that its token names. It may take these from a deployment with an address."""
     digest: str = ""
     workers: Mapping[Key, int] = field(default_factory=dict[Key, int])
-    """How many others are connected, by address and service."""
+    """How many other workers are connected, by address and service."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +96,14 @@ class Application:
 
     @property
     def services(self) -> list[str]:
-        """Those of all versions."""
+        """The services of all versions."""
         return sorted({name for version in self.versions.values() for name in version.services})
 
     def why_no_new_calls(self, version: str) -> str:
-        """For the log of a worker. Empty unless another version takes precedence."""
+        """Why a version gets no new calls, for a worker's log.
+
+        Empty unless another takes precedence.
+        """
         if self.history.is_pinned and version != self.current:
             return f"this worker gets no new calls: {self.name} is pinned to {self.current}"
         if self.history.is_older(version, self.current):
@@ -107,7 +111,9 @@ class Application:
         return ""
 
     def retained(self, version: str) -> set[str]:
-        """Its services that the current version lacks, although no release has dropped them."""
+        """The version's services that the current one lacks, although no release has dropped
+        them.
+        """
         current = self.versions[self.current]
         programs = _programs(self.versions[version])
         if self.history.is_older(version, self.current):
@@ -285,7 +291,7 @@ def has_same_source(old: Deployment, new: Deployment) -> bool:
 
 
 def served_elsewhere(schema: Schema, version: Deployment) -> dict[str, str]:
-    """Its services whose new calls go to another deployment, each with the id of that."""
+    """The version's services whose new calls go to another deployment, each with that one's id."""
     homes = ((name, schema.latest_deployment(name)) for name in sorted(version.services))
     return {name: home.id for name, home in homes if home is not None and home.id != version.id}
 
@@ -316,7 +322,7 @@ def dropped_handlers(schema: Schema, version: Deployment) -> dict[str, str]:
 
 
 def unchecked_services(deployment: Deployment) -> set[str]:
-    """Those whose open invocations must be checked before a worker gets their attempts."""
+    """The services whose open invocations must be checked before a worker gets their attempts."""
     return set(deployment.metadata.get(UNCHECKED_KEY, "").split())
 
 
@@ -330,7 +336,10 @@ def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Regis
 
 
 def _next_targets(application: Application | None, workers: Mapping[Key, int]) -> dict[str, int]:
-    """A release during a rollout inherits its target. The first worker reaches a target of 1."""
+    """The rollout targets of a new release.
+
+    During a rollout it inherits the present ones. The first worker reaches a target of 1.
+    """
     if application is None:
         return {}
     targets: dict[str, int] = {}
@@ -372,8 +381,10 @@ def _updated(
     found: Deployment,
     served: Set[str],
 ) -> Decision:
-    """Workers of one version may serve different services, but not one service differently. If one
-    changes while it has no worker, the code has changed: all without a worker need a check.
+    """Add a worker's services to a known version.
+
+    Its workers may serve different services, but not one service differently. If one changes while
+    it has no worker, the code has changed: all without a worker need a check.
     """
     known = application.versions[registration.version]
     facts: dict[str, str] = {}
@@ -485,7 +496,7 @@ def _shape(service: Service) -> object:
 
 
 def _with(deployment: Deployment, texts: Mapping[str, str]) -> Deployment:
-    """An empty text removes its key."""
+    """The deployment with these entries in its metadata. An empty text removes its key."""
     metadata = {**deployment.metadata, **texts}
     return replace(deployment, metadata={key: text for key, text in metadata.items() if text})
 
@@ -504,7 +515,7 @@ def _history_texts(history: VersionHistory) -> dict[str, str]:
 
 
 def _programs(version: Deployment) -> list[Program]:
-    """Release 0.5.0 has noted none. Its services count as one program."""
+    """The programs of a version. Release 0.5.0 has noted none, so its services count as one."""
     listed = _listed_programs(version, PROGRAMS_KEY)
     rest = Program(version.services).difference(*listed)
     return [*listed, rest] if rest else listed

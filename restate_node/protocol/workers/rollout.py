@@ -28,16 +28,16 @@ _WITHOUT_EARLIER_STATE: Final = (TargetKind.SERVICE, TargetKind.WORKFLOW_RUN)
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """One application at one moment."""
+    """Decides the rollout of one application's versions, from its state at one moment."""
 
     application: Application
     availability: Availability
     now_s: float
     move_after_s: float | None = None
-    """None: nothing moves, and nothing is removed."""
+    """The option `workers.move-after`. With None, nothing moves, and nothing is removed."""
 
     def served(self, version: Deployment) -> dict[str, float]:
-        """Its services that have workers, and since when."""
+        """The version's services that have workers, and since when."""
         statuses = ((name, self._status(version, name)) for name in version.services)
         return {name: status.since_s for name, status in statuses if status.is_connected}
 
@@ -90,7 +90,7 @@ class Rollout:
         return {service: handover for service, handover in found if handover is not None}
 
     def is_abandoned(self, version: str) -> bool:
-        """Whether it may be removed, once it is drained."""
+        """Whether the version may be removed, once it is drained."""
         application = self.application
         if version not in application.versions or application.retained(version):
             return False
@@ -98,7 +98,10 @@ class Rollout:
         return self._is_overdue(self._status(application.versions[version], ANY), current)
 
     def handover(self, version: str, service: str) -> MigrationTarget | None:
-        """A dropped service goes to the current version, where none of its invocations fits."""
+        """Where the version's invocations of a service go.
+
+        A dropped service goes to the current version, where none of its invocations fits.
+        """
         application = self.application
         if version not in application.versions or self.move_after_s is None:
             return None
@@ -138,7 +141,10 @@ class Rollout:
         }
 
     def _status(self, version: Deployment, service: str) -> VersionStatus:
-        """For a service that the version lacks, any of its workers counts."""
+        """The status of a version's workers for a service.
+
+        If the version lacks the service, any of its workers counts.
+        """
         key = version.uri, service if service in version.services else ANY
         return self.availability.statuses.get(key) or VersionStatus(
             WorkerState.STARTING, self.now_s

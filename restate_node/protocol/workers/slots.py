@@ -26,7 +26,7 @@ _Need_contra = TypeVar("_Need_contra", contravariant=True)
 
 
 class WorkerLoad(Protocol[_Need_contra]):
-    """A worker, as far as slots go."""
+    """What the slot queue needs to know of a worker."""
 
     services: frozenset[str]
     taken: int
@@ -35,14 +35,17 @@ class WorkerLoad(Protocol[_Need_contra]):
     def has_room(self) -> bool: ...
 
     def accepts(self, need: _Need_contra, /) -> bool:
-        """Whether it would give a free slot to such a claim."""
+        """Whether the worker would give a free slot to such a claim."""
         ...
 
     def occupy(self, need: _Need_contra, /) -> None: ...
 
     @property
     def owes_answer(self) -> bool:
-        """An SDK sends its head at once, so a worker that owes one may have blocked its loop."""
+        """Whether a request is unanswered.
+
+        An SDK sends its head at once, so such a worker may have blocked its loop.
+        """
         ...
 
 

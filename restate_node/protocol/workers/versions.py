@@ -24,27 +24,28 @@ from typing import Final, TypeAlias
 from restate_node.types.messages.workers import WorkerState
 
 START_S: Final = 2.0
-"""From the registration of a version until all nodes know its worker."""
+"""The time from the registration of a version until all nodes know its worker."""
 CRASHES_MAX: Final = 3
 STABLE_S: Final = 60.0
 """A version crash-loops after `CRASHES_MAX` crashes in a row, each within this time."""
 PROBATION_S: Final = 10.0
-"""It must then stay connected for so long, before it takes calls from an older version."""
+"""How long a version must stay connected after a crash loop, before it takes calls from an older
+version."""
 CRASH_RETENTION_S: Final = 600.0
-"""Twice the longest restart backoff of Kubernetes."""
+"""How long crashes are remembered: twice the longest restart backoff of Kubernetes."""
 
 Key: TypeAlias = tuple[str, str]
 """A version, and one of its services or `ANY`."""
 ANY: Final = ""
 Reports: TypeAlias = dict[tuple[Hashable, Key], WorkerState]
-"""By node and key."""
+"""What the nodes report of workers, by node and key."""
 Program: TypeAlias = frozenset[str]
 """The services that one process serves."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VersionPolicy:
-    """What differs between the kinds of worker."""
+    """The rules for versions that differ between embedded and connected workers."""
 
     left_s: float
     crashed_s: float
@@ -53,9 +54,10 @@ class VersionPolicy:
     backoff_s: float
     """After an outage, the workers of all versions reconnect within this time of each other."""
     remembered_max: int
-    """A version from before this many others counts as new."""
+    """How many versions are remembered. One from before these counts as new."""
     keeps_old_code: bool
-    """Otherwise a release retires the older processes for good, and unproven calls continue."""
+    """Whether older versions stay usable. Otherwise a release retires the older processes for good,
+    and unproven calls continue."""
 
 
 LINK: Final = VersionPolicy(
@@ -69,7 +71,7 @@ EMBEDDED: Final = VersionPolicy(
 
 @dataclass(frozen=True, slots=True)
 class VersionHistory:
-    """The stored facts. Versions are in the order of their first appearance."""
+    """The stored history of an application's versions, in the order of their first appearance."""
 
     order: tuple[str, ...] = ()
     promotions: dict[str, int] = field(default_factory=dict[str, int])
@@ -77,7 +79,7 @@ class VersionHistory:
     overruled: tuple[str, ...] = ()
     """Later releases that count as old, because an operator has gone back."""
     is_pinned: bool = False
-    """Only an operator changes the current version."""
+    """Whether only an operator changes the current version."""
 
     @property
     def current(self) -> str:
@@ -96,7 +98,7 @@ class VersionHistory:
         return not policy.keeps_old_code and any(self.is_older(version, one) for one in later)
 
     def seen(self, version: str, policy: VersionPolicy, *, is_old: bool = False) -> VersionHistory:
-        """A worker has offered this version."""
+        """The history after a worker has offered this version."""
         if version in self.order:
             return self
         kept = {self.current, *self.order[1 - policy.remembered_max :]}
@@ -112,7 +114,7 @@ class VersionHistory:
         return replace(self, promotions={**self.promotions, version: self.epoch + 1})
 
     def preferred(self, version: str) -> VersionHistory:
-        """An operator makes it the current and the newest version."""
+        """The history after an operator has made this version the current and the newest one."""
         others = [name for name in self.order if name != version]
         later = [] if version in self.overruled else others[self.order.index(version) :]
         overruled = tuple(name for name in others if name in (*self.overruled, *later))
@@ -189,7 +191,10 @@ class Availability:
             self.statuses[key] = status.then(states.get(key, status.state), now_s)
 
     def reconnected(self, version: str) -> None:
-        """A process has outlived its connection, as behind a proxy that reloads: no crash loop."""
+        """Record that a process has outlived its connection, as behind a proxy that reloads.
+
+        That is no crash loop.
+        """
         for key, status in self.statuses.items():
             if key[0] == version and status.is_connected:
                 self.statuses[key] = replace(status, crashes=0)

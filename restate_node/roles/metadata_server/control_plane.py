@@ -169,7 +169,10 @@ class MetadataServerHandlers:
         self,
         request: server_pb2.GetRequest | server_pb2.PutRequest | server_pb2.DeleteRequest,
     ) -> None:
-        """Names are optional, but one that is given must be ours."""
+        """Check the cluster that a request names.
+
+        Names are optional, but a given one must be ours.
+        """
         identity = self._server.cache.identity()
         fingerprint = request.cluster_fingerprint
         if fingerprint and identity.fingerprint and fingerprint != identity.fingerprint:

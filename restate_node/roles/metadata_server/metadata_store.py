@@ -73,9 +73,9 @@ WAIT_MAX_S: Final = 120.0
 """How long a caller waits for a decision; a leader without a quorum steps down long before."""
 
 LOG_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Each registration writes the whole schema, so a few entries can reach this size. If the image is
-larger, its size is the limit. So the server writes no more bytes for images than for entries.
-"""
+"""The size of the Raft log at which it is trimmed. Each registration writes the whole schema, so a
+few entries can reach it. If the image is larger, its size is the limit. So the server writes no
+more bytes for images than for entries."""
 
 OnApplied = Callable[[str, VersionedValue], None]
 """Called on the loop with the new value of a key. Must not block."""
@@ -355,8 +355,10 @@ class Replica:
             self._fail_all(lambda _: True)
 
     def _tick(self) -> None:
-        """After its start, a replica asks for pre-votes at each tick, until it hears of a leader or
-        an election. So a cluster that restarts does not wait for the election timeout. Voters that
+        """Advance the replica by one tick.
+
+        After its start, it asks for pre-votes at each tick, until it hears of a leader or an
+        election. So a cluster that restarts does not wait for the election timeout. Voters that
         have a leader refuse, and nothing changes.
         """
         self._core.tick()

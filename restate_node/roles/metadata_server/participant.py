@@ -319,7 +319,10 @@ class Participant:
         return LeaderHint(node, self.address() if node == me else self.cache.address_of(node))
 
     async def become_standby(self, me: PlainNodeId) -> Replica:
-        """The node has joined a cluster: become a standby that can be added. Raises StoreError."""
+        """Become a standby that can be added, once the node has joined a cluster.
+
+        Raises StoreError.
+        """
         assert self._storage is not None and self.replica is None
         async with self._founding:
             if self.replica is None and self.refusal is None:

@@ -43,7 +43,8 @@ from restate_node.wire.partitions import (
 from restate_node.wire.storage_codec import CodecError, decode_any, decode_version, encode_shape
 
 VERSION_STRIDE: Final = 1 << 20
-"""More writes than one voter can have missed; a version has room for four thousand recoveries."""
+"""How far a recovery raises each version: more writes than one voter can have missed. A version has
+room for four thousand recoveries."""
 
 _KIND_OF: Final = {key: kind for kind, key in KEY_OF.items()}
 

@@ -19,7 +19,7 @@ from restate_node.wire.pb import operator_pb2 as messages
 
 
 class RecoveryHandlers:
-    """The handler of one metadata server. Its errors are GrpcErrors."""
+    """Serves `RecoverMetadata` on one metadata server. Its errors are GrpcErrors."""
 
     def __init__(self, server: MetadataServer) -> None:
         self._server = server

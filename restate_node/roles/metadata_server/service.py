@@ -59,7 +59,10 @@ from restate_node.types.nodes import MetadataServerState
 
 
 class MetadataServer(Participant):
-    """One per node with the role. `start`, then `hand_over` and `close` when the node stops."""
+    """The metadata server of one node.
+
+    Call `start`, then `hand_over` and `close` when the node stops.
+    """
 
     async def start(self) -> None:
         """Open the database and serve. Raises the errors of `open`."""
@@ -129,7 +132,7 @@ class MetadataServer(Participant):
                 assert_never(operation)
 
     async def _found(self, command: Provision) -> Answer:
-        """Found the cluster once. The store answers all later requests."""
+        """Provision the cluster once. The store answers all later requests."""
         async with self._founding:
             if self.phase is MetadataServerPhase.AWAITING_PROVISIONING:
                 return Executed(await self._found_locked(command))
@@ -149,7 +152,7 @@ class MetadataServer(Participant):
         return is_counted and self.phase is not MetadataServerPhase.MEMBER
 
     async def restore_vote(self) -> str | None:
-        """`join_now` for the repair of this node. Returns the error, if any."""
+        """Make this node a voter again, for its repair. Returns the error, if any."""
         reply = await self.join_now()
         if reply.verdict in (VoterChangeStatus.DONE, VoterChangeStatus.ALREADY_VOTER):
             return None

@@ -50,14 +50,14 @@ REVOKED: Final = frozenset(
 
 Session: TypeAlias = Any
 Credentials: TypeAlias = Any
-"""The library has no types that describe them."""
+"""The credentials of botocore, which has no types that describe them."""
 
 
 class LazyCredentials:
     """Credentials that botocore may find later, or replace."""
 
     method = "found"
-    """botocore asks each kind of credentials for its name."""
+    """The name of this kind of credentials, which botocore asks each kind for."""
 
     def __init__(self, search: Callable[[], Awaitable[Credentials | None]]) -> None:
         self._search = search
@@ -84,7 +84,10 @@ class LazyCredentials:
             return await found.get_frozen_credentials()
 
     async def renew(self) -> bool:
-        """The service refuses the credentials. Search for others. False if there are none."""
+        """Search for other credentials, because the service refuses these.
+
+        False if there are none.
+        """
         async with self._searching:
             former = self._found
             if former is None:
@@ -130,8 +133,9 @@ class LazyCredentials:
 
 @contextmanager
 def _as_retrieval_error() -> Generator[None]:
-    """botocore raises RuntimeError for credentials that arrive expired, and other plain exceptions
-    for a `credential_process` that is missing or prints something else.
+    """Turn other errors into CredentialRetrievalError. botocore raises RuntimeError for credentials
+    that arrive expired, and other plain exceptions for a `credential_process` that is missing or
+    prints something else.
     """
     from botocore import exceptions  # pyright: ignore[reportMissingTypeStubs]
 
@@ -186,6 +190,6 @@ def client_config(**options: Any) -> Any:
 
 
 def region_of(environment: Mapping[str, str], profile: Mapping[str, Any]) -> str | None:
-    """The first value that is not empty."""
+    """The AWS region: the first of the variables and the profile that is not empty."""
     names = ("AWS_REGION", "AWS_DEFAULT_REGION")
     return next(filter(None, map(environment.get, names)), None) or profile.get("region") or None

@@ -27,7 +27,10 @@ Result = TypeVar("Result")
 
 
 class AwsThread:
-    """The thread starts with the first activity, so a node that does not use AWS has none."""
+    """Runs clients of AWS on a thread.
+
+    It starts with the first activity, so a node that does not use AWS has none.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name

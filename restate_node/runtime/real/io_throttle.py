@@ -29,11 +29,12 @@ from collections.abc import Callable
 from typing import Final
 
 BUSY_SHARE: Final = 0.25
-"""An idle loop is at 0.02; one that competes for a CPU gets less of it than it wants."""
+"""The share of the time above which the loop counts as busy. An idle loop is at 0.02; one that
+competes for a CPU gets less of it than it wants."""
 BUSY_SYNCS_PER_S: Final = 20.0
 BUSY_BYTES_PER_S_MAX: Final = 64 * 1024 * 1024
 POLL_SECONDS_MIN: Final = 0.1
-"""Shorter spans are ignored, because an idle node also works in bursts."""
+"""The shortest span over which the load is judged, because an idle node also works in bursts."""
 OWN_WORK_S: Final = 2.0
 
 
@@ -56,7 +57,9 @@ class IoThrottle:
         self._own_work_until = 0.0
 
     def observe(self, computed: Callable[[], float] | None = None) -> None:
-        """Call this before the first piece of a file. It is cheap. `computed` returns how long the
+        """Measure whether the node is busy.
+
+        Call this before the first piece of a file; it is cheap. `computed` returns how long the
         loop has computed. Without it, the calling thread is that of the loop.
         """
         if self._computed is None:
@@ -64,14 +67,14 @@ class IoThrottle:
         self._node_is_busy(self._computed)
 
     def wait(self, size_bytes: int) -> None:
-        """Call this after each piece, with its size. Blocks if the node has work."""
+        """Pause a transfer while the node is busy. Call this after each piece, with its size."""
         assert self._computed is not None, "observe first"
         if self._node_is_busy(self._computed):
             with self._turns:
                 self._rest(size_bytes / BUSY_BYTES_PER_S_MAX)
 
     def synced(self) -> None:
-        """Call this when a log was synced. Several threads at the same moment may count as one."""
+        """Count a sync of a log. Several threads at the same moment may count as one."""
         self._syncs += 1
 
     def _node_is_busy(self, computed: Callable[[], float]) -> bool:
@@ -91,8 +94,10 @@ class IoThrottle:
 
 
 def _clock_of_this_thread() -> Callable[[], float]:
-    """macOS has no such clock. That of the process also counts the transfers, which only makes
-    them rest more often.
+    """The CPU clock of the calling thread.
+
+    On macOS it is that of the process, which also counts the transfers. That only makes them rest
+    more often.
     """
     if sys.platform == "darwin" or not hasattr(time, "pthread_getcpuclockid"):
         return time.process_time

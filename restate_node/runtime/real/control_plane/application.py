@@ -57,7 +57,7 @@ class RequestSender:
 
 
 SENDER: ContextVar[RequestSender] = ContextVar("sender")
-"""That of the request which the current task serves."""
+"""The sender of the request that the current task serves."""
 IsAdmitted = Callable[[RequestSender], bool]
 
 
@@ -111,7 +111,10 @@ class Application:
         return GrpcEndpoints(self._handlers, message_bytes_max)
 
     async def _refuse(self, scope: Scope, send: Send) -> None:
-        """Without the secret, callers learn only whether the node is healthy, as probes need it."""
+        """Refuse a caller without the secret.
+
+        It learns only whether the node is healthy, as probes need.
+        """
         if is_grpc(scope):
             await answer_status(send, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
         elif scope["path"] in PROBES:
@@ -163,7 +166,7 @@ class _GrpcCall:
         self._deadline_s: float | None = asyncio.get_running_loop().time() + timeout_s
 
     async def receive(self) -> Message:
-        """A body that is late counts as a client that hung up."""
+        """Receive the request's body. One that is late counts as a client that hung up."""
         try:
             async with asyncio.timeout_at(self._deadline_s):
                 message = await self._receive()
@@ -174,8 +177,10 @@ class _GrpcCall:
         return message
 
     async def send(self, message: Message) -> None:
-        """A stopping server cancels the call. connectrpc reports that as CANCELLED, but clients try
-        another node only after UNAVAILABLE.
+        """Send a message of the response.
+
+        A stopping server cancels the call, which connectrpc reports as CANCELLED. That becomes
+        UNAVAILABLE, since only then do clients try another node.
         """
         task = asyncio.current_task()
         if message["type"] == "http.response.trailers" and task is not None and task.cancelling():

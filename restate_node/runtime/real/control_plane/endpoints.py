@@ -39,9 +39,11 @@ from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 logger = structlog.get_logger(__name__)
 
 STATUS_MESSAGE_BYTES_MAX = 1500
-"""The message travels percent-encoded in a header, and clients stop at 8 KiB of headers."""
+"""The size limit of a status message. It travels percent-encoded in a header, and clients stop at 8
+KiB of headers."""
 ZSTD_WINDOW_BYTES_MAX = 8 * 1024 * 1024
-"""Levels up to 19 need no more; a frame that demands more is refused before it is allocated."""
+"""The largest zstd window. Levels up to 19 need no more; a frame that demands more is refused
+before it is allocated."""
 ZSTD_CHUNK_BYTES = 128 * 1024
 
 _CODES: Mapping[StatusCode, Code] = {
@@ -96,7 +98,7 @@ class GrpcEndpoints(ConnectASGIApplication[None]):
 
     @property
     def path(self) -> str:
-        """All services are mounted at the root."""
+        """The mount path of the services, which is the root."""
         return "/"
 
 

@@ -26,7 +26,7 @@ class UnaryHandler(Generic[Request, Response]):
     method: UnaryMethod[Request, Response]
     handle: Callable[[Request], Awaitable[Response]]
     timeout_ms: int = TIMEOUT_MS_DEFAULT
-    """The caller may ask for less, never for more."""
+    """The timeout of a call. The caller may ask for less, never for more."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,19 +25,20 @@ class ControlPlaneOptions:
     """Limits of the control plane."""
 
     connections_max: int = 512
-    """In each version of HTTP."""
+    """The most connections in each version of HTTP."""
     concurrent_calls_max: int = 100
-    """Per connection."""
+    """The most calls at a time on one connection."""
     message_bytes_max: int = 32 * 1024 * 1024
     """The size limit of a request, before and after decompression."""
     body_timeout_ms: int = 30_000
-    """For a request's body to arrive."""
+    """The time that a request's body has to arrive."""
     idle_timeout_ms: int = 120_000
-    """Before a connection without a call is closed; clients connect again by themselves."""
+    """The time after which a connection without a call is closed. Clients connect again by
+    themselves."""
     first_call_timeout_ms: int = 30_000
     """The timeout for a connection that has never made a call."""
     stop_grace_ms: int = 700
-    """For calls in flight when the server stops."""
+    """The time that calls in flight get when the server stops."""
 
     def validate(self) -> None:
         for name in ("connections_max", "concurrent_calls_max", "message_bytes_max"):

@@ -39,14 +39,17 @@ class ImportTarget(NamedTuple):
 
 
 def parse_target(text: str) -> ImportTarget:
-    """Raises AppImportError."""
+    """Parse a target such as `shop:app`. Raises AppImportError."""
     if (found := _TARGET.fullmatch(text)) is None:
         raise AppImportError(f"{text!r} is no module or file, such as shop:app or src/shop.py:app")
     return ImportTarget(found[1] or found[2], found[3] or "app")
 
 
 def load_application(target: ImportTarget) -> Any:
-    """Changes `sys.path`. Raises AppImportError, and what the user's module raises."""
+    """Import the application, which changes `sys.path`.
+
+    Raises AppImportError, and what the user's module raises.
+    """
     roots = [root for root in (Path.cwd(), Path.cwd() / "src") if root.is_dir()]
     sys.path[:0] = map(str, roots)
     if target.file is not None:
@@ -75,7 +78,7 @@ def _imported(name: str) -> ModuleType:
 
 
 def _from_file(file: Path) -> ModuleType:
-    """The file can import its neighbors, as it can under `python FILE`."""
+    """Import a file. It can import its neighbors, as it can under `python FILE`."""
     if not file.is_file():
         raise AppImportError(f"there is no file {file}: check the path")
     root, names = file.parent, [file.stem]

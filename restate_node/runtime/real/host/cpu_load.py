@@ -13,7 +13,8 @@ from restate_node.runtime.real.host.cpu_limit import allowed_cores, usable_cores
 from restate_node.types.diagnosis.facts import LoadFacts
 
 SPAN_S_MIN: Final = 10.0
-"""A shorter burst is no reason for more members."""
+"""The shortest span over which the load is measured. A shorter burst is no reason for more
+members."""
 
 
 class _Counters(NamedTuple):
@@ -24,7 +25,10 @@ class _Counters(NamedTuple):
 
 
 class CpuLoad:
-    """Use it only on the thread of the loop."""
+    """Measures the load of the event loop and of the cores.
+
+    Use it only on the thread of the loop.
+    """
 
     def __init__(self) -> None:
         self._earlier: _Counters | None = None
@@ -45,7 +49,7 @@ class CpuLoad:
 
 
 def _idle_s() -> float:
-    """Of the cores on which this process may run."""
+    """The idle time of the cores on which this process may run."""
     cores = {f"cpu{number}" for number in allowed_cores()}
     try:
         with open("/proc/stat") as file:

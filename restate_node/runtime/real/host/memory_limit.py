@@ -18,7 +18,7 @@ from restate_node.runtime.real.host.cgroups import (
 )
 
 LIMIT_FILES: Final = (("", "memory.max"), ("", "memory.high"), ("memory", "memory.limit_in_bytes"))
-"""Controller and file."""
+"""The controller and the file of each memory limit of control groups."""
 UNKNOWN_BYTES: Final = 4 * 1024**3
 """The assumed memory if the system does not report it."""
 
@@ -53,7 +53,7 @@ def _machine_bytes() -> int:
 
 
 def _address_space_bytes() -> int | None:
-    """`ulimit -v`."""
+    """The limit of the address space (`ulimit -v`), if there is one."""
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     return None if limit == resource.RLIM_INFINITY else limit
 

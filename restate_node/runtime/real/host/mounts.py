@@ -18,8 +18,9 @@ _ESCAPE: Final = re.compile(rb"\\([0-3][0-7]{2})")
 
 
 def mounted_alone(paths: Iterable[str]) -> dict[str, bool]:
-    """Those of the files that are mount points, and whether each has been replaced outside. Empty
-    on other systems than Linux.
+    """The given files that are mount points, and whether each has been replaced outside.
+
+    Empty on other systems than Linux.
     """
     found: dict[str, bool] = {}
     points = _mount_points()

@@ -31,7 +31,7 @@ class SystemdNotifier:
             path and timeout_us.isdecimal() and environ.get("WATCHDOG_PID", own_id) == own_id
         )
         self.watchdog_timeout_s = int(timeout_us) / 1e6 if is_watched else 0.0
-        """0: there is no watchdog."""
+        """The timeout of systemd's watchdog. 0 if there is none."""
 
     def notify(self, *lines: str) -> None:
         """Send lines such as `READY=1`. Never blocks or raises."""
