@@ -245,6 +245,8 @@ class LocalWorkers:
 def _has_lease(worker: Worker, invocation: str) -> bool:
     """Whether the worker has a lease on the invocation.
 
+    An attempt that is still open first becomes one: its leader has lost its relay.
+
     An open attempt counts: its leader has lost its relay.
     """
     assert worker.process is not None

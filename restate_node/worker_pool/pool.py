@@ -124,7 +124,7 @@ class WorkerPool:
         return self._others.open(address, head)
 
     async def close(self) -> None:
-        """Close the transport to the other services.
+        """Fail all requests and exchanges. The owners of the workers close their connections.
 
         The owners of the workers close their connections.
         """

@@ -44,7 +44,7 @@ async def with_callers(
 
 
 async def read_row(controls: InvocationControl, id: str) -> ChainRow | None:
-    """None for an invocation that is not retained. Raises LeaderTimeout."""
+    """The row of an invocation. None if it is not retained. Raises LeaderTimeout."""
     found = await controls.columns_of(parse_id_text(id), CHAIN_COLUMNS)
     if found is None:
         return None
@@ -79,7 +79,10 @@ async def with_journals(
 async def _read_journal(
     controls: InvocationControl, restarts: RestartGraph, id: str
 ) -> JournalCalls | None:
-    """The row comes first: if it has ended, the journal is complete."""
+    """Read the calls in a journal.
+
+    The row is read first: if it has ended, the journal is complete.
+    """
     row = restarts.known.get(id) or await read_row(controls, id)
     if row is None:
         return None
@@ -94,7 +97,7 @@ async def _read_journal(
 async def for_each(
     items: Sequence[Item], work: Callable[[Item], Awaitable[Result]]
 ) -> list[Result]:
-    """The results in the order of the items, a few at a time. The first error ends all."""
+    """Work on a few items at a time, and return the results in order. The first error ends all."""
     results: list[Result] = []
     for first in range(0, len(items), IN_FLIGHT_MAX):
         some = map(work, items[first : first + IN_FLIGHT_MAX])

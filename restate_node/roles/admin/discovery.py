@@ -33,9 +33,11 @@ from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, parse_manif
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024
 DISCOVERY_TIMEOUT_S: Final = 20.0
 PAUSES_S: Final = (0.1, 0.2, 0.4, 0.6, 0.6)
-"""Between attempts: a deployment may be about to start, and asking again costs nothing."""
+"""The pauses between attempts: a deployment may be about to start, and asking again costs
+nothing."""
 PAUSES_OF_FUNCTIONS_S: Final = (*PAUSES_S, 1.0, 2.0, 4.0, 6.0)
-"""AWS prepares a new function first, which takes longer."""
+"""The pauses between attempts for a Lambda function. AWS prepares a new one first, which takes
+longer."""
 _PASSING: Final = (
     FailureCause.REFUSED,
     FailureCause.CLOSED,
@@ -44,7 +46,8 @@ _PASSING: Final = (
     FailureCause.LEFT,
     FailureCause.BUSY,
 )
-"""The service does not listen yet, or its former process closed an open connection."""
+"""The causes that are retried: the service does not listen yet, or its former process closed an
+open connection."""
 _PASSING_STATUSES: Final = (408, 429, 500, 502, 503, 504)
 """Transient statuses of proxies, and of services that are starting."""
 SHOWN_BYTES_MAX: Final = 512
@@ -58,7 +61,7 @@ class DiscoveryFailed(Exception):
         super().__init__(f"[{code}] {message}")
         self.code = code
         self.status = status
-        """Of the response, if that is the reason."""
+        """The HTTP status of the response, if that is the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +76,7 @@ class DeploymentAddress:
 
     @property
     def version(self) -> TransportVersion:
-        """HTTP/1.1 has to be asked for only where no ALPN decides."""
+        """The HTTP version to use. HTTP/1.1 has to be asked for only where no ALPN decides."""
         is_old = self.use_http_11 or is_arn(self.uri)
         return TransportVersion.HTTP_1_1 if is_old else TransportVersion.NEGOTIATED
 

@@ -45,8 +45,9 @@ class UpgradeRequired(Exception):
 
 
 class FlowControl:
-    """All methods raise UpgradeRequired. Changes of rules also raise MetadataError and
-    CodecError.
+    """Changes rules and pauses queues.
+
+    All methods raise UpgradeRequired. Changes of rules also raise MetadataError and CodecError.
     """
 
     def __init__(

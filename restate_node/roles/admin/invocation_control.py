@@ -36,13 +36,16 @@ from restate_node.types.sql_table import SqlTable
 
 NOT_UPGRADED: Final = "a workflow gets a new key only when all nodes of the cluster are upgraded"
 DELETING: Final = (ControlAction.CANCEL, ControlAction.KILL, ControlAction.PURGE)
-"""After these, an invocation may no longer exist."""
+"""The actions after which an invocation may no longer exist."""
 _UUID_BITS: Final = 128
 
 
 @dataclass(frozen=True, slots=True)
 class ControlRequest:
-    """The operation. `ControlInvocation` and its subclasses describe the other fields."""
+    """An operation on an invocation.
+
+    `ControlInvocation` and its subclasses describe the other fields.
+    """
 
     control: ControlAction
     invocation: RawInvocationId
@@ -68,7 +71,7 @@ class PinnedService:
 
 
 class InvocationControl:
-    """Sends requests from this node; any number at once."""
+    """Sends operations on invocations to their leaders, any number at once."""
 
     def __init__(
         self,
@@ -118,7 +121,7 @@ class InvocationControl:
         return ControlReply(ControlStatus.DONE) if is_deleted else again
 
     async def resume(self, invocation: RawInvocationId, *, by: str) -> bool:
-        """Whether this has resumed it. Raises LeaderTimeout."""
+        """Resume an invocation, and return whether this call did it. Raises LeaderTimeout."""
         reply = await self.control(ControlRequest(ControlAction.RESUME, invocation, by=by))
         return reply.status is ControlStatus.DONE
 
@@ -171,7 +174,10 @@ class InvocationControl:
         return xxh3_128_intdigest(identity + (request.key or "").encode())
 
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None:
-        """None for an unknown invocation. Raises LeaderTimeout."""
+        """The service and pinned deployment of an invocation.
+
+        None if it is unknown. Raises LeaderTimeout.
+        """
         table: SqlTable = SYS_INVOCATION_STATUS
         rows = await self._calls.call(
             partition_key_of_id(invocation),

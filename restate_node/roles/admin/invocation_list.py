@@ -29,7 +29,7 @@ from restate_node.types.partitions import PartitionTable
 
 PAGE_ROWS_MAX: Final = 256
 TRACEBACKS_MAX: Final = 100
-"""Of completed invocations, in one list. Each takes a request."""
+"""The most tracebacks of completed invocations in one list. Each takes a request."""
 _EVENT: Final = ("event_json",)
 _HAS_FAILED: Final[Mapping[Status | None, bool]] = {
     Status.SUCCEEDED: False,
@@ -40,14 +40,17 @@ _HAS_FAILED: Final[Mapping[Status | None, bool]] = {
 
 @dataclass(frozen=True, slots=True)
 class InvocationList:
-    """Reads the partitions one after the other."""
+    """Lists invocations by reading the partitions one after the other."""
 
     calls: PartitionClient
     table: Watch[PartitionTable]
     formats: ClusterFormat
 
     async def newest(self, selection: Selection, limit: int) -> list[SelectedRow]:
-        """The newest first, with the tracebacks of their failures. Raises LeaderTimeout."""
+        """The newest matching invocations, with the tracebacks of their failures.
+
+        Raises LeaderTimeout.
+        """
         condition = selection.condition(self.formats())
         rows = await self.selected(condition, limit, Reading.NEWEST_FIRST, whole_failures=True)
         failed = [index for index, row in enumerate(rows) if row.completion_failure]
@@ -89,7 +92,9 @@ class InvocationList:
         return _in_order(found, reading, limit)
 
     async def _with_traceback(self, row: SelectedRow) -> SelectedRow:
-        """Add that of the last failed attempt whose message the terminal failure repeats."""
+        """Add the traceback of the last failed attempt whose message the terminal failure
+        repeats.
+        """
         id = parse_id_text(row.id)
         request = ReadRows(PartitionId(0), SYS_JOURNAL_EVENTS.name, b"", id, columns=_EVENT)
         page = await self.calls.call(partition_key_of_id(id), partial(_addressed, request), Rows)

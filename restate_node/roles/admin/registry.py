@@ -56,7 +56,8 @@ from restate_node.wire.schema import ServiceCache, decode_schema_in_steps, encod
 logger = structlog.get_logger(__name__)
 
 COMPARISON_S_MAX: Final = 3.0
-"""The answer for a known address does not depend on its service, so it waits only briefly."""
+"""The time for comparing the services at a known address. The answer does not depend on them, so it
+waits only briefly."""
 UPDATE_TRIES_MAX: Final = 3
 _ULID_RANDOM_BITS: Final = 80
 
@@ -64,7 +65,7 @@ Decide = Callable[[Schema], Decision]
 
 
 class RegistryError(Exception):
-    """Nothing was written."""
+    """The registry has refused a change. Nothing was written."""
 
     def __init__(self, refusal: RegistrationRejection) -> None:
         super().__init__(refusal.message)
@@ -104,7 +105,7 @@ class DeploymentChange:
 
 
 class SchemaRegistry:
-    """Changes what is registered."""
+    """Registers, changes and removes deployments and services."""
 
     def __init__(
         self,
@@ -154,7 +155,7 @@ class SchemaRegistry:
         return await self.store(await discover(self._transport, wanted.address), wanted)
 
     async def store(self, found: Deployment, wanted: Registration) -> RegistrationResult:
-        """The second half of `register`, for what `discover` has returned."""
+        """Store a deployment that `discover` has returned: the second half of `register`."""
         found = replace(self.identified(found), metadata=wanted.metadata)
         route = route_of(found.additional_headers, self._routing_headers)
 
@@ -220,7 +221,10 @@ class SchemaRegistry:
     async def _update_at(
         self, deployment: str, address: DeploymentAddress, change: DeploymentChange
     ) -> RegistrationResult:
-        """Raises _AddressChanged if a setting that the change keeps was changed meanwhile."""
+        """Update a deployment from its discovery at this address.
+
+        Raises _AddressChanged if a setting that the change keeps was changed meanwhile.
+        """
         found = await discover(self._transport, address)
 
         def decide(schema: Schema) -> Decision:
@@ -237,7 +241,10 @@ class SchemaRegistry:
         logger.info("deployment removed", deployment=deployment)
 
     async def remove_if(self, deployment: str, is_unused: Callable[[Schema], bool]) -> bool:
-        """Whether it was removed. Raises MetadataError, CodecError."""
+        """Remove a deployment if it is unused, and return whether it was.
+
+        Raises MetadataError, CodecError.
+        """
         is_removed = False
 
         def edit(schema: Schema) -> Schema:
@@ -251,7 +258,10 @@ class SchemaRegistry:
         return is_removed
 
     async def remove_existing(self, deployments: Sequence[str]) -> list[str]:
-        """Remove them at once. Returns those that existed. Raises MetadataError, CodecError."""
+        """Remove deployments in one write, and return those that existed.
+
+        Raises MetadataError, CodecError.
+        """
         removed: list[str] = []
 
         def edit(schema: Schema) -> Schema:
@@ -264,7 +274,10 @@ class SchemaRegistry:
         return removed
 
     async def modify(self, service: str, change: ServiceChange) -> Schema:
-        """Returns the changed registry. Raises RegistryError, MetadataError, CodecError."""
+        """Change a service's options, and return the new registry.
+
+        Raises RegistryError, MetadataError, CodecError.
+        """
         return await self._edit(lambda schema: registration.modify(schema, service, change))
 
     async def change(self, decide: Decide, *, dry_run: bool = False) -> RegistrationResult:

@@ -133,9 +133,10 @@ class LazyCredentials:
 
 @contextmanager
 def _as_retrieval_error() -> Generator[None]:
-    """Turn other errors into CredentialRetrievalError. botocore raises RuntimeError for credentials
-    that arrive expired, and other plain exceptions for a `credential_process` that is missing or
-    prints something else.
+    """Turn botocore's plain exceptions into CredentialRetrievalError.
+
+    It raises RuntimeError for credentials that arrive expired, and others for a
+    `credential_process` that is missing or prints something else.
     """
     from botocore import exceptions  # pyright: ignore[reportMissingTypeStubs]
 

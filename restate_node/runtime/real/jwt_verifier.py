@@ -31,7 +31,7 @@ _REASONS: Final[Mapping[type[Exception], str]] = {
     jwt.ImmatureSignatureError: "it is not valid yet",
     jwt.MissingRequiredClaimError: "it lacks one of the claims iss, aud and exp",
 }
-"""The library's own texts may quote the token."""
+"""Our own text for each error of the library, whose texts may quote the token."""
 
 
 class NoUsableKey(ValueError):
@@ -39,7 +39,7 @@ class NoUsableKey(ValueError):
 
 
 class JwtVerifier:
-    """One version of a provider's keys."""
+    """Verifies tokens with one version of a provider's keys."""
 
     def __init__(
         self, options: JwtOptions, key_set: bytes, on_unknown_key: Callable[[], None] = lambda: None

@@ -56,7 +56,8 @@ to every acknowledgement while the loop is busy.
 STACK_FRAMES_MAX = 20
 PAUSES_SPAN_S = 10.0
 PAUSES_MIN = 3
-"""Fewer pauses within the span are an incident that is over."""
+"""The least number of pauses within the span that is reported. Fewer are an incident that is
+over."""
 COLLECT_AFTER = (10_000, 20, 20)
 """The number of new objects after which the garbage collector checks the youngest, and how often it
 checks the older ones.
@@ -102,7 +103,7 @@ class LoopStall:
 
 @dataclass(frozen=True, slots=True)
 class LoopWatchdogOptions:
-    """Defines stalls, and how closely the loop is watched."""
+    """The thresholds of stalls, and how closely the loop is watched."""
 
     tick_ms: int = 50
     late_ms_max: int = 20
@@ -130,7 +131,7 @@ class LoopWatchdog:
         self._used_s = 0.0
         """CPU time of the loop's thread at the last tick."""
         self.stalls = dict.fromkeys(StallCause, 0)
-        """The number of stalls."""
+        """The number of stalls, by cause."""
         self.lag = Summary()
         """How late the ticks were, in seconds."""
         self._pauses = deque[tuple[float, float]]()
@@ -178,7 +179,7 @@ class LoopWatchdog:
         return now
 
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
-        """The next interval begins before this one is measured, so no time lies between them."""
+        """Measure one interval. The next begins first, so that no time lies between them."""
         due, used_s, late_ms_max = self._due, self._used_s, self._options.late_ms_max
         late_ms = (self._schedule(loop) - due) * 1000
         used_ms = (time.thread_time() - used_s) * 1000
@@ -199,8 +200,10 @@ class LoopWatchdog:
 
 
 def _stack_of(thread: int) -> str:
-    """Keeps no frame: the values in it may be large, and the next stall may be days away. Reads no
-    source file: while the loop computes, that takes longer than most stalls.
+    """The stack of a thread as text.
+
+    It keeps no frame: the values in it may be large, and the next stall may be days away. It reads
+    no source file: while the loop computes, that takes longer than most stalls.
 
     Python 3.11 may collect garbage while it creates the object for a frame. A finalizer then lets
     the other thread run and leave that frame, and the object points into freed memory. So the

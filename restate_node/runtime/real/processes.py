@@ -50,7 +50,7 @@ class RealProcesses:
         self._stop_timeout_s = stop_timeout_s
         self._module = module
         self.settings = settings
-        """Those of the next child."""
+        """The settings that the next child gets."""
         self._data_plane = data_plane
         self._slots = create_slots(1 + count)
         self.requests = RequestCount(self._slots)
@@ -78,7 +78,7 @@ class RealProcesses:
 
 @dataclass(frozen=True, slots=True)
 class _RealChild:
-    """See `ChildProcess`."""
+    """A `ChildProcess` that runs a further member."""
 
     number: int
     process: subprocess.Popen[bytes]
@@ -124,7 +124,10 @@ class InheritedState:
 
     @classmethod
     def receive(cls) -> InheritedState:
-        """Call it once, at the start of the child. Log lines then have the parent's context."""
+        """Read the inherited state, once, at the start of the child.
+
+        Log lines then have the parent's context.
+        """
         end = socket.socket(fileno=os.dup(sys.stdin.fileno()))
         settings, number, slots, log_context = pickle.loads(end.recv(_INHERITANCE_BYTES_MAX))
         bind_contextvars(**log_context)
@@ -139,7 +142,7 @@ class InheritedState:
 
 
 class RealCoprocess:
-    """See `Coprocess`. The module MUST end its process when its standard input ends."""
+    """A `Coprocess` that runs a module, which MUST end its process when its standard input ends."""
 
     def __init__(self, module: str, variables: Mapping[str, str]) -> None:
         """Run `module` as `__main__`, with these further variables. Raises OSError."""
@@ -178,7 +181,10 @@ class RealCoprocess:
 
 
 def _ended() -> ProcessEnded:
-    """A coprocess runs the installed release, which may not understand this one's messages."""
+    """The error for a coprocess that has ended.
+
+    It runs the installed release, which may not understand this one's messages.
+    """
     return ProcessEnded(reason) if (reason := why_outdated()) else ProcessEnded()
 
 

@@ -42,7 +42,8 @@ PATIENCE_S: Final = 3.0
 RECHECK_S: Final = 1.0
 """The pause after a failed lookup, while connections to the last answer are open."""
 FIRST_TURN_S: Final = 0.5
-"""For one of several addresses. It doubles, so that a slow connection succeeds, too."""
+"""The first timeout for each of several addresses. It doubles, so that a slow connection succeeds,
+too."""
 
 AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 _Query: TypeAlias = tuple[bytes | str | None, bytes | str | int | None, int, int, int, int]
@@ -101,7 +102,7 @@ class _Recheck:
 
 # Several threads use these three. Each access is one atomic operation.
 _lookups: dict[_Query, _Lookup] = {}
-"""Those that have a thread."""
+"""The lookups that are running, each on its thread."""
 _known: OrderedDict[_Query, _Known] = OrderedDict()
 """The last answers, the oldest first."""
 _rechecks = WeakValueDictionary[tuple[asyncio.AbstractEventLoop, _Query], _Recheck]()
@@ -119,7 +120,7 @@ async def getaddrinfo(
     flags: int = 0,
     patience_s: float = 0.0,
 ) -> list[AddressInfo]:
-    """Like the method of an event loop. Raises OSError, UnicodeError.
+    """Resolve a host, like the method of an event loop. Raises OSError, UnicodeError.
 
     `patience_s` extends the wait for name servers that are slow, but have not failed.
     """
@@ -206,7 +207,7 @@ async def connect_to_host(
 async def open_connection(
     host: str, port: int, tls: ssl.SSLContext | bool = False
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Like `asyncio.open_connection`."""
+    """Open a connection like `asyncio.open_connection`, with this resolver."""
     name = host if tls else None
     connect = partial(asyncio.open_connection, ssl=tls or None, server_hostname=name)
     return await connect_to_host(host, port, connect)

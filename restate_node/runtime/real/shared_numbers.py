@@ -15,10 +15,10 @@ NUMBER_BYTES: Final = 8
 
 
 class RealSharedNumbers:
-    """The numbers, as one process sees them."""
+    """The numbers that a host's members share, as one process sees them."""
 
     def __init__(self, descriptor: int) -> None:
-        """The file may be empty at first."""
+        """`descriptor` is that of the shared file, which may be empty at first."""
         self._descriptor = descriptor
 
     def change(self, index: int, changed: Callable[[int], int]) -> int | None:

@@ -42,7 +42,9 @@ class _SnapshotLoader(SourceFileLoader):
         self._source = self.get_data(path)
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """Compares after loading, so it also notices a replacement in between."""
+        """Load a module's code, and then compare its file, to notice a replacement in between,
+        too.
+        """
         with suppress(OSError, SyntaxError, EOFError):  # The file is missing, or half written.
             code = super().get_code(fullname)
             if self.get_data(self.path) == self._source:

@@ -33,7 +33,7 @@ RETRY_S: Final = 0.2
 REMIND_S: Final = 1.5
 """How long a worker node may take until its report agrees with an assignment."""
 ASSIGNMENTS_MAX: Final = 512
-"""The limit for one message. Later messages carry the rest."""
+"""The most assignments in one message. Later messages carry the rest."""
 
 
 @dataclass(slots=True)
@@ -47,7 +47,7 @@ class _Worker:
 
 
 class AssignmentSender:
-    """The assignments of all worker nodes. `on_answer` is called after every answer."""
+    """Sends assignments to all worker nodes. `on_answer` is called after every answer."""
 
     def __init__(self, fabric: Fabric, clock: Clock, on_answer: Callable[[], None]) -> None:
         self._fabric = fabric

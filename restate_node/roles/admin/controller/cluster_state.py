@@ -46,11 +46,11 @@ from restate_node.types.nodes import Node
 POLL_TIMEOUT_S: Final = 1.0
 """How long a round waits for a node."""
 LATE_ANSWER_S_MAX: Final = 5.0
-"""An answer still counts after its round. Otherwise a node behind a saturated link would never
-report its leaders, and the controller would replace them.
-"""
+"""How long after its round an answer still counts. Otherwise a node behind a saturated link would
+never report its leaders, and the controller would replace them."""
 DEBOUNCE_S: Final = 0.02
-"""Leaders move in groups: one round for all of them."""
+"""The delay before a round after a leader has moved. Leaders move in groups, so one round covers
+them all."""
 SETTLED_WAIT_S: Final = POLL_TIMEOUT_S + 1.0
 
 
@@ -68,7 +68,7 @@ class AliveNode:
     clock_ahead_ms: int = 0
     """How far its clock is ahead of most others; 0 unless it is wrong."""
     broken_links: tuple[BrokenLink, ...] = ()
-    """Those that begin at this node."""
+    """The broken links that begin at this node."""
     log_damage: str | None = None
     unused_stores: tuple[PartitionId, ...] = ()
 
@@ -84,7 +84,7 @@ NodeEntry: TypeAlias = AliveNode | DeadNode
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """All nodes. `refreshed_at` is monotonic time."""
+    """The state of all nodes. `refreshed_at` is monotonic time."""
 
     refreshed_at: float = 0.0
     versions: MetadataVersions = field(default_factory=MetadataVersions)
@@ -97,7 +97,7 @@ class ClusterState:
 
 
 class ClusterStateCollector:
-    """Keeps `state` fresh; one per admin node."""
+    """Polls all nodes to keep `state` fresh. Each admin node has one."""
 
     def __init__(
         self,
@@ -161,7 +161,10 @@ class ClusterStateCollector:
     # ------------------------------------------------------------ rounds
 
     async def _run(self) -> None:
-        """Cancellation ends a round between two answers; each is published whole."""
+        """Poll the nodes in rounds.
+
+        Cancellation ends a round between two answers; each is published whole.
+        """
         liveness = self._liveness
         watches = (self._metadata.nodes, liveness.states, liveness.alive, liveness.leaders)
         while True:
@@ -227,7 +230,7 @@ class ClusterStateCollector:
     # ------------------------------------------------------------ publishing
 
     def _publish(self, node: PlainNodeId, entry: NodeEntry) -> None:
-        """Entries of nodes that were removed while they were asked are dropped."""
+        """Publish a node's state, unless the node was removed while it was asked."""
         if self._metadata.nodes.value.node(node) is None:
             return
         self._set({**self.state.value.nodes, node: entry})

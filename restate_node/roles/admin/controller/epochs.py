@@ -56,18 +56,25 @@ class CachedEpoch(msgspec.Struct, frozen=True):
 
 
 class EpochCache:
-    """The copies. A node that is not the controller drops them, because they become outdated."""
+    """The controller's copies of epoch metadata.
+
+    A node that is not the controller drops them, because they become outdated.
+    """
 
     def __init__(self, store: MetadataClient, clock: Clock) -> None:
         self._store = store
         self._clock = clock
         self._known: dict[PartitionId, CachedEpoch] = {}
         self.outdated: set[PartitionId] = set()
-        """Found to be older than the store; to be read again."""
+        """The partitions whose copy was found to be older than the store's, and must be read
+        again."""
         self._malformed: set[PartitionId] = set()
 
     def known(self, partition: PartitionId) -> CachedEpoch | None:
-        """The copy. None if it is unread or malformed: the controller must not change it then."""
+        """The copy for a partition.
+
+        None if it is unread or malformed: the controller must not change it then.
+        """
         return self._known.get(partition)
 
     def metadata(self) -> dict[PartitionId, EpochMetadata]:
@@ -149,7 +156,7 @@ class EpochCache:
         return True
 
     def _learn(self, partition: PartitionId, found: CachedEpoch) -> bool:
-        """Two readers may overtake each other: the newer version stays."""
+        """Keep what was read, unless the copy is newer: two readers may overtake each other."""
         known = self._known.get(partition)
         if known is not None and _version(found) <= _version(known):
             return False

@@ -55,7 +55,7 @@ def plan_partitions(
 
 
 def copies_text(replication: ReplicationProperty, nodes: Collection[PlainNodeId]) -> str:
-    """`{node: 2} on [N1, N2]`."""
+    """Describe a placement, as in `{node: 2} on [N1, N2]`."""
     return f"{replication} on {nodes_text(nodes)}"
 
 

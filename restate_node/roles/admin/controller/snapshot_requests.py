@@ -23,11 +23,12 @@ from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.messages.processors import CreateSnapshot, RunMode, SnapshotCreated
 
 SNAPSHOT_TIMEOUT_S: Final = 3600.0
-"""For waiting its turn, export and upload. The operator's timeout may end the request earlier."""
+"""The timeout for a snapshot's wait for its turn, export and upload. The operator's timeout may end
+the request earlier."""
 
 
 class SnapshotRequests:
-    """One per admin node."""
+    """Forwards operators' requests for snapshots to the leaders. Each admin node has one."""
 
     def __init__(self, collector: ClusterStateCollector, fabric: Fabric) -> None:
         self._collector = collector

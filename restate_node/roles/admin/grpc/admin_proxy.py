@@ -22,7 +22,10 @@ _HEADERS: Final = ((b"content-type", b"application/json"), (b"accept", b"applica
 
 
 class AdminProxy:
-    """The handler. `caller` returns what the scope must say about the current sender."""
+    """Passes a gRPC request to the admin API.
+
+    `caller` returns what the scope must say about the current sender.
+    """
 
     def __init__(self, application: AsgiApplication, caller: Callable[[], dict[str, Any]]) -> None:
         self._application = application

@@ -65,7 +65,7 @@ _LSN_MAX: Final = (1 << 63) - 1
 
 
 class ClusterCtrl:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Implements `ClusterCtrlSvc`, with one method for each call. Errors are GrpcErrors."""
 
     def __init__(
         self,
@@ -297,7 +297,7 @@ def _check_segment(log: LogId, tail: Segment, extension: messages.ChainExtension
 
 
 def _sealed_segment(segment: Segment, tail: Lsn) -> messages.SealedSegment | None:
-    """None for a marker: there was nothing left to seal."""
+    """The message for a sealed segment. None for a marker: there was nothing left to seal."""
     if isinstance(segment, SealMarker):
         return None
     kind = segment.kind if isinstance(segment, InMemorySegment) else ProviderKind.REPLICATED

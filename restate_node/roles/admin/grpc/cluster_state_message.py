@@ -28,7 +28,7 @@ Tails: TypeAlias = Mapping[PartitionId, Lsn]
 
 
 def cluster_state_message(state: ClusterState, now: float) -> cluster_pb2.ClusterState:
-    """The whole state; `now` is monotonic time."""
+    """The protobuf message for the whole cluster state. `now` is monotonic time."""
     versions, tails = state.versions, _tails(state)
     return cluster_pb2.ClusterState(
         last_refreshed=timedelta(seconds=max(0.0, now - state.refreshed_at)),

@@ -15,7 +15,10 @@ Choice = TypeVar("Choice", bound=Enum)
 
 
 def configuration_message(configuration: ClusterConfiguration) -> cluster_pb2.ClusterConfiguration:
-    """The message. Without a partition replication, partitions run on every worker."""
+    """The protobuf message for a configuration.
+
+    Without a partition replication, partitions run on every worker.
+    """
     provider = configuration.provider
     replicated = provider.kind is ProviderKind.REPLICATED
     return cluster_pb2.ClusterConfiguration(

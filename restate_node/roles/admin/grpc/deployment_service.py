@@ -31,11 +31,12 @@ from restate_node.wire.pb.deployments_pb2 import (
 
 Body = TypeVar("Body")
 _REFUSED: Final = StatusCode.FAILED_PRECONDITION
-"""`restatectl` then asks no other node. A service that hangs would cost each of them a timeout."""
+"""The status of a refusal, after which `restatectl` asks no other node. A service that hangs would
+cost each of them a timeout."""
 
 
 class DeploymentService:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Serves the calls about deployments, with one method for each. Errors are GrpcErrors."""
 
     def __init__(self, checks: ReplayChecker, registry: SchemaRegistry) -> None:
         self._checks = checks

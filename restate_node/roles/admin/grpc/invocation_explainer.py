@@ -38,10 +38,10 @@ from restate_node.wire.pb.operator_pb2 import (
 CHAIN_MAX: Final = 8
 WAITS_MAX: Final = 20
 ENTRIES_MAX: Final = 50_000
-"""Of a longer journal, the answer names no step."""
+"""The most journal entries that are read. For a longer journal, the answer names no step."""
 FAILURE_CHARACTERS_MAX: Final = 4096
 FOLLOWING_S_MAX: Final = 5.0
-"""For all invocations after the first: their partitions may have no leader."""
+"""The time for following all invocations after the first, whose partitions may have no leader."""
 
 _QUEUE_COLUMNS: Final = ("id", "stage", "status", "waits_for")
 _STOPS: Final = ("pause", "cancel", "kill")
@@ -49,7 +49,7 @@ _FUTURES: Final = ("suspended_waiting_future_json", "last_awaiting_on_future_jso
 
 
 class InvocationExplainer:
-    """The handler; errors are GrpcErrors."""
+    """Answers what an invocation waits for. Errors are GrpcErrors."""
 
     def __init__(self, calls: PartitionClient, schema: Watch[Schema]) -> None:
         self._calls = calls
@@ -95,7 +95,9 @@ class InvocationExplainer:
         answer.is_incomplete = False
 
     async def _blocker(self, standing: Standing) -> str | None:
-        """The holder of its key, or else a callee that fails, or else its first callee."""
+        """What blocks an invocation: the holder of its key, or a callee that fails, or its first
+        callee.
+        """
         if standing.HasField("held_key"):
             return standing.blocker
         callees = [wait.invocation for wait in standing.waits if wait.invocation]
@@ -188,7 +190,7 @@ class InvocationExplainer:
 
 
 def _outcome(row: Row, queued: Row) -> str:
-    """The invocation may have ended between the reads of the two rows."""
+    """Describe an invocation's outcome. It may have ended between the reads of the two rows."""
     if queued["stage"] == "finished":
         return queued["status"]
     return "succeeded" if row["completion_result"] == "success" else "failed"

@@ -20,7 +20,10 @@ if TYPE_CHECKING:  # A node loads the admin API after its start.
 
 
 class InvocationService:
-    """The handlers; errors are GrpcErrors. `operator` names the sender of the current request."""
+    """Serves queries and actions on invocations.
+
+    Errors are GrpcErrors. `operator` names the sender of the current request.
+    """
 
     def __init__(
         self, engine: QueryEngine, invocations: InvocationRoutes, operator: Callable[[], str]

@@ -24,7 +24,7 @@ JOURNAL_COLUMNS: Final = ("name", "invoked_id", "invoked_target", "entry_lite_js
 
 
 class PendingSteps:
-    """Takes the entries of a journal in order."""
+    """Finds the steps without a result. It takes the entries of a journal in order."""
 
     def __init__(self) -> None:
         self._by_completion: dict[int, Wait] = {}

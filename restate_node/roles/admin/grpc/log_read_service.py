@@ -23,15 +23,15 @@ from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_st
 from restate_node.wire.pb.operator_pb2 import LogStretch, ReadLogRequest, ReadLogResponse
 
 PAGE_BYTES_MAX: Final = 1024 * 1024
-"""A page has at least one batch, which may be larger."""
+"""The size limit of a page. It has at least one batch, which may be larger."""
 BATCH_BYTES_MAX: Final = 64 * 1024 * 1024
-"""An answer with more might exceed what the caller takes."""
+"""The largest batch that is sent whole. An answer with more might exceed what the caller takes."""
 TIMEOUT_S: Final = 10.0
 TRIM_POINT_S_MAX: Final = 1.0
 
 
 class LogReadService:
-    """The handler; errors are GrpcErrors."""
+    """Returns pages of a log to `restatectl`. Errors are GrpcErrors."""
 
     def __init__(self, bifrost: Bifrost, metadata: MetadataCache) -> None:
         self._bifrost = bifrost
@@ -77,7 +77,10 @@ class LogReadService:
 
 
 def stretch_of(delivery: Delivery, last: int) -> LogStretch:
-    """The part up to that LSN. Of too large a batch: its first record, or only the size of that."""
+    """The part of a delivery up to the LSN `last`.
+
+    Of too large a batch, it has the first record, or only the size of that.
+    """
     first = delivery.first
     if isinstance(delivery, TrimGap):
         return LogStretch(first_lsn=first, last_lsn=min(delivery.last, last), is_trimmed=True)

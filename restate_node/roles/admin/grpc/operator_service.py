@@ -47,7 +47,7 @@ class OperatorContext:
 
 
 class OperatorHandlers:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Implements `OperatorSvc`, with one method for each call. Errors are GrpcErrors."""
 
     def __init__(
         self, metadata: MetadataCache, store: MetadataClient, sources: OperatorContext

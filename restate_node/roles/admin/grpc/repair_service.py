@@ -23,7 +23,7 @@ logger = structlog.get_logger(__name__)
 
 
 class RepairService:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Starts repairs of the log server, and reports their progress. Errors are GrpcErrors."""
 
     def __init__(
         self, metadata: MetadataCache, tasks: TaskCenter, make: Callable[[bool], ServerRepair]

@@ -52,7 +52,10 @@ _NODES: Final = MetadataKind.NODES_CONFIGURATION
 
 
 class RetirementService:
-    """The handler; errors are GrpcErrors. After INTERNAL, the caller repeats the call."""
+    """Takes the next step of a retirement.
+
+    Errors are GrpcErrors. After INTERNAL, the caller repeats the call.
+    """
 
     def __init__(
         self,
@@ -90,7 +93,7 @@ class RetirementService:
         )
 
     async def _read(self, numbers: Sequence[PlainNodeId]) -> Retirement | None:
-        """None if all these nodes have been removed."""
+        """Read the state of a retirement. None if all these nodes have been removed."""
         await refresh_cache(self._metadata, self._store)
         nodes, table = self._metadata.nodes.value, self._metadata.partition_table.value
         known = {node.id: node for node in nodes.all_nodes()}
@@ -125,7 +128,10 @@ class RetirementService:
         logger.info("retirement step taken", retiring=f"N{node.id}", step=step.value)
 
     async def _extend_logs(self, retirement: Retirement) -> None:
-        """The writers usually do this by themselves, but not for a log that an operator sealed."""
+        """Move the logs off the node.
+
+        Their writers usually do that, but not for a log that an operator sealed.
+        """
         for log in retirement.open_logs()[:LOGS_PER_CALL_MAX]:
             epoch = retirement.epochs.get(PartitionId(log))
             leader = None if epoch is None else epoch.leader
@@ -134,7 +140,10 @@ class RetirementService:
             await self._bifrost.reconfigure(log, index, SegmentRequest(sequencer=sequencer))
 
     async def _remove_vote(self, retirement: Retirement) -> None:
-        """Only the leader can remove a voter. It then writes that to the nodes configuration."""
+        """Ask the metadata leader to remove the voter.
+
+        It then writes that to the nodes configuration.
+        """
         order = RemoveFromMetadataCluster(retirement.node.id, voters=retirement.voters())
         servers = [node.id for node in retirement.nodes.with_role(Role.METADATA_SERVER)]
         reason = "no metadata server leads"
@@ -159,8 +168,9 @@ class RetirementService:
     async def _edit(
         self, retirement: Retirement, change: Callable[[NodesConfiguration], NodesConfiguration]
     ) -> None:
-        """If the nodes configuration has changed since the decision, do nothing: the next call
-        decides again. The checks have counted on the nodes that stay, too.
+        """Write a change of nodes, unless their configuration has changed since the decision.
+
+        The next call then decides again. The checks have counted on the nodes that stay, too.
         """
 
         def edit(blob: bytes | None) -> bytes | None:

@@ -26,7 +26,7 @@ _CODES: Final = {
 
 
 class ScheduleService:
-    """The handlers, one method each; errors are GrpcErrors."""
+    """Serves the calls about schedules, with one method for each. Errors are GrpcErrors."""
 
     def __init__(self, control: ScheduleControl) -> None:
         self._control = control

@@ -34,7 +34,10 @@ _COLUMNS: Final = (
 async def unblock_schedules(
     checks: ReplayChecker, controls: InvocationControl, code: Deployment, services: Container[str]
 ) -> None:
-    """For these services, whose new calls go to `code`. Raises as `ReplayChecker`."""
+    """Unblock the schedules of these services, whose new calls go to `code`.
+
+    Raises as `ReplayChecker`.
+    """
     async for view in checks.schedules.all():
         is_blocked = view.running and view.status == "active" and view.overlap != "allow"
         if is_blocked and view.last_run and view.target.partition("/")[0] in services:

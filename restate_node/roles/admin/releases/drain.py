@@ -50,7 +50,7 @@ logger = structlog.get_logger(__name__)
 RETRY_S: Final = 5.0
 
 _Counts: TypeAlias = Counter[tuple[str, str, str | None]]
-"""See `InvocationReader.count_open`."""
+"""The numbers of open invocations, as `InvocationReader.count_open` returns them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class ReleaseContext:
     controls: InvocationControl
     rollout: Callable[[Application], Rollout]
     worker_counts: Callable[[], Mapping[tuple[str, str], int]]
-    """By address and service."""
+    """Returns the number of workers, by address and service."""
 
 
 def audit(what: str, version: Deployment, **details: object) -> None:
@@ -72,7 +72,10 @@ def audit(what: str, version: Deployment, **details: object) -> None:
 
 
 class VersionDrainer:
-    """Remembers what it has done, to spare work. The reconciler keeps `rollout` up to date."""
+    """Drains the old versions of one application.
+
+    It remembers what it has done, to spare work. The reconciler keeps `rollout` up to date.
+    """
 
     def __init__(self, rollout: Rollout, context: ReleaseContext) -> None:
         self.rollout = rollout
@@ -198,7 +201,7 @@ class _Migration:
                 audit("move_invocations", self.old, to=self.code.uri, **counts)
 
     def wants(self, one: InvocationSummary) -> bool:
-        """See `MigrationCallbacks`. The rest of a pass waits if the old version returns."""
+        """Whether to move this invocation. The rest of a pass waits if the old version returns."""
         is_idle = one.status not in RUNNABLE
         handover = self.draining.handovers.get(one.service)
         if handover is None or handover.code.id != self.code.id:
@@ -209,7 +212,7 @@ class _Migration:
         return self.draining.wants(one.service, one.handler, is_idle=is_idle)
 
     async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
-        """See `MigrationCallbacks`."""
+        """Act on an invocation's verdict, which is None if it has moved."""
         is_idle = one.status not in RUNNABLE
         must_pause = self.draining.must_pause(one.service, one.handler, verdict, is_idle=is_idle)
         if verdict is None:

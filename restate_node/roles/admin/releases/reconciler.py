@@ -44,7 +44,10 @@ _REMOVED: Final = RegistrationRejection(RejectionKind.NOT_FOUND, "the applicatio
 
 
 class Reconciler:
-    """`run` is its task. Each application has jobs of its own, so none holds up another."""
+    """Routes new calls and drains old versions, in its task `run`.
+
+    Each application has jobs of its own, so none holds up another.
+    """
 
     def __init__(
         self, context: ReleaseContext, has_turn: Callable[[], bool], tasks: TaskCenter

@@ -155,8 +155,9 @@ class _MigrationCursor(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class ReplayChecker:
-    """Checks, moves and exports journals. Raises ReplayCheckError, DiscoveryFailed and
-    LeaderTimeout.
+    """Checks, moves and exports journals.
+
+    Raises ReplayCheckError, DiscoveryFailed and LeaderTimeout.
     """
 
     stored: InvocationReader

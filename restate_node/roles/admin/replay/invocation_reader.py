@@ -36,7 +36,7 @@ from restate_node.wire.value_splitter import with_values
 ROWS_MAX: Final = 64
 COUNTS_AT_ONCE: Final = 32
 SMALL_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Larger journals are in memory one at a time."""
+"""The size up to which journals are read side by side. Larger ones are in memory one at a time."""
 ENTRY_BYTES: Final = 128
 """The memory of an entry besides its payload."""
 COMPLETED: Final = STAGES[Stage.COMPLETED].text
@@ -83,8 +83,9 @@ class InvocationReader:
     async def open_ones(
         self, partition: PartitionId, after: bytes, only_begun_of: tuple[str, ...] = ()
     ) -> tuple[list[InvocationSummary], bytes | None]:
-        """A page, and the position of the next. The newest come first, so the list has an end.
-        See `ReadRows` for `only_begun_of`.
+        """A page of open invocations, and the position of the next.
+
+        The newest come first, so the list has an end. See `ReadRows` for `only_begun_of`.
         """
         request = replace(_listing(partition, _OPEN), after=after, only_begun_of=only_begun_of)
         page = await self._rows(request)

@@ -44,7 +44,9 @@ async def pause_misfits(
     program: str = "restatectl",
     skip: Sequence[str] = (),
 ) -> list[str]:
-    """Returns one line for each kind of mismatch, with the command that helps, which begins with
+    """Pause the invocations that their deployment's code no longer fits.
+
+    Returns one line for each kind of mismatch, with the command that helps, which begins with
     `program`. Raises as `ReplayChecker`.
     """
     address = address_of_deployment(checks.deployment(deployment))

@@ -70,7 +70,7 @@ TIMEOUT_S: Final = 10.0
 SILENCES_MAX: Final = 2
 """After this many replays in a row without an answer, a handler gets no more."""
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
-"""These SDKs execute no step while a command is left to replay."""
+"""The SDKs that execute no step while a command is left to replay."""
 
 InThread: TypeAlias = Callable[[Callable[[], Verdict]], Awaitable[Verdict]]
 
@@ -87,12 +87,12 @@ class HandlerInfoCache(msgspec.Struct):
     """What a check has learned about the handlers so far, by `Service/handler` and deployment."""
 
     replays: dict[str, bool] = {}
-    """False for explicit recovery."""
+    """Whether each handler replays its journal. False for explicit recovery."""
     silences: dict[str, int] = {}
 
 
 class Replayer:
-    """Serves one page of a check; any number of journals at once."""
+    """Replays journals against code, any number at once, for one page of a check."""
 
     def __init__(
         self,
@@ -155,7 +155,9 @@ class Replayer:
     async def _meets_hidden_header(
         self, journal: Journal, code: Deployment, found: Mismatch
     ) -> bool:
-        """Whether the code issues a call that has one, or stops at an input that has one."""
+        """Whether the code issues a call with a hidden header, or stops at an input that has
+        one.
+        """
         given = journal.entries[0]
         if found.entry is not None and has_hidden_header(call := journal.entries[found.entry]):
             kind = replay_entries.label(call.kind, None)
@@ -217,7 +219,7 @@ class Replayer:
     async def _probe(
         self, journal: Journal, entries: Sequence[Entry], to: Destination
     ) -> Answer | None:
-        """As `_ask`, but None if the handler uses explicit recovery."""
+        """Replay like `_ask`, but return None if the handler uses explicit recovery."""
         fence = replay_entries.fence()
         is_fenced = entries[-1] == fence
         fenced = entries if is_fenced else (entries[0], fence)
@@ -230,7 +232,7 @@ class Replayer:
         return answer if is_fenced else await self._ask(journal, entries, to)
 
     async def _ask(self, journal: Journal, entries: Sequence[Entry], to: Destination) -> Answer:
-        """One exchange. Raises InvalidSdkResponse."""
+        """Send the entries to the code, and return its first answer. Raises InvalidSdkResponse."""
         marks = ((HOOK_HEADER, "1"),) if journal.is_event else ()
         head = to.head(journal.invocation, journal.target.key, ((CHECK_HEADER, "true"), *marks))
         session = Session(_beginning(journal, entries, to.protocol_version), service_control)

@@ -102,7 +102,7 @@ class AdminContext:
 
 
 class AdminApplication:
-    """The application."""
+    """The ASGI application of the admin API."""
 
     def __init__(self, sources: AdminContext) -> None:
         description = AdminRoute("GET", "/openapi", self._openapi, "Describe", role=AccessRole.READ)

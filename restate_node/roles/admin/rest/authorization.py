@@ -36,9 +36,9 @@ class ProxiedCaller:
 
     principal: Principal
     operator: str
-    """Its name in the invocations that it changes."""
+    """The caller's name, as the invocations that it changes record it."""
     claims: dict[str, str]
-    """What it says about itself, for the audit trail."""
+    """What the caller says about itself, for the audit trail."""
 
 
 def guarded(path: AdminRoute, authenticator: Authenticator) -> Handler:

@@ -49,7 +49,7 @@ _row_decoder: Final = msgspec.json.Decoder(ChainRow)
 
 
 class BatchRoutes:
-    """The handlers."""
+    """The handlers of the routes for batches."""
 
     def __init__(
         self,

@@ -45,12 +45,13 @@ logger = structlog.get_logger(__name__)
 
 PROBE: Final = "write-check-"
 REFUSAL_PAUSES_S: Final = (0.05, 0.5)
-"""A service may refuse a put because of another one that is not visible yet."""
+"""The pauses before a refused put is retried. A service may refuse one because of another that is
+not visible yet."""
 _HEADERS: Final[dict[type[PutCondition], str]] = {IfAbsent: "If-None-Match", IfMatches: "If-Match"}
 
 
 class ProbingObjectStore:
-    """The objects of another store, which it closes."""
+    """Wraps an object store, and probes its conditional writes. It closes the wrapped store."""
 
     def __init__(self, objects: ObjectStore, prefix: str) -> None:
         """The check writes below `prefix`."""

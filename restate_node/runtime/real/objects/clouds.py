@@ -59,7 +59,7 @@ PAGE_OBJECTS_MAX: Final = 1_000
 ATTEMPTS_MAX: Final = 10
 """The attempts for a request if the options name no limit."""
 DOWNLOAD_TIME_MAX: Final = timedelta(days=1)
-"""The library needs a limit for a whole request."""
+"""The time limit of a download. The library needs one for a whole request."""
 REASON_CHARACTERS_MAX: Final = 800
 CLIENT_VARIABLES: Final = ("ALLOW_HTTP", "PROXY_URL", "PROXY_CA_CERTIFICATE", "PROXY_EXCLUDES")
 
@@ -68,13 +68,16 @@ _ARCHIVED: Final = re.compile(r"BlobArchived|BlobBeingRehydrated")
 _CLIENT_ERROR: Final = re.compile(r"status code: 4(?!08|29)\d\d")
 _MARKUP: Final = re.compile(r"<[^<>]*>")
 _QUERY: Final = re.compile(r"(?<!<)\?[^\s<>]+")
-"""The query of a URL may hold a signature."""
+"""Matches the query of a URL, which may hold a signature."""
 
 
 def open_cloud(
     scheme: str, bucket: str, options: ObjectStoreOptions, **config: Any
 ) -> CloudObjectStore:
-    """`config` is added to that of the environment. Does not connect yet. Raises ValueError."""
+    """Open a bucket, without connecting yet.
+
+    `config` is added to that of the environment. Raises ValueError.
+    """
     retry = options.object_store_retry_policy
     settings: dict[str, Any] = {
         "retry_config": {
@@ -187,7 +190,10 @@ class CloudObjectStore:
             await obstore.delete_async(self._store, key)
 
     async def list_objects(self, prefix: str) -> AsyncGenerator[ListedObject]:
-        """The library takes only whole segments as a prefix."""
+        """The objects whose keys have this prefix.
+
+        The library itself takes only whole segments as one.
+        """
         above = prefix.rpartition("/")[0] or None
         with self._mapped("list", prefix):
             pages = obstore.list(  # pyright: ignore[reportUnknownMemberType]
@@ -203,7 +209,7 @@ class CloudObjectStore:
                     yield ListedObject(meta["path"], meta["size"])
 
     async def close(self) -> None:
-        """The library closes its connections when the store is dropped."""
+        """Do nothing: the library closes its connections when the store is dropped."""
 
     def _etag(self, e_tag: str | None, version: str | None) -> str:
         if (etag := version if self._scheme == "gs" else e_tag) is None:
@@ -241,7 +247,9 @@ class CloudObjectStore:
 
 
 def _next_copy(pieces: Pieces) -> bytes | None:
-    """The library keeps what it gets, and the memory of a piece is used again."""
+    """A copy of the next piece: the library keeps what it gets, and a piece's memory is used
+    again.
+    """
     piece = next(pieces, None)
     return None if piece is None else bytes(piece)
 
@@ -253,7 +261,7 @@ def _checked(key: str) -> str:
 
 
 def _reason(error: Exception) -> str:
-    """One line, without the library's dump of its own structures."""
+    """An error as one line, without the library's dump of its own structures."""
     said = _QUERY.sub("", str(error).partition("\n\nDebug source")[0])
     words = " ".join(_MARKUP.sub(" ", said).split())
     return words[:REASON_CHARACTERS_MAX] or "the service did not answer in time"

@@ -145,7 +145,7 @@ class FileObjectStore:
     """The objects below one directory."""
 
     def __init__(self, directory: Path, table: str = SnapshotOptions.TABLE) -> None:
-        """Errors name that table of the options."""
+        """`table` is the table of the options that error messages name."""
         self._table = table
         self._root = directory.absolute()
         self._threads = ThreadPoolExecutor(THREADS_MAX, "file-objects")
@@ -358,7 +358,10 @@ class FileObjectStore:
             return sorted(key for key in self._walk(start) if key.startswith(prefix))
 
     def _walk(self, start: Path) -> Generator[str]:
-        """A directory may have a hundred thousand files, so this makes no path for each."""
+        """The files below a directory.
+
+        There may be a hundred thousand, so this makes no path for each.
+        """
         for directory, _, names in os.walk(start, onerror=_raise_unless_gone):
             above = "".join(f"{part}/" for part in Path(directory).relative_to(self._root).parts)
             if above != f"{UPLOADS}/":
@@ -374,7 +377,10 @@ class FileObjectStore:
 
 
 def _raise_unless_gone(error: OSError) -> None:
-    """A directory that cannot be read must not pass for an empty one."""
+    """Raise the error unless the directory is gone.
+
+    An unreadable one must not pass for an empty one.
+    """
     if not isinstance(error, FileNotFoundError):
         raise error
 

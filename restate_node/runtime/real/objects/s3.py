@@ -60,7 +60,8 @@ logger = structlog.get_logger(__name__)
 PART_BYTES: Final = 5 * 1024 * 1024
 PARTS_MAX: Final = 4
 PARTS_OF_AN_OBJECT_MAX: Final = 10_000
-"""The limit of the service. With parts of this size, an object has at most 48 GiB."""
+"""The most parts that the service allows for an object. With parts of this size, an object has at
+most 48 GiB."""
 CHUNK_BYTES: Final = 1024 * 1024
 THREADS_MAX: Final = 4
 PAGE_OBJECTS_MAX: Final = 1_000
@@ -224,8 +225,10 @@ class S3ObjectStore:
     async def _send_parts(
         self, doing: str, location: dict[str, Any], source: _PartSource
     ) -> dict[int, str]:
-        """Each part holds a memory permit from its gathering until the service has it. Only its
-        task refers to it; otherwise it would stay in memory for the whole upload.
+        """Upload the parts, and return their etags.
+
+        Each holds a memory permit from its gathering until the service has it. Only its task refers
+        to it; otherwise it would stay in memory for the whole upload.
         """
         etags: dict[int, str] = {}
 
@@ -367,7 +370,7 @@ class _PartSource:
         self.size_bytes += PART_BYTES - room
 
     def take(self) -> io.BytesIO:
-        """The part. From now on, only the caller uses it."""
+        """Take the gathered part. From now on, only the caller uses it."""
         part, self._part = self._part, io.BytesIO()
         return part
 
@@ -460,7 +463,9 @@ def _condition_fields(condition: PutCondition) -> dict[str, str]:
 
 
 def _body_fields(content: io.BytesIO) -> dict[str, Any]:
-    """Called on the client's thread: hashing takes its time, and gives up the interpreter's lock.
+    """The fields of a request with this body.
+
+    Called on the client's thread: hashing takes its time, and gives up the interpreter's lock.
 
     The body is a stream, because aiohttp would send plain bytes without yielding. It is filled by
     writes: a stream created from bytes would copy them. The library leaves it open.

@@ -41,7 +41,7 @@ Call: TypeAlias = Callable[[Client], Awaitable[Result]]
 
 
 class S3Client:
-    """The client. Its thread starts with the first call."""
+    """An S3 client on its own thread, which starts with the first call."""
 
     def __init__(self, options: ObjectStoreOptions) -> None:
         self._options = options
@@ -110,7 +110,10 @@ class S3Client:
         return await self._resources.enter_async_context(creation)
 
     async def _resolve_without_tls(self, host: Any, port: Any, **hints: int) -> list[AddressInfo]:
-        """Another store may have taken over the last known address, and accept the same keys."""
+        """Resolve a host for plain HTTP, with more patience.
+
+        Another store may have taken over the last known address, and accept the same keys.
+        """
         found = await getaddrinfo(host, port, patience_s=PATIENCE_S, **hints)
         close_if_outdated(found, ips_of(found), self, S3Client._disconnect)
         return found

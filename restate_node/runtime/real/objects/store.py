@@ -27,7 +27,7 @@ def open_objects(options: ObjectStoreOptions, rng: Random) -> tuple[ObjectStore,
 
 
 def open_url(options: ObjectStoreOptions, rng: Random, url: str) -> tuple[ObjectStore, str]:
-    """The same for any destination, with the access that the options give."""
+    """Open the object store of any URL, with the access that the options give."""
     destination = parse_destination(url, f"{options.TABLE}.destination")
     match destination:
         case BucketDestination(bucket, prefix, "s3"):

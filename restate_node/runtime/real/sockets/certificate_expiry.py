@@ -30,8 +30,8 @@ class ValidityPeriod(NamedTuple):
 
 
 def validities(file: str, chain: bytes, authorities: Mapping[str, bytes]) -> list[ValidityPeriod]:
-    """The first to expire in the node's file, and then the last of its issuers in the others: a
-    file of CAs may also have former ones.
+    """The certificate in the node's file that expires first, and then the last of its issuers in
+    the other files. A file of CAs may also have former ones.
     """
     own = _certificates(chain)
     if not own:

@@ -153,7 +153,10 @@ class CertificateStore:
         return TlsContexts(for_clients, for_workers, for_nodes, calling)
 
     def _check_usage(self) -> None:
-        """Other nodes would only reset the connection, and not say why."""
+        """Check that the certificate's key usage fits.
+
+        Otherwise other nodes would only reset the connection, and not say why.
+        """
         from cryptography import x509
         from cryptography.x509.oid import ExtendedKeyUsageOID
 

@@ -63,7 +63,8 @@ DEFAULT_PORT: Final = 5122
 LENGTH: Final = Struct("<I")
 LENGTH_BYTES: Final = LENGTH.size
 LOOKUP_TIMEOUT_S: Final = 2.5
-"""Shorter than the time to connect, so that the error for silent name servers names them."""
+"""The timeout of a DNS lookup. It is shorter than that of connecting, so that the error for silent
+name servers names them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +83,9 @@ class DataPlaneOptions:
     close_timeout_ms: int = 3_000
     """The time in which a closed connection may send its queue."""
     unsent_high_bytes: int = 4 * 1024 * 1024
-    """Above this backlog `drained` waits..."""
+    """Above this backlog, `drained` waits."""
     unsent_low_bytes: int = 1024 * 1024
-    """...until the backlog is below this one."""
+    """Below this backlog, a waiting `drained` returns."""
     joined_bytes_max: int = 64 * 1024
     """Frames are joined up to this size. A longer queue is sent at once."""
 
@@ -107,7 +108,7 @@ class Endpoint:
     path: str = ""
     is_secure: bool = False
     ip: str = ""
-    """If set, the host is not looked up (`types.nodes.pinned`)."""
+    """The pinned IP address. If it is set, the host is not looked up (`types.nodes.pinned`)."""
 
 
 def parse_address(address: str) -> Endpoint:
@@ -396,12 +397,12 @@ class DataPlane:
         self._neighbours[address] = connect
 
     async def resolve(self, address: str) -> tuple[str, ...]:
-        """See `Transport.resolve`."""
+        """The current addresses of a name. See `Transport.resolve`."""
         hosts = await self._look_up(address)
         return addresses_of(address, hosts) if hosts else (address,)
 
     async def route(self, address: str) -> Route | None:
-        """See `Transport.route`."""
+        """How this machine reaches an address. See `Transport.route`."""
         return best_route(await self._look_up(address), DEFAULT_PORT)
 
     async def _look_up(self, address: str) -> list[str]:

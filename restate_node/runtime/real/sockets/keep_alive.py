@@ -8,7 +8,7 @@ from typing import Final
 
 PROBES: Final = 3
 SECONDS_MAX: Final = 32_767
-"""Linux refuses more for its keep-alive timers."""
+"""The longest keep-alive timer that Linux accepts."""
 
 
 def keep_alive(connected: socket.socket, interval_ms: int, timeout_ms: int) -> None:

@@ -17,7 +17,8 @@ from typing import Any, Final
 BOTH_FAMILIES: Final = "::"
 _NOT_HERE: Final = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL)
 _ATTEMPTS_MAX: Final = 16
-"""A port that the system chooses for one family may be in use in the other."""
+"""How often a bind is tried: a port that the system chooses for one family may be in use in the
+other."""
 
 
 class BindError(Exception):

@@ -33,13 +33,13 @@ from restate_node.runtime.real.sockets.tls import PlaintextRefused, ServerTls
 logger = structlog.get_logger(__name__)
 
 ACCEPTED_PER_TURN_MAX: Final = 64
-"""Accepting this many takes some milliseconds, so that open connections are served in between."""
+"""The most connections that one turn of the loop accepts. That takes some milliseconds, so open
+connections are served in between."""
 OUT_OF_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 PAUSE_S: Final = 1.0
 KEEP_ALIVE_INTERVAL_MS: Final = 60_000
-"""A client may wait for hours for the result of its call, and load balancers drop connections that
-are silent for some minutes.
-"""
+"""The interval of TCP keep-alives. A client may wait for hours for the result of its call, and load
+balancers drop connections that are silent for some minutes."""
 KEEP_ALIVE_TIMEOUT_MS: Final = 540_000
 WARNING_INTERVAL_S: Final = 60.0
 UNREAD_BYTES_MAX: Final = 64 * 1024
@@ -199,8 +199,9 @@ class Listener:
             connection.send(self._tls.plaintext_answer)
 
     def _wait_a_little(self, error: OSError) -> None:
-        """The process has no descriptors or memory left. Wait, because an immediate retry would
-        only use CPU time.
+        """Pause accepting, because the process has no descriptors or memory left.
+
+        An immediate retry would only use CPU time.
         """
         logger.warning(
             "cannot accept connections; raise the limit of open files (ulimit -n)",

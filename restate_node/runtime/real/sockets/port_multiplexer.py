@@ -196,7 +196,7 @@ class PortMultiplexer:
         return True
 
     def forget(self, transport: asyncio.Transport) -> None:
-        """The first bytes have arrived, or the connection is closed."""
+        """Stop counting a connection whose first bytes have arrived, or that is closed."""
         self._unidentified.leave(transport)
 
     def hand_over(self, transport: asyncio.Transport, head: bytes, *, is_magical: bool) -> None:

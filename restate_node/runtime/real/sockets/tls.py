@@ -19,7 +19,8 @@ from typing import Any, Final, cast
 from restate_node.runtime.ports import CertificateRefused
 
 TLS_RECORD: Final = 0x16
-"""Every TLS connection begins with a handshake record. No method of HTTP does, nor our frames."""
+"""The first byte of a TLS handshake record, with which every TLS connection begins. No method of
+HTTP does, nor our frames."""
 
 AreAllowed = Callable[[tuple[str, ...]], bool]
 """Whether a peer with these names in its certificate is accepted."""
@@ -37,9 +38,9 @@ class ServerTls:
     """Returns the context for a new connection."""
     is_required: bool
     are_allowed: AreAllowed | None = None
-    """None: clients show no certificate."""
+    """Checks the names in a client's certificate. None if clients show no certificate."""
     plaintext_answer: bytes = b""
-    """For clients that are refused for speaking plaintext."""
+    """The answer to clients that are refused for speaking plaintext."""
 
     async def context_for(self, connection: socket.socket) -> ssl.SSLContext | None:
         """Wait for the client's first byte. None for plaintext; raises PlaintextRefused."""
@@ -59,7 +60,7 @@ class ServerTls:
 
 @dataclass(frozen=True, slots=True)
 class ClientTls:
-    """How this node calls others."""
+    """The TLS settings with which this node calls others."""
 
     context: Callable[[], ssl.SSLContext]
     is_required: bool

@@ -33,7 +33,8 @@ logger = structlog.get_logger(__name__)
 WARNING_INTERVAL_S: Final = 60.0
 PROBE_SPANS_MAX: Final = 64
 FAILING_S_MAX: Final = 600.0
-"""An idle node does not try again, so it cannot learn that the receiver is back."""
+"""How long a failed export counts as failing. An idle node does not try again, so it cannot learn
+that the receiver is back."""
 JSON_TIMEOUT_S: Final = 10.0
 REASON_CHARACTERS_MAX: Final = 300
 _CA_VARIABLES: Final = ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE")
@@ -61,7 +62,9 @@ class RateLimitedLogHandler(logging.Handler):
 
 
 class ProbingExporter(SpanExporter):
-    """After a failed export, it admits only enough spans to try the receiver again."""
+    """An exporter that, after a failed export, admits only enough spans to try the receiver
+    again.
+    """
 
     def __init__(self, exporter: SpanExporter) -> None:
         self._exporter = exporter
@@ -91,7 +94,10 @@ class ProbingExporter(SpanExporter):
 
 
 def exporter_for(protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> SpanExporter:
-    """Each exporter loads a large client library, so only the chosen one is imported."""
+    """Create the exporter for a protocol.
+
+    Each loads a large client library, so only the chosen one is imported.
+    """
     match protocol:
         case OtlpProtocol.GRPC:
             from opentelemetry.exporter.otlp.proto.grpc import trace_exporter as over_grpc
@@ -140,5 +146,5 @@ class _JsonExporter(SpanExporter):
 
 
 def _with_hex_ids(fields: dict[str, Any]) -> dict[str, Any]:
-    """OTLP differs from the JSON of protobuf, which has base64."""
+    """Write the ids in hexadecimal, as OTLP demands. The JSON of protobuf has base64."""
     return fields | {name: b64decode(fields[name]).hex() for name in _IDS & fields.keys()}

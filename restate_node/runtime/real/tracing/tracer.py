@@ -35,7 +35,7 @@ _KINDS: Final = {SpanType.INGRESS: api.SpanKind.SERVER, SpanType.START: api.Span
 
 
 class OtlpTracer:
-    """Connects with its first batch."""
+    """The `Tracer` that exports over OTLP. It connects with its first batch."""
 
     def __init__(self, options: TracingOptions, instance: str) -> None:
         """`instance` names the node. Raises if an `OTEL_` variable is unusable."""
@@ -75,7 +75,10 @@ class OtlpTracer:
             self._batches.on_end(_readable(span, self._resource))
 
     async def close(self) -> None:
-        """The SDK would wait half a minute for a silent receiver."""
+        """Deliver the remaining spans, with a short timeout.
+
+        The SDK would wait half a minute for a silent receiver.
+        """
         closing = threading.Thread(target=self._batches.shutdown, name="last spans", daemon=True)
         closing.start()
         await finish_in_thread(lambda: closing.join(CLOSE_TIMEOUT_S))
