@@ -47,7 +47,7 @@ class AdminClient:
         return (await self.request("POST", "/query", {"query": query}))["rows"]
 
     async def invocations(self, status: Status) -> list[SelectedRow]:
-        """Those with this status. The node needs no SQL for it."""
+        """The invocations with this status. The node needs no SQL for it."""
         wanted = msgspec.to_builtins(ListRequest(Selection(status=status), SELECTED_MAX))
         return msgspec.convert(await self.request("POST", LIST_PATH, wanted), list[SelectedRow])
 
@@ -61,7 +61,10 @@ class AdminClient:
             raise
 
     async def _register(self, address: Json) -> Json:
-        """Open invocations are pinned to the deployment, so it moves if the port has changed."""
+        """Register the code.
+
+        Open invocations are pinned to the deployment, so it moves if the port has changed.
+        """
         for known in (await self.request("GET", "/deployments"))["deployments"]:
             if known.get("metadata") == OURS and known["uri"] != address["uri"]:
                 moved = address | {"overwrite": True}
@@ -76,7 +79,7 @@ class AdminClient:
             await self.request("POST", f"/internal/invocations_batch_operations/{action}", batch)
 
     async def request(self, method: str, path: str, body: Json | None = None) -> Json:
-        """The answer to any request."""
+        """Send any request, and return the JSON of its answer."""
         try:
             async with self._http.request(method, path, json=body) as response:
                 answer: Json = await response.json(content_type=None)

@@ -21,9 +21,10 @@ from restate_node.types.texts.timestamps import moment_text
 
 POLL_S: Final = 0.5
 ROWS_MAX: Final = 200
-"""Of each table in one poll. In a burst, only the newest are printed."""
+"""The most rows of each table in one poll. In a burst, only the newest are printed."""
 LATE_MS_MAX: Final = 5000
-"""A row becomes visible after the time that it carries, and partitions differ in that delay."""
+"""How far back each poll reaches. A row becomes visible after the time that it carries, and
+partitions differ in that delay."""
 
 _ENDED: Final = """
     select id, target, completion_failure, cast(completed_at as bigint) as at_ms,

@@ -34,13 +34,13 @@ class LockedDirectory:
 
     path: Path
     cluster_name: str
-    """Tells our node from another one that has taken its port first."""
+    """The cluster's name, which tells our node from another one that has taken its port first."""
     lock: int
     """The node inherits this descriptor, so the lock lasts until the node has ended."""
     log: BinaryIO
 
     def last_log_line(self) -> str:
-        """A node that cannot start says there what to change."""
+        """The last line of the node's log, where a node that cannot start says what to change."""
         lines = (self.path / LOG).read_text("utf-8", "replace").splitlines()
         return lines[-1] if lines else "the log is empty"
 

@@ -20,9 +20,10 @@ GENERATED: Final = frozenset(
 )
 """Directories that installers and compilers fill. A restart for them could cause the next one."""
 BATCH_MS_MAX: Final = 300
-"""The node writes its files all the time, so a batch of changes may never become quiet."""
+"""The longest wait for a batch of changes. The node writes its files all the time, so a batch may
+never become quiet."""
 _VARIABLES_FILE: Final = re.compile(r"\.env(\.(?!sw.$)\w+)*")
-"""`.env` and `.env.local`, but not the swap file of an editor."""
+"""Matches `.env` and `.env.local`, but not the swap file of an editor."""
 
 
 def is_source(path: Path, roots: Sequence[Path], suffixes: Sequence[str]) -> bool:
@@ -50,7 +51,7 @@ class FileWatcher:
         self._paths: set[str] = set()
         self._any = asyncio.Event()
         self._directories: set[Path] = set()
-        """Those with source files below them. The move of one is a single event."""
+        """The directories with source files below them. The move of one is a single event."""
 
     async def watch(self) -> None:
         """Collect changes until cancelled. Raises DevError."""
@@ -98,7 +99,10 @@ class FileWatcher:
 
 
 def forget_compiled(paths: Sequence[str]) -> None:
-    """Python takes a file for unchanged if it was saved in the same second, with the same size."""
+    """Delete the bytecode of these files.
+
+    Python takes a file for unchanged if it was saved in the same second, with the same size.
+    """
     for path in paths:
         if path.endswith(".py"):
             with suppress(OSError):

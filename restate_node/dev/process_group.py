@@ -20,19 +20,19 @@ from restate_node.dev import supervisor
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """What to run."""
+    """A command to run, with its environment."""
 
     command: Sequence[str]
     variables: Mapping[str, str]
-    """They are added to those of this process."""
+    """Environment variables, added to those of this process."""
     grace_s: float
     """The time between SIGTERM and SIGKILL."""
     files: Sequence[int] = ()
-    """Descriptors that it inherits."""
+    """The file descriptors that the command inherits."""
     log: BinaryIO | None = None
-    """Gets its output. Without a log, it shares the terminal."""
+    """The file that gets the command's output. Without one, it shares the terminal."""
     errors: int | None = None
-    """A descriptor that gets its standard error instead."""
+    """A descriptor that gets the command's standard error instead."""
 
 
 @asynccontextmanager
@@ -51,8 +51,10 @@ async def process_group(program: Program) -> AsyncGenerator[Callable[[], Awaitab
 
 
 def _start(program: Program) -> tuple[subprocess.Popen[bytes], int]:
-    """Returns the supervisor, and our end of its pipe. A subprocess of asyncio would not do: after
-    a cancellation, asyncio kills it, and the command would have no supervisor.
+    """Start the supervisor, and return it with our end of its pipe.
+
+    A subprocess of asyncio would not do: after a cancellation, asyncio kills it, and the command
+    would have no supervisor.
     """
     far, near = os.pipe()
     keeping = (sys.executable, "-I", "-S", supervisor.__file__, str(far), str(program.grace_s))

@@ -35,7 +35,7 @@ class Service:
     program: Program
     address: ListenAddress
     suffixes: tuple[str, ...]
-    """Of its source files."""
+    """The suffixes of the service's source files."""
     logs_checks: bool = False
     """Whether its SDK logs the replays of a check. `serving` filters them."""
 
@@ -44,7 +44,10 @@ class Service:
         return f"http://{self.address}/"
 
     async def wait_until_it_answers(self) -> None:
-        """Any answer counts, also that of a server which speaks only HTTP/2."""
+        """Wait until the service answers.
+
+        Any answer counts, also that of a server which speaks only HTTP/2.
+        """
         while True:
             with suppress(OSError):
                 reader, writer = await asyncio.open_connection(self.address.host, self.address.port)
@@ -60,8 +63,10 @@ class Service:
 
 @contextmanager
 def python_service(target: str, address: ListenAddress) -> Generator[Service]:
-    """The port stays open between two processes. So calls wait while the code is broken, and use
-    up no attempts. Raises DevError.
+    """The service for a Python application.
+
+    Its port stays open between two processes. So calls wait while the code is broken, and use up no
+    attempts. Raises DevError.
     """
     if find_spec("restate") is None:
         raise DevError(f"{sys.executable} lacks the SDK for Python: pip install restate-sdk")
@@ -81,7 +86,10 @@ def python_service(target: str, address: ListenAddress) -> Generator[Service]:
 
 
 def command_service(command: Sequence[str], address: ListenAddress) -> Service:
-    """The SDKs read the port from the variable PORT. Raises DevError."""
+    """The service for a command, whose SDK reads the port from the variable PORT.
+
+    Raises DevError.
+    """
     if shutil.which(command[0]) is None:
         raise DevError(f"there is no program {command[0]!r}: install it, or write its path")
     if not is_free(address.host, address.port):

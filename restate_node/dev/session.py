@@ -37,7 +37,7 @@ SILENT_S_MAX: Final = 10.0
 
 @dataclass(slots=True)
 class Session:
-    """The parts of one run."""
+    """Runs the node and the service, and restarts the service at each save."""
 
     directory: LockedDirectory
     node: NodeSetup

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 CHUNK_BYTES: Final = 1024 * 1024
-"""More than a pipe holds, so one read empties it."""
+"""The size of a read: more than a pipe holds, so one read empties it."""
 HELD_BYTES_MAX: Final = 1024 * 1024
 
 

@@ -23,7 +23,7 @@ from typing import Final
 POLL_S: Final = 0.01
 EXIT_NOT_STARTED: Final = 127
 EXIT_SIGNALLED: Final = 128
-"""As in a shell, the number of the signal is added."""
+"""The base of the exit code after a signal. As in a shell, the signal's number is added."""
 
 
 def keep(pipe: int, grace_s: float, command: Sequence[str]) -> int:

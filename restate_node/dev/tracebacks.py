@@ -17,7 +17,7 @@ class TracebackDeduplicator:
         self._seen: set[tuple[str, ...]] = set()
 
     def lines(self, traceback: str) -> list[str]:
-        """What to print for it."""
+        """The lines to print for a traceback."""
         lines = _LIBRARY_FRAME.sub("", traceback).expandtabs(4).splitlines()
         frames = tuple(line for line in lines if line.startswith(" ")) or tuple(lines)
         if frames in self._seen:

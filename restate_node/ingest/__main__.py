@@ -228,7 +228,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _checked(parse: Callable[[str], object]) -> Callable[[str], object]:
-    """argparse shows the text of an error only for its own class."""
+    """Wrap a parser for argparse, which shows the text of an error only for its own class."""
 
     def checked(text: str) -> object:
         try:

@@ -35,10 +35,10 @@ TIMEOUT_S: Final = 15.0
 HEDGE_S: Final = 1.0
 URGENT_HEDGE_S: Final = 0.25
 URGENT_S: Final = 5.0
-"""For so long, a lost broker is more likely than an outage, and new clients follow quickly."""
+"""How long new clients follow quickly. For so long, a lost broker is more likely than an outage."""
 CLIENTS_MAX: Final = 8
 _QUIET: Final = {"log_level": "0"}
-"""The consumer of the group logs the same troubles."""
+"""Turns the clients' logging off: the consumer of the group logs the same troubles."""
 _READER: Final = {
     "auto.offset.reset": "error",
     "enable.auto.commit": "false",
@@ -50,7 +50,7 @@ _UNCOMMITTED: Final = {"isolation.level": "read_uncommitted"}
 _Code: Any = KafkaError
 _Resource: Any = ConfigResource
 _HUNG_UP: Final = re.compile(r"Disconnected|(?i:connection reset)|PLAINTEXT broker listener")
-"""All that a client learns from a listener of another protocol."""
+"""The error that a client gets from a listener of another protocol."""
 _UNREACHABLE: Final = (
     _Code._TIMED_OUT,
     _Code._TIMED_OUT_QUEUE,
@@ -101,11 +101,15 @@ class BrokerClient:
         self._properties = {**properties, **_QUIET}
         self._failures = _ConnectionFailures()
         self._admins: list[Any] = []
-        """The first one gave the last answer. Further ones exist only during a question."""
+        """The admin clients. The first one gave the last answer. Further ones exist only during a
+        question."""
         self._has_answered = False
 
     def close(self) -> None:
-        """Left to the garbage collector, a client may end on its own thread, which aborts."""
+        """Close the clients.
+
+        Left to the garbage collector, one may end on its own thread, which aborts.
+        """
         self._discard(*self._admins)
 
     def _discard(self, *admins: Any) -> None:
@@ -115,8 +119,10 @@ class BrokerClient:
             ending.add_done_callback(forget)
 
     async def cluster_id(self, topic: str | None = None) -> str:
-        """The id comes with the metadata of any topic. The admin client's `describe_cluster` aborts
-        the process if the answer lists no broker, as it does while all brokers are fenced.
+        """The id of the Kafka cluster, from the metadata of any topic.
+
+        The admin client's `describe_cluster` aborts the process if the answer lists no broker, as
+        it does while all brokers are fenced.
         """
 
         def ask(reader: Any) -> str:
@@ -125,7 +131,7 @@ class BrokerClient:
         return await self._with_reader(ask, {"allow.auto.create.topics": "false"})
 
     async def topics(self, names: Collection[str]) -> dict[str, Topic]:
-        """Those of the topics that exist."""
+        """Describe those of the named topics that exist."""
 
         def describe(admin: Any) -> Awaitable[dict[str, Any]]:
             asked = admin.describe_topics(TopicCollection([*names]), request_timeout=TIMEOUT_S)
@@ -142,7 +148,10 @@ class BrokerClient:
         return topics
 
     async def is_compacted(self, topic: str) -> bool | None:
-        """None if the broker does not tell, as without the ACL DescribeConfigs."""
+        """Whether the topic is compacted.
+
+        None if the broker does not tell, as without the ACL DescribeConfigs.
+        """
 
         def describe(admin: Any) -> Awaitable[dict[Any, Any]]:
             resource = _Resource(_Resource.Type.TOPIC, topic)

@@ -22,7 +22,8 @@ TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"
 RETRIES: Final = Backoff(first_s=0.1, longest_s=5.0)
 ANSWER_TIMEOUT_S: Final = 60.0
 STREAMS_MAX: Final = 100
-"""Streams at a time. Nodes and proxies limit them, and HTTP/2 recommends to allow this many."""
+"""The most streams at a time. Nodes and proxies limit them, and HTTP/2 recommends to allow this
+many."""
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 _PERMANENT: Final = (
     grpc.StatusCode.UNIMPLEMENTED,
@@ -37,7 +38,8 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_reconnect_backoff_ms", 2_000),
 )
-"""Pings find a node that has vanished without closing its connections."""
+"""The options of gRPC channels. Pings find a node that has vanished without closing its
+connections."""
 
 
 class FatalIngestError(Exception):
@@ -64,7 +66,8 @@ class IngressConnections:
         self._token = token
         self.streams = asyncio.Semaphore(STREAMS_MAX)
         self.keeps_bookmarks = True
-        """As of the last answer. Release 0.2.0 and Restate's server keep none."""
+        """Whether the cluster keeps bookmarks, as of its last answer. Release 0.2.0 and Restate's
+        server keep none."""
 
     def headers(self) -> Headers:
         """The headers for a call that begins now."""

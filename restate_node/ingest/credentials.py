@@ -37,7 +37,7 @@ class TokenFile:
     """A file with a token that may be replaced at any time."""
 
     def __init__(self, path: str) -> None:
-        """Raises ValueError and OSError."""
+        """Read the token from the file. Raises ValueError and OSError."""
         self._path = Path(path)
         self._token = self._read()
 

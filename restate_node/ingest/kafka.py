@@ -42,7 +42,7 @@ from restate_node.runtime.task_center import task_group
 logger = structlog.get_logger(__name__)
 
 PENDING_BYTES_MAX: Final = 24 * 1024 * 1024
-"""The limit for all partitions. Above it, the consumer takes no records."""
+"""The limit of pending bytes for all partitions. Above it, the consumer takes no records."""
 RECORDS_PER_TURN_MAX: Final = 500
 IDLE_PAUSE_S: Final = 0.04
 TOPICS_AGE_S_MAX: Final = 0.2
@@ -123,8 +123,10 @@ def _with_defaults(given: Mapping[str, str]) -> dict[str, str]:
 
 
 def check_recovers(error: KafkaError) -> None:
-    """For an error of `poll`. Raises KafkaException unless the consumer recovers by itself. The
-    exception is fatal unless a new consumer can recover.
+    """Check an error of `poll`.
+
+    Raises KafkaException unless the consumer recovers by itself. The exception is fatal unless a
+    new consumer can recover.
     """
     text = error.str()
     if error.fatal() or error.code() == _Code._FATAL:

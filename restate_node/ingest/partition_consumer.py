@@ -33,9 +33,8 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 logger = structlog.get_logger(__name__)
 
 PENDING_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Above it, the consumer pauses the partition until a quarter is left. A pause discards what
-librdkafka has fetched ahead, so this limit is far above that amount.
-"""
+"""The pending bytes above which the consumer pauses the partition, until a quarter is left. A pause
+discards what librdkafka has fetched ahead, so this limit is far above that amount."""
 DRAIN_PAUSE_S: Final = 0.02
 
 
@@ -55,7 +54,7 @@ class ConsumerContext:
 
 
 class PartitionConsumer:
-    """One partition, from its opening until `close`."""
+    """Passes the records of one Kafka partition to its producer, from its opening until `close`."""
 
     def __init__(
         self,
@@ -82,7 +81,7 @@ class PartitionConsumer:
         return self._producer.pending_bytes
 
     def close(self) -> None:
-        """The next owner repeats the pending records."""
+        """Stop the producer. The partition's next owner repeats the pending records."""
         self._task.cancel()
         if self._is_paused:  # a pause would outlast the assignment
             self._context.consumer.resume([TopicPartition(*self._partition)])

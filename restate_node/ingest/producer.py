@@ -51,7 +51,10 @@ class _Record(NamedTuple):
 
 
 class Producer:
-    """One sequence of records. Its owner runs `run` as a task, and bounds `pending_bytes`."""
+    """Delivers one sequence of records to the cluster.
+
+    Its owner runs `run` as a task, and bounds `pending_bytes`.
+    """
 
     def __init__(
         self,
@@ -122,7 +125,10 @@ class Producer:
             await self._may_write.wait()
 
     async def _stream(self, channel: grpc.aio.Channel) -> str | None:
-        """Returns why the stream has failed, or None. Raises FatalIngestError, in a group."""
+        """Run one stream, and return why it has failed, or None.
+
+        Raises FatalIngestError, in a group.
+        """
         decode = pb.IngestionResponse.FromString
         headers = self._cluster.headers()
         call: Call = channel.stream_stream(PATH, _unchanged, decode)(metadata=headers)
@@ -142,7 +148,7 @@ class Producer:
                 call.cancel()
 
     async def _write(self, call: Call) -> None:
-        """The reader reports the end of the call."""
+        """Write records to the call. The reader, not this task, reports the end of the call."""
         now_s = asyncio.get_running_loop().time
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             await call.write(pb.IngestionRequest(start=self._start).SerializeToString())

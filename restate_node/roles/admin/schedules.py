@@ -94,7 +94,10 @@ class ScheduleError(Exception):
 
 
 class ScheduleControl(msgspec.Struct, frozen=True):
-    """All methods raise ScheduleError, or LeaderTimeout if the result is unknown."""
+    """Creates, changes and reads schedules.
+
+    All methods raise ScheduleError, or LeaderTimeout if the result is unknown.
+    """
 
     calls: PartitionClient
     handlers: Handlers
@@ -103,7 +106,10 @@ class ScheduleControl(msgspec.Struct, frozen=True):
     rng: random.Random
 
     async def create(self, new: NewSchedule) -> tuple[ScheduleView, bool]:
-        """The schedule, and whether it is new. An equal one that exists stays as it is."""
+        """Create a schedule, and return it with whether it is new.
+
+        An equal one that exists stays as it is.
+        """
         try:
             creation = creation_of(new, self.handlers, ZoneInfo, self.clock.unix_ms())
         except InvalidSchedule as error:
@@ -186,8 +192,8 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         return view_of_run(record, run)
 
     async def _wait_for_arrival(self, invocation: RawInvocationId) -> None:
-        """The run is a message to another partition, and the caller may use its id at once. The
-        wait is short, because a run without retention may have come and gone.
+        """Wait until a run's invocation exists in its partition, since the caller may use its id at
+        once. The wait is short, because a run without retention may have come and gone.
         """
 
         def attach(partition: PartitionId) -> AttachInvocation:
@@ -225,7 +231,10 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         return ConditionalUpdate(stored.schedule, update) if is_upgraded else update
 
     async def _check_steps(self, schedule: Schedule) -> None:
-        """Earlier releases took any step. A schedule that has such an expression may keep it."""
+        """Reject misleading steps in a cron expression.
+
+        Earlier releases took any step, so a schedule that has such an expression may keep it.
+        """
         rule = schedule.timing.rule
         if isinstance(rule, str) and (objection := step_objection(rule)):
             stored = await self._lookup(schedule.name)

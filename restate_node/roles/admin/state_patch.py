@@ -41,7 +41,10 @@ class StatePatcher:
         expected_version: str | None,
         scope: str | None = None,
     ) -> Lsn:
-        """The LSN at which it is committed. Raises LeaderTimeout, OutcomeUnknown."""
+        """Replace an object's state, and return the LSN of the commit.
+
+        Raises LeaderTimeout, OutcomeUnknown.
+        """
         if scope is not None and not self._cluster_format.has(Feature.SCOPES):
             raise LeaderTimeout(NOT_UPGRADED)
         proposed = await self._calls.call(

@@ -90,7 +90,7 @@ class _ActionSpec:
     needed: Condition
     """The invocations that it can change, and has not changed yet."""
     otherwise: str
-    """Why it skips any other invocation."""
+    """Why the action skips any other invocation."""
     covered: str = ""
     """What becomes of the matching callees."""
 
@@ -270,7 +270,10 @@ class BatchExecutor:
         )
 
     async def _explain_ids(self, draft: _PlanBuilder, rows: list[ChainRow]) -> None:
-        """Say why named invocations are left alone. An id that does not exist is an error."""
+        """Add notes on why invocations that are named by id are left alone.
+
+        An id that does not exist is an error.
+        """
         missing = sorted(set(draft.request.selection.ids) - {row.id for row in rows})
         found = await for_each(
             missing, lambda id: self._controls.columns_of(parse_invocation(id), ("id",))
@@ -317,7 +320,10 @@ class BatchExecutor:
     async def _held_back(
         self, draft: _PlanBuilder, restarts: RestartGraph, callees: list[ChainRow]
     ) -> set[str]:
-        """A caller that has failed because of a cancellation needs no repair. Any other does."""
+        """The callers that a restart leaves alone.
+
+        One that has failed because of a cancellation needs no repair. Any other does.
+        """
         callers = await with_journals(self._controls, restarts, restarts.held_back_by, callees)
         held = {id: callee for callee in callees for id in callers[callee.id]}
         for id, callee in held.items():
@@ -350,7 +356,10 @@ class BatchExecutor:
     # ------------------------------------------------------------ checking
 
     async def _checked(self, draft: _PlanBuilder, row: ChainRow) -> BatchItem | None:
-        """None if the action would be refused, or is no longer needed."""
+        """Check one invocation for the plan.
+
+        None if the action would be refused, or is no longer needed.
+        """
         request = draft.request
         try:
             subject = BatchItem(row.id)
@@ -442,8 +451,10 @@ class BatchExecutor:
 
 
 def _needed(request: BatchRequest) -> Condition:
-    """Without ids or a status, a batch resumes only paused invocations, and restarts only failed
-    ones. That excludes a cancelled one, whatever error it has ended with.
+    """The condition for the invocations that need the action.
+
+    Without ids or a status, a batch resumes only paused invocations, and restarts only failed ones.
+    That excludes a cancelled one, whatever error it has ended with.
     """
     action, status = request.action, request.selection.status
     needed = _RULES[action].needed
@@ -463,7 +474,7 @@ def _options(subject: BatchItem, deployment: str | None) -> dict[str, str]:
 
 
 def _count(results: PartResults, control: ControlAction, id: str, answer: ControlReply) -> None:
-    """Raises ApiError for an answer that is an error."""
+    """Count a leader's answer in the results. Raises ApiError for an answer that is an error."""
     match answer.status:
         case ControlStatus.ALREADY if control is not ControlAction.RESUME:  # That one retries now.
             results.changed += 1
@@ -488,7 +499,7 @@ def _require_success(
 
 
 def _claim(draft: _PlanBuilder, target: Target, key: str) -> bool:
-    """False if an earlier restart of the batch needs the same key."""
+    """Reserve a key for a restart. False if an earlier restart of the batch needs the same key."""
     claim = msgspec.structs.replace(target, handler="", key=key)
     is_first = claim not in draft.claimed
     draft.claimed.add(claim)

@@ -71,7 +71,7 @@ class ClusterHealth(msgspec.Struct):
 
 
 class ClusterRoutes:
-    """The handlers."""
+    """The handlers of the routes about health, versions and the cluster."""
 
     def __init__(
         self,

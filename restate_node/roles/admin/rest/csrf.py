@@ -28,12 +28,13 @@ __all__ = ["OriginPolicy"]
 
 HARMLESS_METHODS: Final = frozenset(("GET", "HEAD", "OPTIONS"))
 PRIVATE_DOMAINS: Final = ("localhost", "local", "internal", "home.arpa")
-"""RFC 6761, 6762 and 8375, and ICANN's resolution 2024.07.29.06."""
+"""The domains that are reserved for private networks: RFC 6761, 6762 and 8375, and ICANN's
+resolution 2024.07.29.06."""
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 class OriginPolicy:
-    """The rule for one node."""
+    """Decides which web pages may change something through one node's admin API."""
 
     def __init__(self, own_names: Iterable[str]) -> None:
         """`own_names`: hosts under which this node is known, besides its addresses."""
@@ -77,7 +78,10 @@ def _split(url: str) -> SplitResult | None:
 
 
 def _is_same(page: SplitResult, here: SplitResult) -> bool:
-    """Proxies forward `Host` with the page's port, or without any."""
+    """Whether a page has this node's host.
+
+    Proxies forward `Host` with the page's port, or without any.
+    """
     default = DEFAULT_PORTS.get(page.scheme)
     return page.hostname == here.hostname and here.port in (None, page.port or default)
 

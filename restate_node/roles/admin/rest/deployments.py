@@ -127,7 +127,7 @@ class DeletedDeployments(msgspec.Struct):
 
 
 class DeploymentRoutes:
-    """The handlers."""
+    """The handlers of `/deployments`."""
 
     def __init__(self, registry: SchemaRegistry, defaults: Watch[HandlerDefaults]) -> None:
         self._registry = registry
@@ -167,7 +167,10 @@ class DeploymentRoutes:
         )
 
     def _address_of_workers(self, uri: str) -> DeploymentAddress | None:
-        """The SDKs tell users to register a tunnel. That succeeds, and changes nothing."""
+        """The address of a deployment of workers, if the URI names one.
+
+        The SDKs tell users to register a tunnel. That succeeds, and changes nothing.
+        """
         if not uri.startswith(CONNECTED):
             return None
         if deployment_at(self._registry.schema, uri) is None:
@@ -343,7 +346,7 @@ def normal_uri(uri: str) -> str:
 
 
 def _normal(parts: SplitResult) -> str:
-    """Without the fragment: it is for browsers."""
+    """The URI without its fragment, which is only for browsers."""
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ValueError("only absolute URIs such as http://host:9080 can be used")
     credentials, at, host = parts.netloc.rpartition("@")
@@ -379,7 +382,10 @@ def _checked_headers(headers: dict[str, str], *, old_http: bool) -> dict[str, st
 
 
 def _shown(deployment: Deployment, request: Request) -> Deployment:
-    """The headers of a deployment are usually credentials. A reader could call it with them."""
+    """A deployment as this caller may see it.
+
+    Its headers are usually credentials, with which a reader could call it.
+    """
     if not deployment.additional_headers or auth_of(request).may(AccessRole.ADMIN):
         return deployment
     hidden = dict.fromkeys(deployment.additional_headers, HIDDEN)

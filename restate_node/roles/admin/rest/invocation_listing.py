@@ -59,7 +59,7 @@ class ListedInvocations(msgspec.Struct, frozen=True):
 
 
 class InvocationListRoute:
-    """The handler."""
+    """The handler of `GET /invocations`."""
 
     def __init__(self, invocations: InvocationList) -> None:
         self._invocations = invocations

@@ -151,7 +151,7 @@ class InvocationController(Protocol):
 
 
 class InvocationRoutes:
-    """The handlers."""
+    """The handlers of the operations below `/invocations`."""
 
     def __init__(self, controls: InvocationController, schema: Watch[Schema]) -> None:
         self._controls = controls
@@ -214,7 +214,7 @@ class InvocationRoutes:
         return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
 
     async def _act_on_many(self, verb: str, request: Request) -> Response:
-        """Each invocation succeeds or fails on its own."""
+        """Apply an action to many invocations. Each succeeds or fails on its own."""
         batch = await read(request, _Batch)
         audit(request, *batch.invocation_ids)
         if len(batch.invocation_ids) > _BATCH_IDS_MAX:
@@ -364,7 +364,7 @@ def _new_id(restarted: ControlReply) -> str:
 
 
 def parse_invocation(text: str) -> RawInvocationId:
-    """Raises ApiError."""
+    """Parse the id of an invocation. Raises ApiError."""
     try:
         return parse_id_text(text)
     except ValueError as error:
@@ -373,7 +373,7 @@ def parse_invocation(text: str) -> RawInvocationId:
 
 
 def _where(options: _Options, default: str) -> str:
-    """`keep`, `latest` or the id of a deployment; raises ApiError."""
+    """The parameter `deployment`: `keep`, `latest` or an id. Raises ApiError."""
     text = options.get("deployment", default)
     if text.lower() in (_KEEP, _LATEST):
         return text.lower()

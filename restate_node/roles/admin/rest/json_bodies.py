@@ -57,7 +57,7 @@ def answering(handler: Handler) -> Handler:
 
 
 def json_response(status: int, content: Any, headers: Mapping[str, str] | None = None) -> Response:
-    """A body in JSON."""
+    """A response with a JSON body."""
     body = msgspec.json.encode(content)
     return Response(body, status, headers, media_type="application/json")
 
@@ -97,7 +97,7 @@ def _unexpected(status: int, error: Exception, shape: object) -> ApiError:
 
 
 def flag(request: Request, name: str) -> bool:
-    """`?name=true`; raises ApiError for anything else than true and false."""
+    """Read a boolean query parameter, as in `?name=true`. Raises ApiError for other values."""
     value = request.query_params.get(name, "false")
     if value not in ("true", "false"):
         raise ApiError(400, f"The query parameter '{name}' is invalid: write true or false")

@@ -24,7 +24,7 @@ from restate_node.wire.storage_codec import CodecError
 
 
 class LimitHandlers:
-    """The handlers of these paths."""
+    """The handlers of `/limits/rules` and `/vqueues`."""
 
     def __init__(self, flow: FlowControl) -> None:
         self._flow = flow

@@ -133,7 +133,7 @@ def _outcome_paths(
 
 
 def _invocation_paths() -> dict[str, Any]:
-    """`/restate/status/{invocationId}` and its like."""
+    """The OpenAPI paths about single invocations, such as `/restate/status/{invocationId}`."""
     paths: dict[str, Any] = {}
     unknown, generic = _response("InvocationNotFoundError"), _response("GenericError")
     for verb, name, tag in _QUESTIONS:

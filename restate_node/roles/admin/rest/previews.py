@@ -40,7 +40,7 @@ _BYTES: Final = "application/octet-stream"
 
 
 class PreviewRoutes:
-    """The handlers of both paths."""
+    """The handlers that decode and encode previews of payloads."""
 
     def __init__(self, schema: Watch[Schema], transport: ServiceTransport) -> None:
         self._schema = schema

@@ -62,7 +62,7 @@ class InvocationInput(msgspec.Struct):
 
 
 class ReplayRoutes:
-    """The handlers, one method each."""
+    """The handlers of the routes for checks, moves and exports."""
 
     def __init__(self, checks: ReplayChecker, controls: InvocationControl) -> None:
         self._checks = checks

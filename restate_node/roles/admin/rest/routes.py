@@ -63,7 +63,8 @@ class AdminRoute:
     role: AccessRole | None
     """What a caller needs. None: the path is open to all. `rest.authorization` checks it."""
     name: str | None = None
-    """Of the method in generated clients; Restate's, if it has one. None: not in the document."""
+    """The name of the method in generated clients: Restate's, if it has one. With None, the route
+    is not in the document."""
     body: Any = None
     answers: Mapping[int, Any] = field(default_factory=dict[int, Any])
     """The type for each status of success, or None for an answer without a body."""
@@ -71,7 +72,7 @@ class AdminRoute:
     binary_type: str | None = None
     """The media type of answers to clients that do not ask for JSON."""
     is_audited: bool = False
-    """It changes nothing, but gets an event in the audit trail like a change."""
+    """Whether the route gets an event in the audit trail although it changes nothing."""
 
 
 def serves(

@@ -37,7 +37,7 @@ class _Revision(msgspec.Struct):
 
 
 class ScheduleRoutes:
-    """The handlers, one method each."""
+    """The handlers of `/schedules`."""
 
     def __init__(self, control: ScheduleControl) -> None:
         self._control = control

@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any, Final, cast
 
 _VALUES: Final = ("const", "default", "enum", "example", "examples")
-"""These keywords hold the user's data, in which `$ref` is only a text."""
+"""The keywords that hold the user's data, in which `$ref` is only a text."""
 _BY_NAME: Final = ("$defs", "definitions", "dependentSchemas", "patternProperties", "properties")
-"""These hold schemas under the user's names, which may look like keywords."""
+"""The keywords that hold schemas under the user's names, which may look like keywords."""
 
 
 def relocated(schema: Any, location: str) -> Any:

@@ -82,7 +82,7 @@ class HandlerList(msgspec.Struct):
 
 
 class ServiceHandlers:
-    """The handlers."""
+    """The handlers of `/services`."""
 
     def __init__(
         self,

@@ -56,7 +56,7 @@ NOT_UPGRADED: Final = RegistrationRejection(
 
 
 class WorkerRoutes:
-    """The handlers, one method each. `rows` has the table `workers`."""
+    """The handlers of `/workers`. `rows` has the table `workers`."""
 
     def __init__(
         self,

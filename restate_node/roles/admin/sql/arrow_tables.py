@@ -60,8 +60,10 @@ def batch_of(table: SqlTable, rows: Sequence[Sequence[Any]], names: frozenset[st
 
 
 def _within_range(column: Column, values: Sequence[Any]) -> Sequence[Any]:
-    """An SDK may send any time of 64 bits, but Arrow's have a sign, and clients' have four digits
-    for the year.
+    """Clamp times to the range of dates.
+
+    An SDK may send any time of 64 bits, but Arrow's have a sign, and clients' have four digits for
+    the year.
     """
     if column.type not in _TEMPORAL or all((value or 0) <= LAST_MS for value in values):
         return values

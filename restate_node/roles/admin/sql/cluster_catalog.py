@@ -56,7 +56,7 @@ class ClusterContext:
 
 
 class ClusterRows:
-    """The RowSource of these tables."""
+    """The `RowSource` of the tables about the cluster."""
 
     def __init__(self, sources: ClusterContext) -> None:
         self._sources = sources
@@ -70,7 +70,10 @@ class ClusterRows:
         }
 
     def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
-        """Restrictions are of no use here: everything is small, or in memory."""
+        """Begin a scan of all rows.
+
+        Restrictions are of no use here: everything is small, or in memory.
+        """
         if table.name in tables.NODE_TABLES:
             alive = {node.id: node for node in sorted(self._sources.liveness.alive.value)}
             nodes = [node.id for node in self._sources.metadata.nodes.value.all_nodes()]

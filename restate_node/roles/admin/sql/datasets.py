@@ -46,7 +46,7 @@ ReadTable = Callable[[SqlTable, Restriction], Iterator[list[list[Any]]]]
 
 
 class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
-    """One table during one query."""
+    """One table during one query, in the shape of a pyarrow data set."""
 
     def __init__(self, table: SqlTable, read: ReadTable) -> None:  # the base has no initialiser
         self._table = table
@@ -65,7 +65,7 @@ class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
         return self._schema
 
     def get_fragments(self, filter: Any = None) -> list[TableDataset]:
-        """The table is its only fragment."""
+        """Return the table itself as its only fragment."""
         return [self]
 
     @property

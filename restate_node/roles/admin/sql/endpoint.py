@@ -38,7 +38,7 @@ from restate_node.types.texts.decoding import is_json, utf8_json
 
 QUERY_BYTES_MAX: Final = 1024 * 1024
 RETRY_AFTER_S: Final = "5"
-"""For clients whose query found no place."""
+"""The `Retry-After` for clients whose query found no free slot."""
 
 Result = TypeVar("Result")
 
@@ -81,7 +81,9 @@ def query_endpoint(
 
 
 class _StreamingResponse(StreamingResponse):
-    """Streams without AnyIO, whose import would hold the event loop at the first query."""
+    """A response that streams without AnyIO, whose import would hold the event loop at the first
+    query.
+    """
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         await _while_connected(receive, self.stream_response(send))

@@ -47,11 +47,12 @@ class QueryResources:
         self.tasks = tasks
         self.rate = rate
         self.processes = processes
-        """None on a machine that cannot run the SQL engine."""
+        """The pool of query processes. None on a machine that cannot run the SQL engine."""
         self.process_bytes_max = process_bytes_max
         self.slots = asyncio.Semaphore(queries_max)
         self.large_rows = MemoryBudget(0)
-        """A budget of 0 bytes. One scan at a time may exceed it."""
+        """Admits large rows one scan at a time: a budget of 0 bytes, which one holder may
+        exceed."""
         self.refusal = (
             "other queries use the memory that this node has for them: try again later"
             if queries_max
@@ -102,7 +103,7 @@ class QueryEngine:
             missing += run.missing
 
     async def _take_slot(self) -> None:
-        """Raises TooManyQueries. Cancellation-safe."""
+        """Wait for a slot to run a query. Raises TooManyQueries. Cancellation-safe."""
         text = f"{self._limits.queries_max} queries are running already: try again later"
         try:
             async with asyncio.timeout(self._limits.wait_s):

@@ -149,7 +149,9 @@ def _scalar(value: Any) -> Any:
 
 
 def _short_floats(column: Any) -> list[Any]:
-    """With the fewest digits that identify a number of 32 bits: 0.1, not 0.10000000149011612."""
+    """Convert floats of 32 bits with the fewest digits that identify them: 0.1, not
+    0.10000000149011612.
+    """
     texts: list[str | None] = column.cast(pa.float32()).cast(pa.string()).to_pylist()
     return [None if text is None else float(text) for text in texts]
 
@@ -202,7 +204,9 @@ def _duration(value: int | None, digits: int) -> str | None:
 
 
 def _intervals(column: Any) -> list[Any]:
-    """pyarrow reads only the third kind of interval, so the other two are read as integers."""
+    """Convert intervals. pyarrow reads only one of the three kinds, so the others are read as
+    integers.
+    """
     if str(column.type) == "month_interval":
         months: list[int | None] = column.view(pa.int32()).to_pylist()
         return [None if n is None else f"{n // 12} years {n % 12} mons" for n in months]

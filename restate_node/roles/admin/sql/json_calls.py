@@ -72,7 +72,7 @@ class JsonFunction:
     """One function as this query needs it."""
 
     name: str
-    """What it computes: Restate's name."""
+    """Restate's name of the function, which says what it computes."""
     indexes: tuple[bool, ...]
     """For each step of the path: is it the index of an array, and not a key?"""
     operation: str | None = None
@@ -85,7 +85,7 @@ class JsonQuery:
 
     sql: str
     functions: dict[str, JsonFunction] = field(default_factory=dict[str, JsonFunction])
-    """By the name in the query."""
+    """The functions, by their names in the query."""
 
     def title(self, text: str) -> str:
         """The name of a column, or a message, as if DataFusion knew the operators."""
@@ -128,7 +128,8 @@ class _Rewriter:
         self.functions: dict[str, JsonFunction] = {}
         self._names: dict[JsonFunction, str] = {}
         self._unions: set[str] = set()
-        """Names given to values of `json_get`: they are no text when an outer query reads them."""
+        """The names given to values of `json_get`, which are not text when an outer query reads
+        them."""
 
     def rewrite(self, nodes: list[SyntaxNode]) -> None:
         """Rewrite the innermost brackets first, because they may be an operand."""
@@ -182,7 +183,7 @@ class _Rewriter:
                 self._read_as(nodes, at, nodes[at + 2].word)
 
     def _read_as(self, nodes: list[SyntaxNode], at: int, kind: str) -> None:
-        """A value that is cast is read as that type: `5` as a float is 5.0, not null."""
+        """Read a value that is cast as that type: `5` as a float is 5.0, not null."""
         call = _only_call(nodes[at : at + 1])
         if call is not None and kind in _CASTS:
             call.function = _CASTS[kind]

@@ -24,7 +24,7 @@ from restate_node.roles.admin.sql.json_calls import JsonFunction
 from restate_node.types.texts.decoding import UNDECODABLE
 
 _datafusion: Any = datafusion
-"""Its types are made of those of pyarrow, which has none."""
+"""The DataFusion module, untyped: its types are made of those of pyarrow, which has none."""
 
 Step: TypeAlias = "str | int"
 """The key of an object, or the index of an array, from its end if negative."""

@@ -30,7 +30,7 @@ from restate_node.types.sql_table import SqlTable
 
 PAGE_TIMEOUT_S: Final = 5.0
 PAGE_DEADLINE_S: Final = 10.0
-"""For a page with all retries: a fail-over takes a few seconds."""
+"""The timeout of a page with all its retries: a fail-over takes a few seconds."""
 BOUNDS_TIMEOUT_S: Final = 1.0
 PAUSE_S: Final = 0.05
 
@@ -121,5 +121,8 @@ class PartitionRows:
 
 
 def _is_back(request: ReadRows, page: Rows) -> bool:
-    """Keys only rise. Positions in the order of time do not compare."""
+    """Whether a page fails to advance.
+
+    Keys only rise; positions in the order of time do not compare.
+    """
     return page.after is not None and page.reading is Reading.BY_KEY and page.after < request.after

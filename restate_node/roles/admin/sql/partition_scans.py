@@ -35,7 +35,7 @@ from restate_node.types.sql_table import SqlTable
 
 PAGES_AT_ONCE_MAX: Final = 8
 FIRST_ROWS: Final = 2
-"""More than the expected share of a partition, since shares differ."""
+"""The extra rows in a partition's first page, beyond its expected share, since shares differ."""
 ROW_BYTES_MAX: Final = 256 * 1024
 """The size limit for rows that are read in pages."""
 GROWTH: Final = 2
@@ -176,7 +176,8 @@ class SortedScan:
         self._first = first
         self._with_ties = with_ties
         self._portion_rows = min(first + 1, PORTION_ROWS_MAX)
-        """One more row shows the reader whether further rows have the time of its last one."""
+        """The rows of one portion: one more than asked, which shows the reader whether further rows
+        have the time of its last one."""
         share = FIRST_ROWS + first // len(reads)
         self._unopened = [replace(read, rows_max=share) for read in reads]
         self._parts: list[_PartitionCursor] = []

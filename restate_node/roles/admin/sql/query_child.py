@@ -101,7 +101,10 @@ class _Child:
                         pass  # rows of a scan that has ended
 
     def _answer_each(self, queries: SimpleQueue[Query]) -> None:
-        """If even the end of a query cannot be sent, the end of the process reports it."""
+        """Run each query in turn.
+
+        If even the end of one cannot be sent, the end of the process reports it.
+        """
         try:
             while True:
                 self._answer(queries.get())

@@ -17,13 +17,11 @@ from restate_node.runtime.processes import Coprocess
 
 QUERY_PROGRAM: Final = "restate_node.roles.admin.sql.query_child"
 QUERY_VARIABLES: Final = {"ARROW_DEFAULT_MEMORY_POOL": "system", "TOKIO_WORKER_THREADS": "2"}
-"""Without them, the libraries reserve 128 MiB, and a stack for each CPU, and all of that
-counts against the memory limit of the process.
-"""
+"""The environment variables of a query process. Without them, the libraries reserve 128 MiB, and a
+stack for each CPU, and all of that counts against the memory limit of the process."""
 SPARE_S: Final = 10.0
-"""One idle process always waits for the next query. Others wait at least this long, because web
-pages send several queries at once, every few seconds.
-"""
+"""How long spare processes stay idle before they end, since web pages send several queries at once,
+every few seconds. One process always stays."""
 
 
 class _ChunkWriter(list[bytes]):
@@ -54,7 +52,7 @@ class QueryProcesses:
         """`start` runs `QUERY_PROGRAM`."""
         self._start = start
         self._idle: deque[tuple[Coprocess, float]] = deque()
-        """With the time since which each is idle, oldest first."""
+        """The idle processes, each with the time since which it is idle, oldest first."""
 
     async def take(self) -> Coprocess:
         """An idle process, or a new one. Give it back, or close it. Raises OSError."""

@@ -29,7 +29,7 @@ from restate_node.runtime.task_center import task_group
 from restate_node.types.sql_table import SqlTable
 
 CHUNKS_MAX: Final = 4
-"""The chunks that wait for the client. If it is slow, the process waits."""
+"""The most chunks that wait for the client. If it is slow, the process waits."""
 
 
 class QueryLimits(msgspec.Struct, frozen=True):

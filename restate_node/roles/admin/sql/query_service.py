@@ -54,7 +54,7 @@ def _warnings(missing: list[MissingNode]) -> list[messages.QueryWarning]:
 
 
 def _status(error: QueryError) -> StatusCode:
-    """Unknown names are INTERNAL, too, because operators' tools expect that."""
+    """The gRPC status for an error. Unknown names are INTERNAL, too, as operators' tools expect."""
     if isinstance(error, NoSqlEngine):
         return StatusCode.UNAVAILABLE
     if isinstance(error, TooManyQueries):

@@ -15,7 +15,10 @@ from restate_node.types.execution.rules import Rate
 
 
 class QueryRateLimit:
-    """One for each node, whatever way a request takes to its admin API."""
+    """Limits the rate of queries.
+
+    Each node has one, whatever way a request takes to its admin API.
+    """
 
     def __init__(self, rate: Rate, clock: Clock) -> None:
         self._bucket = TokenBucket(rate)

@@ -33,7 +33,7 @@ from restate_node.roles.admin.sql.sources import unless_it_fails
 from restate_node.types.sql_table import SqlTable
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
-"""The limit for one query. Sorts, joins and groups fail above it; scans need very little."""
+"""The memory limit of one query. Sorts, joins and groups fail above it; scans need very little."""
 PROGRAM_BYTES: Final = 96 * 1024 * 1024
 """The memory of the process without any rows. Rows may use half of the rest."""
 MORE_ROWS: Final = 8
@@ -158,7 +158,10 @@ def _named(
 
 
 def _context(memory_bytes_max: int) -> Any:
-    """Use one DataFusion partition: more would only add threads that wait for the same leaders."""
+    """Create a DataFusion session with one partition.
+
+    More would only add threads that wait for the same leaders.
+    """
     configuration = (
         datafusion.SessionConfig()
         .with_information_schema(True)

@@ -22,7 +22,10 @@ from restate_node.types.sql_table import SqlTable
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """In ms since 1970, both included. None: any, and no time."""
+    """A range of times in milliseconds since 1970, with both ends included.
+
+    None allows any time, and no time.
+    """
 
     first_ms: int | None = None
     last_ms: int | None = None
@@ -48,7 +51,7 @@ class Restriction:
     columns: frozenset[str] | None = None
     """The columns that the reader uses; None means all."""
     reading: Reading = Reading.BY_KEY
-    """In which order, or only counted."""
+    """How the rows are read: in which order, or only counted."""
     first: int = 0
     """How many rows the reader probably takes before it ends the scan; 0: all."""
     with_ties: bool = True
@@ -96,7 +99,10 @@ class RowScan(Protocol):
 
     @property
     def is_narrow(self) -> bool:
-        """Rows have only the columns of the restriction, in the order of the table; else all."""
+        """Whether rows have only the restriction's columns, in the order of the table.
+
+        Otherwise they have all.
+        """
         ...
 
     @property

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 NESTING_MAX: Final = 100
-"""DataFusion itself refuses queries that are half as deep."""
+"""The deepest nesting of brackets. DataFusion itself refuses queries that are half as deep."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>(?:\s|--[^\n]*)+)
@@ -89,7 +89,7 @@ class SyntaxNode:
 
     text: str
     before: str = ""
-    """Spaces and comments."""
+    """The spaces and comments before the node."""
     parts: list[SyntaxNode] | None = None
     closing: str = ""
 
@@ -156,7 +156,7 @@ def _tokens(sql: str) -> Iterator[SyntaxNode]:
 
 
 def _comment_end(sql: str, start: int) -> int:
-    """Comments nest."""
+    """Where a block comment ends. Comments nest."""
     depth = 0
     for edge in _COMMENT_EDGE.finditer(sql, start):
         depth += 1 if edge[0] == "/*" else -1

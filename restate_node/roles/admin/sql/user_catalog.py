@@ -53,7 +53,10 @@ class RuleRows:
 
 
 class UserRows:
-    """The RowSource of these tables; `registry` gives the newest that this node knows."""
+    """The `RowSource` of the users' tables.
+
+    `registry` gives the newest schema that this node knows.
+    """
 
     def __init__(
         self,

@@ -111,7 +111,7 @@ class ActivitySummary:
         return await self._rows(_FAILURES.format(condition=condition, limit=FAILURES_MAX))
 
     async def _unrepaired(self, failed: list[Row]) -> list[Row]:
-        """Without the calls that the restart of a caller repeats."""
+        """The failed calls, without those that the restart of a caller repeats."""
         links = msgspec.convert(failed, list[ChainRow])
         try:
             restarts = RestartGraph(await with_callers(self._controls, BatchAction.RESTART, links))

@@ -5,7 +5,7 @@
     POST /ui/api/cluster         ui.cluster_map, ui.peers, and the diagnosis
     POST /ui/api/activity        ui.activity
     POST /ui/api/condition       the SQL of a `Selection`, the filter that all clients share
-    POST /ui/api/why?id=…        what an invocation waits for: grpc.invocation_reasons
+    POST /ui/api/why?id=…        what an invocation waits for: grpc.invocation_explainer
     GET  /ui/api/stream?id=…     ui.stream_events; `EventSource` has no other method
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
     POST /ui/api/next-runs       when a schedule would run
@@ -74,7 +74,8 @@ _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
 _SENT_HEADERS: Final = frozenset(
     (b"content-type", b"content-length", b"idempotency-key", b"x-restate-limit-key")
 )
-"""A handler must not get the cookies and credentials of an operator."""
+"""The only headers that are passed on: a handler must not get the cookies and credentials of an
+operator."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +95,8 @@ class UiContext:
     clock: Clock
     authenticators: Authenticators
     ingress: AsgiApplication
-    """Behind `authenticators.ui_calls`, which checks and removes the web UI's credentials."""
+    """The ingress, behind `authenticators.ui_calls`, which checks and removes the web UI's
+    credentials."""
     admin_api: AsgiApplication
 
 
@@ -160,8 +162,9 @@ class UiApplication:
         return str(self._sources.cluster.metadata.nodes.value.cluster_fingerprint)
 
     async def _file(self, request: Request, name: str) -> Response:
-        """With `?cluster=`, the web UI of a dead node asks whether this node is one of its
-        peers.
+        """Serve a file of the web UI.
+
+        With `?cluster=`, the page of a dead node asks whether this node is one of its peers.
         """
         if request.query_params.get("cluster", self._fingerprint) != self._fingerprint:
             return Response(status_code=404)
@@ -208,7 +211,10 @@ class UiApplication:
         return json_response(200, MessageToDict(found, preserving_proto_field_name=True))
 
     async def _next_runs(self, request: Request) -> Response:
-        """A mistake is an answer here, because the web UI asks while the user types."""
+        """Answer when a schedule would run.
+
+        A mistake is an answer, too: the web UI asks while the user types.
+        """
         new = await read(request, NewSchedule)
         try:
             runs = next_runs(new, ZoneInfo, self._sources.clock.unix_ms())

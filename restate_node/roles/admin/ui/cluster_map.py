@@ -30,7 +30,7 @@ def cluster_map(
     state: ClusterState,
     facts: ClusterFacts,
 ) -> dict[str, Any]:
-    """The map, for JSON."""
+    """The map of the cluster, as plain values for JSON."""
     alive, replication = state.alive(), table.replication
     workers = len(by_host(nodes.with_role(Role.WORKER)))
     reported = {node.name: _reported(node) for node in facts.nodes}
@@ -87,7 +87,10 @@ def _reported(facts: NodeFacts) -> dict[str, Any]:
 
 
 def _partition(partition: PartitionId, alive: Sequence[AliveNode]) -> dict[str, Any]:
-    """The lag of a replica is its distance to the last record that any replica knows of."""
+    """One partition for the map.
+
+    A replica's lag is its distance to the last record that any replica knows of.
+    """
     replicas = {n.node.id: n.processors[partition] for n in alive if partition in n.processors}
     known = (max(s.applied_lsn or 0, (s.target_tail_lsn or 1) - 1) for s in replicas.values())
     last_lsn = max(known, default=0)
@@ -112,7 +115,7 @@ def _partition(partition: PartitionId, alive: Sequence[AliveNode]) -> dict[str, 
 def _log(
     chain: Chain | None, nodes: NodesConfiguration, alive: Sequence[AliveNode]
 ) -> dict[str, Any] | None:
-    """None unless the log has an open replicated segment."""
+    """One log for the map. None unless the log has an open replicated segment."""
     if chain is None or not isinstance(chain.tail, ReplicatedSegment):
         return None
     params = chain.tail.params

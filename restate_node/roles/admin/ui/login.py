@@ -36,7 +36,7 @@ class _Login(_Logout, kw_only=True):
 
 
 class LoginRoutes:
-    """The handlers, and what the web UI shows of its user."""
+    """The handlers of login and logout, and what the web UI shows of its user."""
 
     def __init__(self, admin: Authenticator, calls: Authenticator) -> None:
         """`calls` is the authenticator of the calls that the web UI starts."""
@@ -82,7 +82,10 @@ class LoginRoutes:
 
 
 def _with_cookie(request: Request, root: str, token: str) -> Response:
-    """An empty token deletes it. A proxy may have ended TLS, which only the origin tells."""
+    """A response that sets the cookie, or deletes it for an empty token.
+
+    A proxy may have ended TLS, which only the origin tells.
+    """
     is_secure = request.headers.get("origin", f"{request.scope['scheme']}:").startswith("https:")
     response = Response(status_code=204, headers={"cache-control": "no-store"})
     for name, value in cookies_for(token).items():

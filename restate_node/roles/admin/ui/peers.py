@@ -17,11 +17,11 @@ from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.nodes import Role
 
 TIMEOUT_S: Final = 0.5
-"""A browser waits for the answer."""
+"""The timeout for asking a peer. It is short, because a browser waits for the answer."""
 
 
 class AdminPeers:
-    """The peers of the node with this name."""
+    """Finds the admin addresses of the other admin nodes."""
 
     def __init__(self, own_name: str, cluster: ClusterContext) -> None:
         self._own_name = own_name

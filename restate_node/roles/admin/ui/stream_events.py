@@ -23,12 +23,12 @@ from restate_node.types.execution.stream_encoding import ResponseEncoder
 from restate_node.types.execution.streams import HEARTBEAT, RESUME_HEADER
 
 WAIT_S_MAX: Final = 2.0
-"""An open page delays the stop of its node no longer."""
+"""The longest wait for events, and so the longest that an open page delays the stop of its node."""
 
 
 @dataclass(frozen=True, slots=True)
 class StreamEventRoute:
-    """The route."""
+    """The handler that serves an invocation's stream to the web UI."""
 
     calls: PartitionClient
     cluster_format: ClusterFormat
@@ -36,7 +36,7 @@ class StreamEventRoute:
     is_ready: Callable[[], bool]
 
     async def answer(self, request: Request) -> Response:
-        """With 204 a browser stops connecting."""
+        """Answer with the next events, or with 204, after which a browser stops connecting."""
         given, last_id = request.query_params.get("id", ""), request.headers.get(RESUME_HEADER, "")
         try:
             reading = StreamCursor(

@@ -75,7 +75,10 @@ def counted_frame(plan: Any, new_context: Callable[[], Any], read: ReadTable) ->
 
 
 def _need(plan: Any) -> _RequiredColumns | None:
-    """None if the plan reads other columns, or is more than one aggregation of filtered rows."""
+    """The columns that a plan needs.
+
+    None if it reads others, or is more than one aggregation of filtered rows.
+    """
     text: str = plan.display_indent()
     source = _aggregated(plan)
     tables = scanned_tables(plan)

@@ -24,7 +24,7 @@ from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scan
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
 
 FIRST_MAX: Final = 10_000
-"""For more rows than these, reading all by key costs less."""
+"""The largest limit that is read in order. For more rows, reading all by key costs less."""
 
 _KEY: Final = frozenset(["target_service_name", "target_service_key", "status"])
 _ANY: Final = re.compile(r"first_value\((\w+\.)?\w+\)|sum\((\w+\.)?retry_count\)")

@@ -11,7 +11,8 @@ import re
 from typing import Any, Final
 
 VOLATILE_FUNCTIONS: Final = frozenset(["random", "uuid", "input_file_name", "file_row_index"])
-"""They can return another value for each row, so no row can stand for another."""
+"""The functions that can return another value for each row, so that no row can stand for
+another."""
 
 _CALL: Final = re.compile(r"(\w+)\(")
 _SCAN: Final = re.compile(r"TableScan: (?:\w+\.)*(\w+)")

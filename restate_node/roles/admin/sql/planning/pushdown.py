@@ -28,7 +28,7 @@ from restate_node.types.introspection import LISTED_TABLES, STATE, STATUSES
 from restate_node.types.sql_table import SqlTable
 
 VALUES_MAX: Final = 128
-"""More values than these are not worth looking up one by one."""
+"""The most values of a column that are looked up one by one."""
 
 _TEXT = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NUMBER = re.compile(r"(?<![\w.])\d+(?![\w.])")
@@ -122,8 +122,10 @@ def _has_failed(expression: Expression, schema: Schema) -> bool | None:
 
 
 def _times(expression: Expression, schema: Schema, column: str) -> Times:
-    """The guesses are the times in the filter. The proofs: no row from before the first passes, and
-    none from behind the last.
+    """The range of times that can pass the filter.
+
+    It guesses the times in the filter, and proves that no row before the first or after the last
+    passes.
     """
     text = str(expression)
     if column not in text:
