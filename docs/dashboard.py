@@ -27,7 +27,7 @@ DETAILS: Final = frozenset({"cf", "leader", "partition_id", "rpc_type", "transie
 
 
 def dashboard() -> str:
-    """As JSON, for Grafana's import or provisioning."""
+    """The dashboard as JSON, for Grafana's import or provisioning."""
     nodes = metrics.NODES.name
     variables = [
         {"name": "source", "type": "datasource", "query": "prometheus"},
@@ -89,7 +89,10 @@ def _graph(title: str, description: str, query: str, unit: str, legend: str) -> 
 def _number(
     title: str, description: str, query: str, colors: dict[float, str], unit: str = "short"
 ) -> Panel:
-    """The present value, in the color of the highest limit that it reaches. No data has none."""
+    """A panel with the present value, in the color of the highest limit that it reaches.
+
+    No data has no color.
+    """
     panel: Panel = _graph(title, description, query, unit, title) | {"type": "stat"}
     steps = [{"value": limit, "color": color} for limit, color in {None: "text", **colors}.items()]
     panel["fieldConfig"]["defaults"]["thresholds"] = {"mode": "absolute", "steps": steps}
@@ -199,7 +202,7 @@ def _all(metric: Metric, *matchers: str, suffix: str = "") -> str:
 
 
 def _once(metric: Metric, series: str = "") -> str:
-    """Prometheus may scrape a node twice, so equal series count once."""
+    """A query in which equal series count once, since Prometheus may scrape a node twice."""
     return f"max by ({', '.join(('node_name', *metric.labels))}) ({series or _all(metric)})"
 
 
@@ -248,7 +251,7 @@ def _query(metric: Metric, labels: list[str]) -> str:
 
 
 def _unit(metric: Metric) -> str:
-    """By the conventions of Prometheus, a name ends with its unit."""
+    """The unit of a metric, with which its name ends by the conventions of Prometheus."""
     word = metric.name.removesuffix("_total").rpartition("_")[2]
     if metric.kind is MetricKind.COUNTER:
         return {"bytes": "binBps", "micros": "µs"}.get(word, "suffix:/s")

@@ -192,7 +192,10 @@ def _commands() -> Iterator[str]:
 
 
 def _paragraph(text: str) -> str:
-    """Examples and JSON begin with a mark against wrapping, and a heading."""
+    """Format a paragraph of help.
+
+    Examples and JSON begin with a mark against wrapping, and a heading.
+    """
     if not text.startswith("\b"):
         return text
     heading, _, lines = text.removeprefix("\b\n").partition("\n")
@@ -227,7 +230,7 @@ def _invariants() -> Iterator[str]:
 
 
 def _place(checker: Checker) -> tuple[str, int]:
-    """P2 comes before P10."""
+    """The sort key of an invariant, by which P2 comes before P10."""
     return checker.name[0], int(re.findall(r"\d+", checker.name)[0])
 
 

@@ -19,7 +19,7 @@ def after_import(name: str, action: Callable[[], None]) -> None:
 
 
 class _ImportWatcher:
-    """A finder that leaves finding to the others."""
+    """A meta path finder that only notices an import, and leaves the finding to the others."""
 
     def __init__(self, name: str, action: Callable[[], None]) -> None:
         self._name = name

@@ -31,7 +31,7 @@ def main() -> None:
 
 
 def run(arguments: list[str]) -> int:
-    """One invocation; returns its exit code."""
+    """Run one command line, and return its exit code."""
     import typer
 
     from restate_node.ctl.app import build_app

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from restate_node.ctl.output.columns import Columns
 
 COLUMNS_MARK = "{columns}"
-"""In a docstring: the names that the columns of a command have in its JSON."""
+"""The placeholder in a command's docstring for the JSON names of its columns."""
 HELP_WIDTH = 96
 
 Arguments = ParamSpec("Arguments")
@@ -173,13 +173,14 @@ def check_reader() -> None:
 
 
 def machine_times(time_format: TimeFormat) -> TimeStyle:
-    """Moments as seen from now."""
+    """The style in which times are printed, relative to now."""
     return TimeStyle(time_format, time.time_ns() // 1_000_000)
 
 
 async def unless_interrupted(driven: Awaitable[Report]) -> Report:
-    """Ctrl-C cancels this task. An interrupted call may then raise CtlError: that error is dropped,
-    because the user knows the reason.
+    """Await a command, and drop a CtlError that follows Ctrl-C.
+
+    Ctrl-C cancels this task, and the user knows the reason.
     """
     try:
         return await driven
@@ -216,7 +217,7 @@ def _outer_options(ctx: typer.Context) -> RawOptions:
 
 
 def _set_parameters(run: Callable[..., None], *options: inspect.Parameter) -> None:
-    """Typer reads arguments and options from the signature of a function."""
+    """Set the function's signature, from which Typer reads arguments and options."""
     context = inspect.Parameter(
         "ctx", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context
     )

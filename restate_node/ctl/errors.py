@@ -16,7 +16,7 @@ CONNECTION_REFUSED = "unavailable: connection refused"
 
 
 class CtlError(Exception):
-    """Printed as it is; exit code 1."""
+    """An error that is printed as it is, with exit code 1."""
 
 
 class UsageError(CtlError):

@@ -20,7 +20,7 @@ from restate_node.ctl.prefix_matching import UnknownName, resolve_name
 
 
 class PrefixGroup(TyperGroup):
-    """A noun whose commands may be shortened; see `names`."""
+    """A noun whose commands may be shortened; see `prefix_matching`."""
 
     aliases: ClassVar[Mapping[str, str]] = {"ls": "list"}
     modules: ClassVar[Mapping[str, str]] = {}
@@ -29,7 +29,7 @@ class PrefixGroup(TyperGroup):
     """By heading, the commands with their lines of help. Without it, `--help` has one list."""
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        """The sections come before the options."""
+        """Write the help page, with the sections before the options."""
         super().format_help_text(ctx, formatter)
         width = max(map(len, self.list_commands(ctx)), default=0)
         for heading, commands in self.sections.items():

@@ -9,7 +9,7 @@ from typing import TypeVar, cast
 from restate_node.ctl.errors import CtlError, parsing
 
 IDS_MAX = 65536
-"""Ids that one command line may name."""
+"""The most ids that one command line may name."""
 
 _RANGE = re.compile(r"([0-9]{1,10})(?:-([0-9]{1,10}))?")
 
@@ -41,7 +41,7 @@ def known_ids(noun: str, wanted: Sequence[int], known: Collection[Id]) -> list[I
 
 
 def ranges_text(ids: Iterable[int]) -> str:
-    """`0-3, 7`: the shortest list of the ids."""
+    """Format ids as the shortest list of ranges, such as `0-3, 7`."""
     runs: list[list[int]] = []
     for number in sorted(set(ids)):
         if runs and runs[-1][1] == number - 1:

@@ -27,12 +27,13 @@ from restate_node.types.workers.embedding import FABRIC_SOCKET, NODE_NAME, START
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"
 TLS_CA_VARIABLE = "RESTATECTL_TLS_CA"
 SECRET_VARIABLE = "RESTATE_CLUSTER_SECRET"
-"""The cluster secret has no option, because other users can read command lines."""
+"""The variable with the cluster secret. There is no option, because other users can read command
+lines."""
 CI_VARIABLE = "CI"
 CONNECT_TIMEOUT_MS_DEFAULT = 3_000
 REQUEST_TIMEOUT_MS_DEFAULT = 13_000
 LONG_REQUEST_TIMEOUT_MS_DEFAULT = 600_000
-"""For calls that copy much data."""
+"""The default timeout of calls that copy much data."""
 TIMEOUT_MS_MAX = 3_600_000
 RESTART_POLL_S: Final = 0.1
 RESTART_POLLS_MAX: Final = 200

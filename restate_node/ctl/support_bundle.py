@@ -28,7 +28,7 @@ class _BundleHeader(msgspec.Struct):
 class _Bundle(_BundleHeader):
     release: str
     diagnosis: Diagnosis
-    """For readers. `--from` judges the facts again."""
+    """The diagnosis, for people who read the file. `--from` judges the facts again."""
     facts: ClusterFacts
 
 

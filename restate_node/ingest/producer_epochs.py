@@ -31,7 +31,7 @@ from typing import Final
 import msgspec
 
 NO_TOPIC_ID: Final = 0
-"""Brokers before Kafka 2.8 report no id."""
+"""Stands for a missing topic id: brokers before Kafka 2.8 report none."""
 
 
 class Bookmark(msgspec.Struct, frozen=True, array_like=True):
@@ -39,7 +39,7 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
 
     topic_id: int
     first_offset: int
-    """Where its series begins."""
+    """The first offset of the record's series."""
     timestamp_ms: int
     checksum: int
     acknowledged_below: int | None = None
@@ -55,7 +55,10 @@ def checksum_of(key: bytes | None, value: bytes | None) -> int:
 
 @dataclass(frozen=True, slots=True)
 class ProducerEpoch:
-    """Number 0 is the producer that release 0.2.0 uses, too."""
+    """One series of a partition's records.
+
+    Number 0 is the producer that release 0.2.0 uses, too.
+    """
 
     number: int = 0
     first_offset: int = 0
@@ -71,9 +74,9 @@ class LastDelivered:
     series_number: int
     offset: int
     topic_id: int
-    """That of the bookmark; else the first id that this program has seen."""
+    """The topic's id in the bookmark, or else the first id that this program has seen."""
     bookmark: Bookmark | None
-    """None if release 0.2.0 has sent or stored the record."""
+    """The record's bookmark. None if release 0.2.0 has sent or stored the record."""
 
     @property
     def series(self) -> ProducerEpoch:
@@ -116,7 +119,7 @@ class LogContinuity(Enum):
 
     SAME_LOG = auto()
     NEW_TOPIC = auto()
-    """All its records are new."""
+    """The topic is another one, so all its records are new."""
     REWRITTEN = auto()
     """The last delivered record is lost. Earlier ones may have survived."""
     UNCERTAIN = auto()
@@ -130,8 +133,10 @@ def decide(
     has_group_offset: bool,
     may_be_removed: bool = True,
 ) -> LogContinuity:
-    """`found` is the first record from the delivered offset on, or else the end. `may_be_removed`
-    says whether retention or compaction explains a gap there. Else a transaction's marker does.
+    """Decide whether the partition still continues what the cluster has.
+
+    `found` is the first record from the delivered offset on, or else the end. `may_be_removed` says
+    whether retention or compaction explains a gap there. Else a transaction's marker does.
     """
     offset, bookmark = delivered.offset, delivered.bookmark
     if bookmark and found == FetchedRecord(offset, bookmark.timestamp_ms, bookmark.checksum):

@@ -23,7 +23,7 @@ _JAAS_OPTION: Final = re.compile(r"""\b(\w+)\s*=\s*(?:(["'])((?:\\.|(?!\2).)*)\2
 _ONLY_FOR_JAVA: Final = re.compile(
     r"(key|value)\.(de)?serializer|max\.poll\.records|(schema\.registry|basic\.auth)\..*"
 )
-"""These configure parts of a Java program that `restate-ingest` does not have."""
+"""The properties that configure parts of a Java program which `restate-ingest` does not have."""
 _PEM_TEXTS: Final = {
     "ssl.truststore.certificates": "ssl.ca.pem",
     "ssl.keystore.certificate.chain": "ssl.certificate.pem",
@@ -93,7 +93,10 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _continues(line: str) -> bool:
-    r"""The last backslash of a path such as `C:\certs\` continues nothing."""
+    r"""Whether a line continues on the next.
+
+    The last backslash of a path such as `C:\certs\` does not count.
+    """
     return line.endswith("\\") and _is_escaped(line[:-1])
 
 
@@ -106,7 +109,7 @@ def _is_escaped(text: str) -> bool:
 
 
 def _unescaped(value: str) -> str:
-    """Blanks at the end count only if they are escaped."""
+    """Remove Java's escapes from a value. Blanks at the end count only if they are escaped."""
     value = re.sub(r"(?<!\\)\s+\Z", "", value)
     if not _is_escaped(value):
         return value

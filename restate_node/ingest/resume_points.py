@@ -41,7 +41,7 @@ class OffsetReset(Enum):
 
     @staticmethod
     def named(value: str) -> OffsetReset:
-        """librdkafka has several names for each."""
+        """Parse a value of `auto.offset.reset`. librdkafka has several names for each."""
         if value.lower() in ("latest", "largest", "end"):
             return OffsetReset.LATEST
         return OffsetReset.ERROR if value.lower() == "error" else OffsetReset.EARLIEST
@@ -53,7 +53,7 @@ class ResumePoint:
 
     series: ProducerEpoch
     seek_to: int | None = None
-    """Replaces the group's offset."""
+    """The offset to continue at, in place of the group's."""
     is_former_unfinished: bool = False
     """Whether records below the series may be undelivered. They belong to the series before it."""
     former_first_offset: int = 0
@@ -155,7 +155,10 @@ class ResumePointResolver:
         offsets: Offsets,
         later: FetchedRecord | None,
     ) -> ResumePoint | None:
-        """`later` follows the last record. It was read only if the group's offset is ahead."""
+        """Where a partition continues in the same series.
+
+        `later` follows the last record, and was read only if the group's offset is ahead.
+        """
         name, group = str(partition), offsets.group
         if self._reset is OffsetReset.ERROR and not offsets.is_group_valid:
             raise FatalIngestError(f"{partition}: the group has no valid offset; {RESET_ADVICE}")
@@ -214,7 +217,10 @@ class ResumePointResolver:
         delivered: Mapping[Partition, LastDelivered],
         offsets: Mapping[Partition, Offsets],
     ) -> str:
-        """Timestamps come from producers, so they are good for advice and not for a decision."""
+        """Advice for the operator's decision.
+
+        Timestamps come from producers, so they are good for advice and not for a decision.
+        """
         same = {p for p, verdict in undecided.items() if verdict is LogContinuity.SAME_LOG}
         marks = {p: delivered[p].bookmark for p in undecided.keys() - same}
         times_ms = {p: mark.timestamp_ms for p, mark in marks.items() if mark}
@@ -246,13 +252,19 @@ class ResumePointResolver:
 
 
 def _first_start(offsets: Offsets | None) -> ResumePoint:
-    """For a partition that has never delivered a record. Only `latest` needs the offsets."""
+    """Where a partition begins that has never delivered a record.
+
+    Only `latest` needs the offsets.
+    """
     seek_to = None if offsets is None or offsets.is_group_valid else offsets.end
     return ResumePoint(ProducerEpoch(), seek_to, is_new=True)
 
 
 def _report_removed(partition: Partition, next_offset: int, offsets: Offsets) -> None:
-    """The group may have passed records that the cluster lacks. A single offset is a marker."""
+    """Log if Kafka has removed records that the cluster lacks.
+
+    A gap of a single offset is only a transaction's marker.
+    """
     first = next_offset + 1 if offsets.group == next_offset + 1 else next_offset
     if first < offsets.oldest:
         removed = f"{first} to {offsets.oldest - 1}"

@@ -35,7 +35,7 @@ class BadRecord(ValueError):
 @dataclass(frozen=True, slots=True)
 class _Placeholder:
     header: str | None
-    """None for the key of the record."""
+    """The header that the placeholder names. None for the key of the record."""
 
     def value(self, key: bytes | None, headers: Mapping[str, str]) -> str:
         if self.header is None:
@@ -51,7 +51,7 @@ class Template:
 
     parts: tuple[str | _Placeholder, ...]
     has_stray_braces: bool = False
-    """They are text, but may be a misspelt placeholder."""
+    """Whether the template has other braces. They are text, but may be a misspelt placeholder."""
 
     @staticmethod
     def parse_key(text: str) -> Template:
@@ -110,7 +110,10 @@ class Route:
 
     @staticmethod
     def parse(text: str, default_scope: str | None = None) -> Route:
-        """Raises ValueError with the expected form."""
+        """Parse a route such as `clicks=Tracker/track`.
+
+        Raises ValueError with the expected form.
+        """
         target, settings = text, dict[str, str]()
         while (setting := _SETTING.search(target)) and setting[1] not in settings:
             target, settings[setting[1]] = target[: setting.start()], setting[2]
@@ -175,7 +178,10 @@ def _text_of_key(key: bytes | None) -> str:
 
 
 def _textual(headers: Iterable[tuple[str, bytes | None]]) -> dict[str, str]:
-    """The headers of a call are text. A record cannot set those that describe its origin."""
+    """The record's headers as text, for a call.
+
+    A record cannot set those that describe its origin.
+    """
     passed: dict[str, str] = {}
     for name, value in headers:
         if value is not None and not name.lower().startswith("kafka."):

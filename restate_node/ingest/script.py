@@ -8,7 +8,7 @@ from restate_node.installation import Extra
 
 
 def main() -> int:
-    """Returns the exit code."""
+    """Run `restate-ingest`, and return the exit code."""
     if (reason := Extra.NODE.why_missing("this program")) is not None:
         print(f"restate-ingest: {reason}", file=sys.stderr)
         return 1

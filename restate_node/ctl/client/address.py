@@ -28,7 +28,7 @@ _HTTP = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """`text` is what people read, `target` what gRPC dials."""
+    """The address of a node. `text` is what people read, `target` what gRPC dials."""
 
     text: str
     target: str

@@ -58,7 +58,7 @@ from restate_node.wire.pb.node_ctl_svc_pb2 import GetMetadataRequest, IdentRespo
 from restate_node.wire.storage_codec import CodecError
 
 CALLS_MAX = 32
-"""Calls under way at once."""
+"""The most calls that are under way at once."""
 STRAGGLER_TIMEOUT_MS = 250
 """How long the remaining nodes have for each further answer once a majority has answered."""
 ASK_AGAIN_S = 0.2
@@ -91,7 +91,10 @@ class IdentifiedNode:
 
 
 class ClusterClient:
-    """Use as `async with`; every method may raise CtlError."""
+    """The connections of one command to a cluster.
+
+    Use as `async with`; every method may raise CtlError.
+    """
 
     def __init__(
         self,
@@ -261,7 +264,7 @@ class ClusterClient:
             raise
 
     async def ask_admin(self, method: UnaryMethod[Request, Response], request: Request) -> Response:
-        """`try_each` with the admin nodes."""
+        """Call the admin nodes in turn until one answers, as `try_each` does."""
         return await self.try_each(method, request, Role.ADMIN)
 
     async def ask_nodes(
@@ -468,7 +471,7 @@ class ClusterClient:
         )
 
     def _no_cluster(self, answers: Sequence[IdentifiedNode]) -> NodesConfiguration:
-        """Nodes answer, but none is alive and has the nodes configuration."""
+        """Handle the case that nodes answer, but none is alive and has the nodes configuration."""
         awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
         if any(answer.ident.metadata_server_status == awaiting for answer in answers):
             raise NotProvisioned(NOT_PROVISIONED)

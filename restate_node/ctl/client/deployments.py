@@ -11,7 +11,8 @@ from restate_node.types.nodes import Role
 from restate_node.wire.pb.deployments_pb2 import Answer
 
 TIMEOUT_MS: Final = 10 * 60 * 1000
-"""The node limits each replay and each request to a leader. A page may have many of them."""
+"""The timeout of a page. The node limits each replay and each request to a leader, but a page may
+have many of them."""
 
 
 async def ask(

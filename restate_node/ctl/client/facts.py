@@ -31,7 +31,7 @@ UNSUPPORTED: Final = (
 
 
 async def collect_facts(cluster: ClusterClient, *, with_details: bool = False) -> ClusterFacts:
-    """One document. Without details, it takes at most the two timeouts."""
+    """Collect the facts as one document. Without details, that takes at most the two timeouts."""
     cluster.forgive()
     request = CollectFactsRequest(with_details=with_details)
     given = {str(address): cluster.node_client(address) for address in cluster.addresses}

@@ -36,9 +36,9 @@ from restate_node.types.messages.grpc_methods import (
 from restate_node.types.texts.text_files import plain_pem
 
 MESSAGE_BYTES_MAX = 96 * 1024 * 1024
-"""A metadata object of the largest size and its envelope."""
+"""The size limit of a response: a metadata object of the largest size, and its envelope."""
 COLLECTED_BYTES_MAX = 256 * 1024 * 1024
-"""All responses of one call together."""
+"""The size limit for all responses of one call together."""
 
 _OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),

@@ -32,7 +32,7 @@ PIECE_BYTES_MAX: Final = 256 * 1024
 
 
 class TlsTunnel:
-    """`open` it, and `close` it in any case."""
+    """A local socket that forwards to a node over TLS. `open` it, and `close` it in any case."""
 
     def __init__(self, address: Address, tls: Credentials) -> None:
         host, _, port = address.authority.rpartition(":")

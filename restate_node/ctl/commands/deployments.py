@@ -207,7 +207,10 @@ async def _all_pages(page_after: Callable[[str | None], Awaitable[bytes]], title
 
 
 def _not_fitting(result: CheckPage) -> dict[str, Json]:
-    """Doubts have their own list, because scripts cancel or restart what `misfits` names."""
+    """The JSON of the mismatches.
+
+    Doubts have their own list, because scripts cancel or restart what `misfits` names.
+    """
     return msgspec.to_builtins(
         {
             "misfits": [group for group in result.misfits if not group.misfit.doubt],

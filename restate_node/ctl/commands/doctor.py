@@ -25,7 +25,7 @@ from restate_node.types.texts.durations import parse_duration_ms
 
 POLL_S: Final = 0.5
 SETTLE_S: Final = 1.5
-"""For so long, it looks again at findings that pass by themselves."""
+"""How long `doctor` looks again at findings that pass by themselves."""
 EXIT_CODES: Final = {verdict: code for code, verdict in enumerate(HealthStatus)}
 
 app = single()

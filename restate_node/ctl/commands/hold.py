@@ -1,4 +1,4 @@
-"""`restatectl hold`: the emergency brake."""
+"""`restatectl hold`: stops all handlers and timers of the cluster until `release`."""
 
 from __future__ import annotations
 

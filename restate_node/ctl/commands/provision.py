@@ -122,7 +122,10 @@ async def provision(
 
 
 async def _existing(session: Session, asked: ProvisionClusterRequest) -> Report:
-    """Raises CtlError if the cluster has other values than the flags."""
+    """The report for a cluster that exists already.
+
+    Raises CtlError if it has other values than the flags.
+    """
     if asked != ProvisionClusterRequest(dry_run=True, disabled_features=asked.disabled_features):
         table, logs = await _stored_configuration(session)
         if found := differences(asked, table, logs.configuration):
@@ -134,7 +137,10 @@ async def _existing(session: Session, asked: ProvisionClusterRequest) -> Report:
 
 
 async def _stored_configuration(session: Session) -> tuple[PartitionTable, Logs]:
-    """Another node may be provisioning the cluster now. An admin node need not run yet."""
+    """Read the partition table and logs.
+
+    Another node may still be provisioning the cluster, and no admin node need run yet.
+    """
     for _ in range(READS_MAX):
         copies = await session.cluster.newest_copies()
         table, logs = map(copies.get, (MetadataKind.PARTITION_TABLE, MetadataKind.LOGS))

@@ -107,7 +107,10 @@ async def restore(
 
 
 async def _founder(session: Session) -> NodeClient:
-    """The node to ask: any, if there is a cluster already, and otherwise the same each time."""
+    """The node to ask for the restore.
+
+    It is any node if there is a cluster already, and otherwise the same each time.
+    """
     answers, failures = await session.cluster.first_answers(lambda _: True)
     if not answers:
         raise CtlError(failures_text("nothing was restored", failures))

@@ -169,9 +169,7 @@ async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list
 async def _verify_all(
     session: Session, listings: Sequence[SnapshotListing], only: Collection[str]
 ) -> list[VerificationRow]:
-    """One snapshot at a time: a node with the worker role reads several files of it at once
-    already.
-    """
+    """Verify the snapshots one at a time: a node already reads several files of each at once."""
     chosen = [
         (listing.partition, snapshot)
         for listing in listings

@@ -221,7 +221,10 @@ def _generational(alive: AliveNode) -> str:
 async def _metadata_states(
     session: Session, configuration: NodesConfiguration, state: ClusterState, facts: ClusterFacts
 ) -> MetadataStates:
-    """Ask only the nodes without facts: their advertised addresses may not work from here."""
+    """Ask nodes for their metadata states, but only those without facts.
+
+    Their advertised addresses may not work from here.
+    """
     votes = {node.name: node.vote for node in facts.nodes if node.is_ready}
     servers = [
         node

@@ -85,7 +85,10 @@ def _changed_meanwhile(
     now: ClusterConfiguration,
     wanted: ClusterConfiguration,
 ) -> CtlError:
-    """The node writes the partition replication before the logs, so half a change may be stored."""
+    """The error for a concurrent change.
+
+    The node writes the partition replication before the logs, so half a change may be stored.
+    """
     problem = f"another command has set {'; '.join(unseen)}"
     if first.partition_replication != now.partition_replication == wanted.partition_replication:
         half = ClusterConfiguration(

@@ -30,11 +30,11 @@ _TEXTS: Final = {
     (False, True): "The cluster is released: handlers run again.",
     (False, False): "The cluster is not on hold.",
 }
-"""By whether it is on hold now, and whether the command has changed that."""
+"""The messages, by whether the cluster is on hold now, and whether the command has changed that."""
 
 
 async def set_hold(session: Session, *, is_held: bool) -> Report:
-    """Safe to repeat. Raises CtlError."""
+    """Put the cluster on hold, or release it. Safe to repeat. Raises CtlError."""
     nodes = await session.cluster.nodes_configuration()
 
     def change(present: NodesConfiguration | None) -> NodesConfiguration | None:

@@ -146,7 +146,10 @@ def lost_nodesets(
 async def _check_logs(
     session: Session, stored: NodesConfiguration, nodes: Sequence[PlainNodeId], state: StorageState
 ) -> tuple[str, ...]:
-    """Returns warnings. Raises CtlError if logs would stop, or records might be lost."""
+    """Check the logs for a change of states, and return warnings.
+
+    Raises CtlError if logs would stop, or records might be lost.
+    """
     _refuse([lost_nodesets(stored, await session.cluster.logs(), nodes)])
     request = PlanStorageStatesRequest(nodes=nodes, storage_state=state.value)
     plan = await session.cluster.try_if_supported(OperatorSvc.PlanStorageStates, request)
@@ -214,7 +217,7 @@ def _undo(nodes: Sequence[Node], state: State) -> Iterator[str]:
 
 
 def _report(nodes: Sequence[Node], state: State, line: str, warnings: Sequence[str] = ()) -> Report:
-    """`line` formats a node, its old state and the new one."""
+    """The report of a change of states. `line` formats a node, its old state and the new one."""
     state_of = attrgetter(_field_of(state))
     rows = [(plain_text(node.id), state_of(node).value, state.value) for node in nodes]
     documents: Json = [{"node": node, "before": old, "after": new} for node, old, new in rows]

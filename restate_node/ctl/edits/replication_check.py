@@ -82,7 +82,7 @@ def commands_text(commands: Iterable[str]) -> str:
 
 @contextmanager
 def unless_unreadable() -> Generator[None]:
-    """For the reads of a second check. The write has succeeded, so their failure only warns."""
+    """Turn a failed read of a second check into a warning, because the write has succeeded."""
     try:
         yield
     except CtlError as error:

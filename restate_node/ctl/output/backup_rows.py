@@ -150,7 +150,7 @@ def _proof_lines(listing: BackupListing) -> Iterator[str]:
 
 
 def created_report(full: FullBackupInfo) -> Report:
-    """One line."""
+    """The report of a new full backup, in one line."""
     line = (
         f"Full backup {full.name} taken: {full.partitions} partitions, "
         f"{size_text(full.size_bytes)}, restorable from {moment_text(full.at_ms)}"

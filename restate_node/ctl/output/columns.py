@@ -36,7 +36,7 @@ class Instant:
     unix_ms: int
     before: str = ""
     after: str = ""
-    """Text around it in tables."""
+    """Text that follows the time in tables. The field above precedes it."""
     is_planned: bool = False
     is_precise: bool = False
 
@@ -52,7 +52,7 @@ class Column(Generic[RowIn]):
     cell: str | Callable[[Any], CellLike | Instant] = "{}"
     """How tables show the value: a format such as `v{}`, or a function."""
     extra: bool = False
-    """Only in the table of `--extra`."""
+    """Whether the column appears only in the table of `--extra`."""
 
 
 class Columns(Generic[Row]):
@@ -75,7 +75,7 @@ class Columns(Generic[Row]):
     def table(
         self, rows: Iterable[Row], times: TimeStyle | None = None, *, extra: bool = False
     ) -> Table:
-        """`times` is needed for moments."""
+        """The rows as a table. `times` is needed if a column has moments."""
         shown = [column for column in self._columns if column.title and (extra or not column.extra)]
         cells = tuple(tuple(self._cell(column, row, times) for column in shown) for row in rows)
         return Table(tuple(column.title for column in shown), cells)
@@ -142,7 +142,7 @@ def precisely(moment: Instant) -> Instant:
 
 
 def bracketed(names: Iterable[str]) -> str:
-    """`[N1, N2]`."""
+    """Format names as `[N1, N2]`."""
     return f"[{', '.join(names)}]"
 
 

@@ -32,7 +32,7 @@ class Progress:
         """The time of the first report, and how much was done then."""
 
     def show(self, done: int, total: int | None) -> None:
-        """`done` of `total`, if that is known."""
+        """Show that `done` of `total` is done. The total may be unknown."""
         share = f"{min(100, done * 100 // total)} %" if total else "…"
         began_s, began_at = self._first = self._first or (monotonic(), done)
         took_s = monotonic() - began_s
@@ -54,7 +54,10 @@ class Progress:
 
 
 def bar_line(title: str, done: int, total: int, detail: str = "") -> str:
-    """`Copying ███████░░░░  64 % 640/1000 records`; full when there is nothing to do."""
+    """A progress bar such as `Copying ███████░░░░ 64 % 640/1000 records`.
+
+    It is full when there is nothing to do.
+    """
     share = 1.0 if total <= 0 else min(1.0, done / total)
     filled = int(share * WIDTH)
     bar = "█" * filled + "░" * (WIDTH - filled)
@@ -78,7 +81,7 @@ class ProgressBar:
             self._drawn = line
 
     def clear(self) -> None:
-        """Leaves an empty line behind."""
+        """Erase the bar, and leave an empty line."""
         if self._drawn:
             sys.stderr.write(_ERASE)
             sys.stderr.flush()

@@ -44,7 +44,7 @@ Document: TypeAlias = dict[str, Any]
 
 TEXT_CHARACTERS_MAX: Final = 200
 ITEMS_MAX: Final = 20
-"""These two bound what a line shows of each text and each list. JSON has all."""
+"""The most items of a list that a line shows. The constant above bounds each text. JSON has all."""
 
 _INVOCATION_IDS: Final = frozenset(
     ["id", "invocation", "waiter", "new_invocation", "restarted_from"]
@@ -60,7 +60,10 @@ _TIME_WIDTHS: Final = {TimeFormat.HUMAN: 14, TimeFormat.ISO8601: 29, TimeFormat.
 
 
 class Payload(dict[str, Any]):
-    """`bytes` is the size; `text` or `base64` has the content, if that was requested."""
+    """A payload in a record.
+
+    `bytes` is its size; `text` or `base64` has the content, if that was requested.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,7 +240,7 @@ def record_line(document: Document, times: TimeStyle) -> str:
 
 
 def _columns(lsn: str, written: str, kind: str, details: str, style: TimeFormat) -> str:
-    """The widths are fixed, because lines are printed as they come."""
+    """Format one line. The widths are fixed, because lines are printed as they come."""
     return f"{lsn:<8}  {written:<{_TIME_WIDTHS[style]}}  {kind:<15}  {details}".rstrip()
 
 

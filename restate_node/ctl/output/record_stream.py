@@ -15,7 +15,10 @@ Form = Literal["text", "document", "json lines"]
 
 
 class RecordStream:
-    """Use as `with`: a document is then complete, also after an error or Ctrl-C."""
+    """Prints records page by page.
+
+    Use as `with`: a document is then complete, also after an error or Ctrl-C.
+    """
 
     def __init__(self, log: int, form: Form, time_format: TimeFormat) -> None:
         self._form: Form = form

@@ -115,7 +115,7 @@ def render_table(table: Table, colour: bool = False) -> str:
 
 
 def size_text(size_bytes: int) -> str:
-    """`707 B`, `2.1 KiB`."""
+    """Format a size, such as `707 B` or `2.1 KiB`."""
     if size_bytes < 1024:
         return f"{size_bytes} B"
     size = float(size_bytes)

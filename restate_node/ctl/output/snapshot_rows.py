@@ -29,9 +29,9 @@ class VerificationResult(Enum):
     OK = "ok"
     BAD = "bad"
     GONE = "gone"
-    """Replaced by a newer one before it was read: nothing is wrong."""
+    """The snapshot was replaced by a newer one before it was read: nothing is wrong."""
     UNKNOWN = "unknown"
-    """It could not be read."""
+    """The snapshot could not be read."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,10 @@ class TimeStyle:
 
 
 def spoken(duration_ms: int) -> str:
-    """`4 min`. Only a few hours get a second unit, because the rest matters there."""
+    """Format a duration as `4 min`.
+
+    Only a few hours get a second unit, because the rest matters there.
+    """
     minutes, seconds = divmod(duration_ms // 1000, 60)
     hours, days = minutes // 60, minutes // 1440
     if not hours:
@@ -73,7 +76,7 @@ def spoken(duration_ms: int) -> str:
 
 
 def precise(duration_ms: int) -> str:
-    """`11 minutes, 40 seconds and 995 ms`."""
+    """Format a duration as `11 minutes, 40 seconds and 995 ms`."""
     parts: list[str] = []
     for unit, size in _UNITS_MS:
         count, duration_ms = divmod(duration_ms, size)
@@ -85,7 +88,7 @@ def precise(duration_ms: int) -> str:
 
 
 def rough(duration_s: int) -> str:
-    """`2 minutes`: the largest unit only."""
+    """Format a duration in its largest unit only, as in `2 minutes`."""
     for unit, size in _UNITS_MS:
         count = duration_s * 1000 // size
         if count:
@@ -94,7 +97,7 @@ def rough(duration_s: int) -> str:
 
 
 def compact(duration_s: int) -> str:
-    """`2m 1s`: the two largest units."""
+    """Format a duration in its two largest units, as in `2m 1s`."""
     parts: list[str] = []
     for unit, size in _COMPACT_UNITS_S:
         count, duration_s = divmod(duration_s, size)
@@ -104,7 +107,7 @@ def compact(duration_s: int) -> str:
 
 
 def iso8601(unix_ms: int) -> str:
-    """`2026-11-23T06:39:55.684+00:00`."""
+    """Format a time as `2026-11-23T06:39:55.684+00:00`."""
     return _utc(unix_ms).isoformat(timespec="milliseconds")
 
 

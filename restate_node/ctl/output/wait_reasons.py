@@ -88,7 +88,10 @@ def _clause(standing: Standing, times: TimeStyle) -> str:
 
 
 def _attempt(standing: Standing, failed: int) -> str:
-    """Attempts are counted for each step. A leader of release 0.3.0 only knows their total."""
+    """Name the attempt.
+
+    Attempts are counted for each step, but a leader of release 0.3.0 only knows their total.
+    """
     return f"Attempt {standing.failures_in_step or failed} failed{_error(standing)}"
 
 

@@ -26,7 +26,7 @@ _decoder = msgspec.msgpack.Decoder(_Families)
 
 
 def encode_rows(image: StoreImage) -> bytes:
-    """All rows of a store."""
+    """Encode all rows of a store."""
     families = [(name, _all_rows(rows)) for name, rows in sorted(image.families.items())]
     body = msgspec.msgpack.encode(families)
     return _MAGIC + xxhash.xxh3_64_digest(body) + body

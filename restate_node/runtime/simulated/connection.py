@@ -55,7 +55,7 @@ class SideState(Enum):
 
 @dataclass(slots=True)
 class SimMachine:
-    """A computer. It has one process at a time, and power or not."""
+    """A simulated computer. It runs one process at a time, and may lose its power."""
 
     powered: bool = True
 
@@ -143,7 +143,7 @@ class SimConnection:
             self.pipe.add(DataSegment(frames, sum(map(len, frames))))
 
     def taken(self, size: int) -> None:
-        """The peer's process took `size` bytes."""
+        """Record that the peer's process has taken `size` bytes."""
         if self.state is SideState.CLOSED:
             return
         self._unsent_bytes -= size
@@ -154,7 +154,7 @@ class SimConnection:
     # ------------------------------------------------------------ receiving
 
     def arrive(self, segment: Segment) -> None:
-        """A segment reached this host; its process takes it when it runs."""
+        """Queue a segment that has reached this host. Its process takes it when it runs."""
         self._inbox.append(segment)
         self.hand_over_soon()
 
@@ -308,7 +308,10 @@ class Pipe:
             target.arrive(segment)
 
     def _arrived_at_the_dead(self) -> None:
-        """A machine with power answers for its dead process; others are silent."""
+        """Handle a segment for a dead process.
+
+        A machine with power answers for it; others are silent.
+        """
         source, context = self._source, self._source.context
         if source.twin.me.machine.powered:
             link = context.links.link(source.me.host, source.twin.me.host)

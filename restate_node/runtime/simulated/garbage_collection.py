@@ -25,7 +25,10 @@ class GcController:
 
     @contextmanager
     def paused(self) -> Generator[None]:
-        """Inside, only `gc.collect` collects, and only objects that were created inside."""
+        """Pause the collector.
+
+        In the block only `gc.collect` collects, and only objects created there.
+        """
         if sys.getallocatedblocks() > self._live_blocks * GROWTH_MAX:
             gc.collect()
             self._live_blocks = sys.getallocatedblocks()
@@ -41,4 +44,4 @@ class GcController:
 
 
 COLLECTOR: Final = GcController()
-"""There is one for each process, as there is one heap."""
+"""The controller of this process, which has one heap."""

@@ -88,7 +88,7 @@ class SimTask(asyncio.Task[Any]):
 
 
 def describe_task(task: SimTask) -> str:
-    """Its name, its process, and where it waits."""
+    """Describe a task by its name, its process, and where it waits."""
     owner = "world" if task.incarnation is None else repr(task.incarnation)
     life = "" if task.incarnation is None else f" ({task.incarnation.life.value})"
     return f"{task.get_name()} of {owner}{life} in {_where(task)}"

@@ -41,9 +41,9 @@ class CrashKind(Enum):
     """How a process ended. Only other hosts notice the difference."""
 
     KILLED = "killed"
-    """Only the process: the kernel lives on, and closes its connections."""
+    """Only the process ends: the kernel lives on, and closes its connections."""
     POWER_LOST = "power-lost"
-    """The machine: peers get no message, and data that was not on the disk is lost."""
+    """The machine stops: peers get no message, and data that was not on the disk is lost."""
 
 
 DeathListener = Callable[[CrashKind], None]
@@ -70,7 +70,8 @@ class Incarnation:
         self.held: list[asyncio.Handle] = []
         self.step_seconds = 0.0
         self.keeps_order = False
-        """Its tasks start in order, as with asyncio. The replay of a user's handler needs that."""
+        """Whether the process's tasks start in order, as with asyncio. The replay of a user's
+        handler needs that."""
         self._listeners: list[DeathListener] = []
         # A new context: a process inherits no context variables from the code that started it.
         self.context = Context()
@@ -88,12 +89,12 @@ class Incarnation:
         self._listeners.append(listener)
 
     def pause(self) -> None:
-        """Hold all its callbacks while time goes on. No effect on a dead process."""
+        """Hold all callbacks of the process while time goes on. No effect on a dead process."""
         if self.alive:
             self.life = ProcessState.PAUSED
 
     def work(self) -> None:
-        """The callbacks that it has just run keep its CPU busy until `resume`."""
+        """Keep the process's CPU busy until `resume`, for the callbacks that it has just run."""
         if self.life is ProcessState.RUNNING:
             self.life = ProcessState.BUSY
 
@@ -106,7 +107,10 @@ class Incarnation:
         return held
 
     def die(self, death: CrashKind) -> list[asyncio.Handle]:
-        """End it permanently. Returns the held callbacks, which the loop drops. Idempotent."""
+        """End the process permanently.
+
+        Returns the held callbacks, which the loop drops. Idempotent.
+        """
         if not self.alive:
             return []
         self.life = ProcessState.DEAD

@@ -23,15 +23,17 @@ class LinkOptions:
 
     delay_seconds_min: float = 0.0001
     delay_seconds_mean: float = 0.0004
-    """Exponentially distributed, on top of the minimum."""
+    """The mean of the exponentially distributed delay that is added to the minimum."""
     delay_seconds_max: float = 0.1
     bytes_per_second: float = 1e9
     loss_probability: float = 0.0
-    """Per segment. TCP repairs a loss, so it costs time and never a frame."""
+    """The probability that a segment is lost. TCP repairs a loss, so it costs time and never a
+    frame."""
     reset_probability: float = 0.0
-    """Per segment: the connection breaks, and what is in flight may be lost."""
+    """The probability that a segment breaks the connection, so that what is in flight may be
+    lost."""
     packet_bytes_max: float = inf
-    """A wrong MTU: a larger segment never arrives, and blocks those behind it."""
+    """Simulates a wrong MTU: a larger segment never arrives, and blocks those behind it."""
 
     def __post_init__(self) -> None:
         assert 0 <= self.delay_seconds_min <= self.delay_seconds_max
@@ -74,7 +76,7 @@ class FirewallRule(Enum):
     DROP = "drop"
     REJECT = "reject"
     DROP_NEW = "drop new"
-    """Established connections stay."""
+    """New connections are dropped, and established ones stay."""
 
 
 Path = tuple[str, str, Swimlane | None]

@@ -38,12 +38,12 @@ from restate_node.wire.pb.methods import InvocationsSvc
 
 EXAMPLES_MAX: Final = 5
 LINES_MAX: Final = 10
-"""Of errors, and of restarts. The JSON has all."""
+"""The most lines of errors, and of restarts, that are printed. The JSON has all."""
 PART_SUBJECTS_MAX: Final = 32
 PARTS_PER_S_MIN: Final = 10
-"""With a rate, parts are this small, so that the service gets no bursts."""
+"""The least number of parts per second under a rate, so that the service gets no bursts."""
 PLAN_TIMEOUT_MS_MIN: Final = 10 * 60 * 1000
-"""The node asks a leader about each restart."""
+"""The least timeout for a plan, since the node asks a leader about each restart."""
 LAST_ANSWER_S_MAX: Final = 3.0
 """After Ctrl-C, the command waits so long for the part that is under way."""
 
@@ -61,7 +61,10 @@ class _BatchTotals:
     restarts: dict[str, str] = field(default_factory=dict[str, str])
 
     def add(self, results: PartResults, *, is_repeated: bool) -> None:
-        """If the part was repeated, its first copy has deleted what is gone."""
+        """Add the results of a part.
+
+        If it was repeated, its first copy has deleted what is gone.
+        """
         self.done += results.done + (results.gone if is_repeated else 0)
         self.changed += results.changed + (0 if is_repeated else results.gone)
         self.refusals += results.refusals

@@ -45,7 +45,7 @@ class Filter:
     where: Annotated[str | None, _option("SQL", "A condition on the table sys_invocation.")] = None
 
     def selection(self, now_ms: int) -> Selection:
-        """Raises UsageError."""
+        """The selection that these arguments describe. Raises UsageError."""
         with parsing("invalid invocation id"):
             for text in self.ids or ():
                 parse_id_text(text)

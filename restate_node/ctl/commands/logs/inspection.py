@@ -210,7 +210,7 @@ async def _print(
     *,
     is_endless: bool = False,
 ) -> int | None:
-    """Returns the tail, if a node has found it."""
+    """Print the records of a log. Returns the tail, if a node has found it."""
     # Only these two commands need the decoders of all records.
     from restate_node.ctl.output.record_rows import RecordFormatter
     from restate_node.ctl.output.record_stream import RecordStream
@@ -239,7 +239,7 @@ def newest_segments(logs: Logs) -> list[LogSegment]:
 
 
 def header(logs: Logs) -> tuple[str, ...]:
-    """`Log chain v8`, and the configuration of new segments."""
+    """The header lines: `Log chain v8`, and the configuration of new segments."""
     return (f"Log chain v{logs.version}", *provider_lines(logs.configuration))
 
 

@@ -160,7 +160,7 @@ async def remove_node(session: Session, nodes: Nodes) -> Report:
 
 
 def voters_report(outcomes: Sequence[tuple[PlainNodeId, str]]) -> Report:
-    """One line per node."""
+    """The report of changes of voters, with one line per node."""
     lines = tuple(_OUTCOME_TEXT[outcome].format(plain_text(node)) for node, outcome in outcomes)
     documents: list[Json] = [
         {"node": plain_text(node), "outcome": outcome} for node, outcome in outcomes

@@ -57,7 +57,7 @@ app = part()
 
 
 def roles_text(roles: Iterable[str]) -> str:
-    """`admin | log-server | worker`."""
+    """Format roles as `admin | log-server | worker`."""
     return " | ".join(sorted(roles))
 
 
@@ -294,5 +294,5 @@ def unprovisioned_report(answers: Sequence[IdentifiedNode], error: NotProvisione
 
 
 def title(configuration: NodesConfiguration) -> str:
-    """`Node Configuration (v21)`."""
+    """The title of the list, such as `Node Configuration (v21)`."""
     return f"Node Configuration (v{configuration.version})"

@@ -31,7 +31,7 @@ class LeaderRow(Epoch):
 
 
 def affinity_text(affinity: LeaderAffinity) -> str:
-    """`N2`, or a location."""
+    """Format a leader's affinity: a node such as `N2`, or a location."""
     if isinstance(affinity, NodeAffinity):
         return plain_text(affinity.node)
     return str(affinity.location)

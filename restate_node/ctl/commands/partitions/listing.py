@@ -110,13 +110,13 @@ def status_text(status: PartitionProcessorStatus) -> str:
 
 
 def transfer_text(transfer: cluster_pb2.Transfer) -> str:
-    """`40 % from N2`."""
+    """Format a transfer as `40 % from N2`."""
     percent = 100 * transfer.received_bytes // max(1, transfer.size_bytes)
     return f"{percent} % from {source_text(transfer.source)}"
 
 
 def node_text(node: NodeId) -> str:
-    """`N1:6`, or `N1` if the generation is not known."""
+    """Format a node as `N1:6`, or as `N1` if the generation is not known."""
     return f"N{node.id}:{node.generation}" if node.HasField("generation") else f"N{node.id}"
 
 
@@ -254,7 +254,7 @@ def partitions_report(
 
 
 def title(state: ClusterState) -> str:
-    """`Alive partition processors (nodes config v21, partition table v21)`."""
+    """The title of the list, with the versions of nodes configuration and partition table."""
     return (
         f"Alive partition processors (nodes config v{state.nodes_config_version.value}, "
         f"partition table v{state.partition_table_version.value})"

@@ -39,7 +39,7 @@ def _names(replicas: ReplicaSetConfiguration) -> list[str]:
 
 
 def _set_text(replicas: ReplicaSetConfiguration) -> str:
-    """`[N1, N2] (v3)`."""
+    """Format a replica set as `[N1, N2] (v3)`."""
     return f"{bracketed(_names(replicas))} (v{replicas.version})"
 
 

@@ -121,7 +121,9 @@ class PartitionRows:
 
 
 def _is_back(request: ReadRows, page: Rows) -> bool:
-    """Whether a page fails to advance.
+    """Whether a page goes back before the request's position.
+
+    Keys only rise; positions in the order of time do not compare.
 
     Keys only rise; positions in the order of time do not compare.
     """
