@@ -173,13 +173,13 @@ class Search:
         self.states_before: tuple[Value, ...] = ()
 
     def call(self, index: int) -> None:
-        """An operation may take effect from now on."""
+        """Open an operation, which may take effect from now on."""
         self._open.append(index)
         if self._operations[index].returned_at is None:
             self._unanswered |= 1 << index
 
     def complete(self, index: int) -> Verdict:
-        """An operation must have taken effect by now."""
+        """Close an operation, which must have taken effect by now."""
         self.states_before = tuple(dict.fromkeys(state for state, _ in self._configurations))
         found = self._reach(1 << index)
         if found is None:
@@ -208,7 +208,7 @@ class Search:
         return found
 
     def _followers(self, attempt: Attempt) -> list[Attempt]:
-        """One more open operation takes effect."""
+        """The configurations in which one more open operation has taken effect."""
         state, done, before = attempt
         followers: list[Attempt] = []
         for index in self._open:
@@ -316,11 +316,11 @@ class Call:
     operation: Operation
 
     def returned(self, result: Value = None) -> None:
-        """The client learned the result."""
+        """Record the result that the client has learned."""
         begun = self.operation
         ended = Operation(begun.key, begun.request, begun.called_at, self.recorder.now(), result)
         self.recorder.settle(self.index, ended)
 
     def refused(self) -> None:
-        """The client learned that it did not happen and will not."""
+        """Record that the client has learned that the operation did not happen and will not."""
         self.recorder.settle(self.index, None)

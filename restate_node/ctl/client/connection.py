@@ -471,7 +471,7 @@ class ClusterClient:
         )
 
     def _no_cluster(self, answers: Sequence[IdentifiedNode]) -> NodesConfiguration:
-        """Handle the case that nodes answer, but none is alive and has the nodes configuration."""
+        """Raise NotProvisioned: nodes answer, but none is alive and has the nodes configuration."""
         awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
         if any(answer.ident.metadata_server_status == awaiting for answer in answers):
             raise NotProvisioned(NOT_PROVISIONED)

@@ -36,7 +36,7 @@ class Instant:
     unix_ms: int
     before: str = ""
     after: str = ""
-    """Text that follows the time in tables. The field above precedes it."""
+    """Text that follows the time in tables, as `before` precedes it."""
     is_planned: bool = False
     is_precise: bool = False
 

@@ -44,7 +44,8 @@ Document: TypeAlias = dict[str, Any]
 
 TEXT_CHARACTERS_MAX: Final = 200
 ITEMS_MAX: Final = 20
-"""The most items of a list that a line shows. The constant above bounds each text. JSON has all."""
+"""The most items of a list that a line shows, as `TEXT_CHARACTERS_MAX` bounds each text. JSON has
+all."""
 
 _INVOCATION_IDS: Final = frozenset(
     ["id", "invocation", "waiter", "new_invocation", "restarted_from"]

@@ -82,7 +82,7 @@ class LoopOptions:
 
     steps_max: int = 50_000_000
     turns_at_one_instant_max: int = 100_000
-    """Turns without time passing, before a busy loop is suspected."""
+    """The most turns without time passing, before a busy loop is suspected."""
     executor_seconds_max: float = 0.002
     """An executor job takes up to this long."""
     collect_steps: int = 200_000
@@ -92,7 +92,10 @@ class LoopOptions:
 
 
 class SimLoop(NoIoLoop):
-    """Virtual time, seeded order, incarnations. Use `simulate` unless you need the parts."""
+    """An event loop with virtual time, a seeded order, and processes that can be killed.
+
+    Use `simulate` unless you need the parts.
+    """
 
     def __init__(
         self,
@@ -140,12 +143,12 @@ class SimLoop(NoIoLoop):
         return self.create_task(main, name=name, context=incarnation.context.copy())
 
     def pause(self, incarnation: Incarnation) -> None:
-        """Freeze it, as SIGSTOP does: none of its code runs, but its timers become due."""
+        """Freeze a process, as SIGSTOP does: none of its code runs, but its timers become due."""
         self.trace(f"pause {incarnation}")
         incarnation.pause()
 
     def resume(self, incarnation: Incarnation) -> None:
-        """Continue it: the held callbacks become ready at once."""
+        """Continue a frozen process: its held callbacks become ready at once."""
         self.trace(f"resume {incarnation}")
         self._go_on(incarnation, ProcessState.PAUSED)
 
@@ -154,7 +157,7 @@ class SimLoop(NoIoLoop):
         self._ready.extend(handle for handle in held if isinstance(handle, (SimHandle, SimTimer)))
 
     def kill(self, incarnation: Incarnation, death: CrashKind = CrashKind.KILLED) -> None:
-        """End it: no callback, no `finally`, no timer of it runs ever again. Idempotent."""
+        """Kill a process: no callback, no `finally`, no timer of it runs ever again. Idempotent."""
         if not incarnation.alive:
             return
         self.trace(f"{death.value} {incarnation}")
@@ -240,7 +243,10 @@ class SimLoop(NoIoLoop):
         context: Context | None = None,
         **ignored: Any,
     ) -> asyncio.Task[Any]:
-        """Eager start, a keyword of newer Pythons, is ignored: the seed chooses the order."""
+        """Create a task.
+
+        Eager start, a keyword of newer Pythons, is ignored: the seed chooses the order.
+        """
         if self._closed:
             coro.close()  # A task that `close` unwinds may start another, which is never awaited.
         self._check_open()

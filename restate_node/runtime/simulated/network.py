@@ -67,12 +67,12 @@ class ConnectResult(Enum):
 
 
 def authority(address: str) -> str:
-    """`http://node-1:5122/` -> `node-1:5122`."""
+    """The host and port of an address: `node-1:5122` for `http://node-1:5122/`."""
     return address.split("://", 1)[-1].split("/", 1)[0]
 
 
 class SimNetwork:
-    """All hosts, all connections, all faults."""
+    """The simulated network, with its hosts, connections and faults."""
 
     def __init__(
         self,

@@ -16,7 +16,7 @@ from restate_node.runtime.simulated.trace import Tracer
 
 
 class NetworkContext:
-    """One per network."""
+    """The time, randomness, links and trace that all connections of one network share."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class NetworkContext:
         self._loop.call_at(when, callback, context=self._world)
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """As `at`, counted from now."""
+        """Run a callback of the network itself after this many seconds."""
         self.at(self.now() + seconds, callback)
 
     def soon(

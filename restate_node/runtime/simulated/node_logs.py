@@ -22,7 +22,7 @@ LEVELS_PASSED_ON: Final = ("info", "warning", "error", "critical", "exception")
 
 Fields = MutableMapping[str, Any]
 Listener = Callable[[str, str, str], None]
-"""Life, level and text of a line."""
+"""Gets the process, the level and the text of each log line."""
 
 _LEFT_OUT: Final = ("event", "exc_info")
 

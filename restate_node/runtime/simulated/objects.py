@@ -72,7 +72,7 @@ class ObjectStoreQuirks:
     """What a service does with every request, for as long as it has the quirk."""
 
     lists_unordered: bool = False
-    """Storj, and the directory buckets of S3."""
+    """Listings come in any order, as at Storj and in the directory buckets of S3."""
     wants_bare_etags: bool = False
     """Ceph and DigitalOcean Spaces refuse an ETag with its quotes in the If-Match of a put."""
     refuses_writes_with: Literal[409, 412] | None = None
@@ -278,7 +278,7 @@ class SimObjectStore:
             yield listed
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing: the simulated store holds no resources."""
 
     def _check_policy(self, key: str, condition: PutCondition) -> None:
         if status := self._bucket.quirks.refuses_writes_with:

@@ -15,7 +15,7 @@ CoprocessProgram: TypeAlias = Callable[
 
 
 class SimCoprocess:
-    """See `Coprocess`."""
+    """A `Coprocess` that runs as a task of its parent."""
 
     def __init__(self, program: CoprocessProgram) -> None:
         self._input, self._output = asyncio.StreamReader(), asyncio.StreamReader()

@@ -237,7 +237,7 @@ class ServiceCall:
 
 
 Service = Callable[[ServiceCall], Coroutine[Any, Any, None]]
-"""Returning ends the response; raising resets the exchange."""
+"""A simulated service. Returning ends the response; raising resets the exchange."""
 
 
 class SimExchange:
@@ -268,7 +268,10 @@ class SimExchange:
         return await self._response.receive()
 
     def release(self) -> None:
-        """A service that never ends stays a task of the world: such a test hangs by itself."""
+        """Release the exchange.
+
+        A service that never ends stays a task of the world, so such a test hangs.
+        """
         self._request.finish()
         self._response.discard()
 
@@ -298,7 +301,7 @@ class SimExchange:
 
 
 class SimServices:
-    """All services, all exchanges, all faults."""
+    """The simulated services, with their exchanges and faults."""
 
     def __init__(
         self,
@@ -427,7 +430,7 @@ class SimServiceTransport:
         self._closed = False
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """See the port; the identity of the cluster is not simulated."""
+        """Begin an exchange. The identity headers of the cluster are not simulated."""
         services = self._services
         await asyncio.sleep(services.delay_seconds())
         if self._closed:

@@ -29,7 +29,7 @@ class SortedMap:
         return self._values.get(key)
 
     def put(self, key: bytes, value: bytes) -> bytes | None:
-        """Returns the former value."""
+        """Set a value, and return the former one."""
         former = self._values.get(key)
         if former is None:
             insort(self._keys, key)
@@ -37,7 +37,7 @@ class SortedMap:
         return former
 
     def delete(self, key: bytes) -> bytes | None:
-        """Returns the former value."""
+        """Delete a key, and return its former value."""
         former = self._values.pop(key, None)
         if former is not None:
             del self._keys[bisect_left(self._keys, key)]
@@ -53,7 +53,7 @@ class SortedMap:
         return ((key, self._values[key]) for key in keys)
 
     def delete_range(self, start: bytes, end: bytes) -> list[Row]:
-        """Returns the rows that were in `[start, end)`."""
+        """Delete the rows of `[start, end)`, and return them."""
         first, last = bisect_left(self._keys, start), bisect_left(self._keys, end)
         if first >= last:
             return []

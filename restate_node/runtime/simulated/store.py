@@ -154,7 +154,7 @@ class SimStore:
         return len(self._rows(family))
 
     async def prefetch(self, family: str, keys: Sequence[bytes]) -> bool:
-        """It waits only while the disk is slow."""
+        """Simulate a prefetch, which waits only while the disk is slow."""
         self._check_open()
         if (seconds := self._volume.slow_seconds) > 0:
             await asyncio.sleep(seconds)

@@ -104,7 +104,7 @@ class StoreImage:
     lost_writes: bool = False
     """Synced batches were undone, and no process has synced since then."""
     is_damaged: bool = False
-    """Its own checksums fail: each read raises StoreCorrupted."""
+    """Whether the store's own checksums fail, so that each read raises StoreCorrupted."""
     bad_blocks: set[tuple[str, bytes]] = field(default_factory=set[tuple[str, bytes]])
     """Families and keys. A read that comes to one of these rows raises StoreCorrupted."""
     owner: Incarnation | None = None

@@ -22,4 +22,4 @@ class SimTracer:
             self.spans.append(span)
 
     async def close(self) -> None:
-        """All spans are delivered already."""
+        """Do nothing: all spans are delivered already."""

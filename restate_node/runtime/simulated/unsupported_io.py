@@ -72,7 +72,7 @@ class NoIoLoop(asyncio.AbstractEventLoop):
         return False
 
     def get_task_factory(self) -> None:
-        """There is none: the order of a run depends on the loop's own tasks."""
+        """Return no task factory: the order of a run depends on the loop's own tasks."""
 
     def set_default_executor(self, executor: object) -> None:
         """Ignored: jobs run on the loop."""

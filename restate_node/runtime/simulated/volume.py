@@ -54,7 +54,7 @@ class DiskOptions:
 
     sync_seconds_min: float = 0.0005
     sync_seconds_mean: float = 0.001
-    """Exponentially distributed, on top of the minimum."""
+    """The mean of the exponentially distributed time that a sync takes beyond the minimum."""
     sync_seconds_max: float = 0.05
     size_bytes: int = 400_000
     """The size that the disk reports. Only `SimVolume.capacity_bytes` limits what fits."""
@@ -114,7 +114,7 @@ class SimVolume:
         self.capacity_bytes: int | None = None
         self.stalled_until = 0.0
         self.slow_seconds = 0.0
-        """Added to each sync."""
+        """Extra seconds that each sync takes."""
         self.are_buffers_full = False
         """Stores without a write-ahead log refuse writes, because their flushes do not end."""
         self.stores: dict[str, StoreImage] = {}
@@ -186,7 +186,7 @@ class SimVolume:
         return True
 
     def wipe(self) -> None:
-        """A new, empty disk. Only while no process uses it."""
+        """Replace the disk with an empty one. Only while no process uses it."""
         assert self.owner is None and all(image.owner is None for image in self.stores.values())
         self.stores.clear()
         self.files.clear()
@@ -219,8 +219,9 @@ class SimVolume:
         self.trace(f"has an older copy of {path or 'everything'}")
 
     def damage_log(self, path: str) -> bool:
-        """A store's log becomes unreadable from some synced batch on; False if it has none. Only
-        while no process uses it.
+        """Make a store's log unreadable from some synced batch on.
+
+        False if it has no log. Only while no process uses it.
         """
         image = self.stores[path]
         if not image.synced:

@@ -9,7 +9,10 @@ from restate_node.sim.history.events import CommandApplied, History
 
 
 def find(history: History) -> Iterator[str]:
-    """A restarted replica may apply the same LSN again: that is replay, not a second effect."""
+    """Find commands with two effects.
+
+    A restarted replica may apply the same LSN again: that is replay, not a second effect.
+    """
     first: dict[tuple[int, str], CommandApplied] = {}
     for seen in history.of(CommandApplied):
         before = first.setdefault((seen.partition, seen.command), seen)

@@ -14,7 +14,7 @@ from restate_node.sim.history.invocations import InvocationsSettled
 
 
 def _doubled_effects(history: History) -> Iterator[str]:
-    """A step may run again in another attempt, but not in another invocation."""
+    """Find steps that ran in two invocations. A step may run again only in another attempt."""
     payers: defaultdict[str, set[str]] = defaultdict(set)
     for charge in history.of(TripCharged):
         payers[charge.trip].add(charge.invocation)

@@ -19,7 +19,7 @@ from restate_node.sim.history.invocations import EntryWritten, ObjectWritten, St
 RUNS = "INVOKED"
 
 Name = tuple[int, str]
-"""Partition and invocation."""
+"""Names an invocation by its partition and its id."""
 
 
 @dataclass(slots=True)

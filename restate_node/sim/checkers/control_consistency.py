@@ -33,7 +33,8 @@ BY_FORCE = ("409 killed", "409 canceled", "409 cancelled")
 AGAIN = "RESTART_AS_NEW"
 PURGING = ("PURGE", "PURGE_JOURNAL")
 SKEW_SECONDS = 1.0
-"""The clocks of leaders differ from those of the replicas that report the end."""
+"""The allowed difference between the clocks of leaders and those of the replicas that report the
+end."""
 
 
 def find(history: History) -> Iterator[str]:
@@ -43,8 +44,9 @@ def find(history: History) -> Iterator[str]:
 
 
 def _broken_promises(history: History) -> Iterator[str]:
-    """A leader answers after it has applied the order, so a replica must have seen the result by
-    then.
+    """Find answers whose result no replica had seen by then.
+
+    A leader answers only after it has applied the order.
     """
     ordered: dict[int, ControlRequested] = {}
     seen: set[tuple[str, str, str]] = set()
@@ -68,8 +70,10 @@ def _broken_promises(history: History) -> Iterator[str]:
 
 
 def _not_made_again(history: History) -> Iterator[str]:
-    """Operators request a restart only for ended invocations. `invocation_durability` checks the
-    new one. A retention counts from the time in the record, which is the same on all replicas.
+    """Find restarts that were wrongly refused.
+
+    Operators request them only for ended invocations. `invocation_durability` checks the new one. A
+    retention counts from the time in the record, which is the same on all replicas.
     """
     ordered = {event.order: event for event in history.of(ControlRequested)}
     ended: dict[str, float] = {}

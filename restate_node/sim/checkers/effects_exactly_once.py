@@ -54,7 +54,10 @@ def _unsteady_steps(history: History) -> Iterator[str]:
 
 
 def _wrong_counts(history: History) -> Iterator[str]:
-    """Counters are read at the end. A read must include all adds that were answered before it."""
+    """Find counters with a wrong value at the end.
+
+    A read must include all adds that were answered before it.
+    """
     calls = {event.call: event for event in history.of(InvocationCalled)}
     added: dict[str, list[tuple[float, str]]] = {}
     totals: dict[tuple[str, str], InvocationCalled] = {}

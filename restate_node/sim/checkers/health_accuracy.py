@@ -51,7 +51,10 @@ def _unled(
     recent: list[ReplicaProgress],
     begun: list[EpochStarted],
 ) -> Iterator[str]:
-    """A leader may exist between two observations. Then only its epoch shows it."""
+    """Find healthy reports for a partition without a leader.
+
+    One may exist between two observations, and then only its epoch shows it.
+    """
     partitions = {seen.partition for seen in all_of_it}
     led = {seen.partition for seen in recent if seen.is_leader}
     led |= {
@@ -70,8 +73,10 @@ def _behind(
     recent: list[ReplicaProgress],
     later: list[ReplicaProgress],
 ) -> Iterator[str]:
-    """A replica without `later` observations, or with a gap between them, had been removed: the
-    partition had moved away from it.
+    """Find healthy reports while a replica was behind.
+
+    One without `later` observations, or with a gap between them, had been removed: the partition
+    had moved away from it.
     """
     stayed = {(seen.partition, seen.node) for seen in later}
     owed: dict[int, int] = {}

@@ -11,7 +11,7 @@ from restate_node.sim.history.failures import HookCalled, OrderRan
 from restate_node.sim.history.invocations import InvocationsSettled, StageReached
 
 DELIVERY_SECONDS = 2.0
-"""The event of an incident so shortly before the end of a run may still be in an outbox."""
+"""The time before the end of a run in which an incident's event may still be in an outbox."""
 
 
 def find(history: History) -> Iterator[str]:
@@ -31,7 +31,7 @@ def find(history: History) -> Iterator[str]:
 
 
 def _incidents(history: History) -> dict[tuple[str, str, int], float]:
-    """When a replica first saw each, by invocation, status and run."""
+    """When a replica first saw each incident, by invocation, status and run."""
     orders = {event.invocation for event in history.of(OrderRan)}
     incidents: dict[tuple[str, str, int], float] = {}
     for event in history.of(StageReached):

@@ -11,13 +11,15 @@ from restate_node.sim.history.events import History
 from restate_node.sim.history.invocations import EntryDeleted, EntryWritten, ReplayDiverged
 
 Position = tuple[int, str, int]
-"""Partition, invocation, index."""
+"""The position of a journal entry: partition, invocation and index."""
 Writes = dict[int, list[EntryWritten]]
-"""By LSN."""
+"""The writes of entries, by LSN."""
 
 
 def find(history: History) -> Iterator[str]:
-    """A replica that applies a record again must write the same entry. A deleted journal may start
+    """Find entries that have changed.
+
+    A replica that applies a record again must write the same entry. A deleted journal may start
     again.
     """
     written: dict[Position, Writes] = {}

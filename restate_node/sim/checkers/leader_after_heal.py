@@ -11,7 +11,7 @@ LEADER_SECONDS_MAX = 10.0
 
 
 def find(history: History) -> Iterator[str]:
-    """Before the deadline, a replica of every known partition must have reported that it leads."""
+    """Find partitions for which no replica has reported before the deadline that it leads."""
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + LEADER_SECONDS_MAX:
         return

@@ -25,7 +25,10 @@ def find_too_many(history: History) -> Iterator[str]:
 
 
 def find_too_fast(history: History) -> Iterator[str]:
-    """Counts the starts under one rule, as long as no rule of the partition changes."""
+    """Find starts beyond a rate limit.
+
+    It counts them under one rule, as long as no rule of the partition changes.
+    """
     starts: dict[tuple[Path, float], list[int]] = defaultdict(list)
     changes = list(history.of(RuleApplied))
     for event, level, rule in _by_level(history):
@@ -42,7 +45,9 @@ def find_too_fast(history: History) -> Iterator[str]:
 
 
 def find_overtaking(history: History) -> Iterator[str]:
-    """All calls in scopes go to one service, so each path has one queue. Calls that return from a
+    """Find calls that started before an earlier one.
+
+    All calls in scopes go to one service, so each path has one queue. Calls that return from a
     suspension or a pause come first.
     """
     lines: dict[Path, dict[str, Standing]] = defaultdict(dict)

@@ -17,7 +17,7 @@ from restate_node.sim.history.events import (
 
 Reader = tuple[int, int]
 NOTHING = b"nothing"
-"""No record of a run has this value."""
+"""A placeholder value that no record of a run has."""
 
 
 def find(history: History) -> Iterator[str]:
@@ -26,7 +26,7 @@ def find(history: History) -> Iterator[str]:
 
 
 def _lost(history: History) -> Iterator[str]:
-    """A reader that passed an acknowledged LSN must have received the record, or a gap."""
+    """Find acknowledged LSNs that a reader has passed without the record or a gap."""
     read: dict[Reader, dict[int, bytes | None]] = {}
     for event in history.events:
         match event:
@@ -52,14 +52,17 @@ def _lost(history: History) -> Iterator[str]:
 
 
 def _is_owed(ack: AppendAcknowledged, start: ReadStarted, end: ReadEnded) -> bool:
-    """A reader looks for the tail at its start, so later appends may lie above that tail."""
+    """Whether a reader had to get this record.
+
+    It finds the tail at its start, so later appends may lie above that tail.
+    """
     if ack.lsn < start.lsn:
         return False
     return ack.lsn < end.lsn or (end.complete and ack.at <= start.at)
 
 
 def _holes(history: History) -> Iterator[str]:
-    """A gap above the trim point is a lost record."""
+    """Find gaps above the trim point, each of which is a lost record."""
     trimmed: dict[int, int] = {}
     for event in history.events:
         match event:

@@ -26,7 +26,7 @@ def _two_leaders(history: History) -> Iterator[str]:
 
 
 def _returns(history: History) -> Iterator[str]:
-    """The epochs in the order of the log must increase, whichever replica read them."""
+    """Find epochs that do not increase in the order of the log, whichever replica read them."""
     began = {(seen.partition, seen.lsn, seen.epoch): seen for seen in history.of(EpochStarted)}
     for former, latter in pairwise(began[key] for key in sorted(began)):
         if former.partition == latter.partition and latter.epoch <= former.epoch:

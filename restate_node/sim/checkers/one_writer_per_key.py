@@ -35,7 +35,7 @@ def find(history: History) -> Iterator[str]:
 
 
 def _interleaved(history: History) -> Iterator[str]:
-    """Compare the writers in the order of the log, whichever replica saw them."""
+    """Find interleaved writers of a key, in the order of the log, whichever replica saw them."""
     writes: dict[tuple[int, str], dict[int, ObjectWritten]] = {}
     for event in history.of(ObjectWritten):
         writes.setdefault((event.partition, event.object), {}).setdefault(event.lsn, event)

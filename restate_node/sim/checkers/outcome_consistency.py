@@ -18,7 +18,7 @@ from restate_node.sim.history.invocations import (
 )
 
 Report = tuple[float, str, str, str]
-"""Time, observer, invocation, outcome."""
+"""A report of an outcome: time, observer, invocation and outcome."""
 NOT_FOUND = "404 not found"
 
 

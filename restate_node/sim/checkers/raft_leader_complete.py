@@ -9,7 +9,7 @@ from restate_node.sim.history.events import History, RaftApplied, RaftLeader
 
 
 def find(history: History) -> Iterator[str]:
-    """A new leader's log must contain everything that any replica has applied before."""
+    """Find a new leader whose log lacks an entry that any replica has applied before."""
     highest: RaftApplied | None = None
     for event in history.events:
         if isinstance(event, RaftApplied) and (highest is None or event.index > highest.index):

@@ -32,7 +32,7 @@ def find(history: History) -> Iterator[str]:
 
 
 def _changed_commands(history: History) -> Iterator[str]:
-    """All replicas that apply a record of a partition must see the same content."""
+    """Find records of a partition whose content differs between the replicas that applied them."""
     first: dict[tuple[int, int], RecordApplied] = {}
     for record in history.of(RecordApplied):
         known = first.setdefault((record.partition, record.lsn), record)

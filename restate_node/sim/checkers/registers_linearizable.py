@@ -10,7 +10,10 @@ from restate_node.sim.linearizability import Operation, check, violations
 
 
 def find(history: History) -> Iterator[str]:
-    """Also reports a search without a result, because it proves nothing."""
+    """Find keys that are not linearizable.
+
+    A search without a result counts, too: it proves nothing.
+    """
     yield from map(str, violations(check(_operations(history))))
 
 

@@ -19,8 +19,9 @@ CAUGHT_UP_SECONDS_MAX = 20.0
 
 
 def find(history: History) -> Iterator[str]:
-    """After the healing, each living replica must once have applied its whole log, unless the
-    controller has withdrawn the replica before, as after a move of the partition.
+    """Find living replicas that never applied their whole log after the healing.
+
+    Those that the controller has withdrawn before, as after a move of the partition, do not count.
     """
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:

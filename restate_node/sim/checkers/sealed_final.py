@@ -8,12 +8,13 @@ from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import ChainObserved, History, SegmentAcknowledged, TailFound
 
 Segment = tuple[int, int]
-"""Log and index."""
+"""A segment, as its log and its index."""
 
 
 def find(history: History) -> Iterator[str]:
-    """A segment ends at the base of the next one, or at the tail that a find-tail returned for a
-    sealed one.
+    """Find records acknowledged beyond the end of their segment.
+
+    It ends at the base of the next one, or at the tail that a find-tail returned for a sealed one.
     """
     ends: dict[Segment, tuple[int, str]] = {}
     for chain in history.of(ChainObserved):

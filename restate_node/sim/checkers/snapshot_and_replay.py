@@ -14,7 +14,7 @@ from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import History, RecordApplied, StateDumped
 
 Records = dict[int, RecordApplied]
-"""By LSN."""
+"""The applied records, by LSN."""
 SHOWN_MAX = 3
 
 

@@ -19,7 +19,7 @@ from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import History, SegmentAcknowledged, TailFound
 
 Segment = tuple[int, int]
-"""Log and index."""
+"""A segment, as its log and its index."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ def _known(ack: SegmentAcknowledged) -> TailLowerBound:
 
 
 def _falls(known: list[TailLowerBound], tails: list[TailFound]) -> Iterator[str]:
-    """An acknowledgement counts for every request that started after it."""
+    """Find tails below a record that was acknowledged before the request started."""
     position, best = 0, TailLowerBound(0.0, 0, "nothing")
     for tail in sorted(tails, key=lambda tail: tail.called_at):
         while position < len(known) and known[position].at < tail.called_at:

@@ -18,14 +18,17 @@ _ACTIONS: Final = (*ControlAction, ControlAction.RESTART_AS_NEW, ControlAction.R
 
 
 class Clients:
-    """Its methods run in the process of a node. They raise LeaderTimeout."""
+    """The clients of the defective service.
+
+    Its methods run in a node's process, and raise LeaderTimeout.
+    """
 
     def __init__(self, service: DefectiveService, rng: Random) -> None:
         self._service = service
         self._rng = rng
 
     async def act(self, node: Node) -> None:
-        """One call or one operation."""
+        """Make one random call, or one operation on an invocation."""
         rng, known = self._rng, self._service.invocations
         if not known or rng.random() < CALL_PROBABILITY:
             await self._send(node)
@@ -35,7 +38,7 @@ class Clients:
             await _control(node, ControlRequest(action, rng.choice(known)))
 
     async def kill_and_restart(self, node: Node, invocation: RawInvocationId) -> None:
-        """Makes the replicas decode the journal."""
+        """Kill and restart an invocation, which makes the replicas decode its journal."""
         await _control(node, ControlRequest(ControlAction.KILL, invocation))
         await self._restart(node, invocation)
 

@@ -61,7 +61,7 @@ DEFECTIVE_ATTEMPTS: Final = 100
 RESTARTS: Final = 25
 DISK_BYTES: Final = 1 << 30
 ONE_FULL_BACKUP: Final = replace(BACKUP, upload_interval_ms=2000, full_interval_ms=3_600_000)
-"""The restore applies all records again."""
+"""The options for a single full backup, so that the restore applies all records again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class _DefectsRun(HarnessRun):
         self._clients = Clients(self.service, loop.streams.stream("clients"))
 
     def site(self, options: SiteOptions, beside: Site | None = None) -> Site:
-        """Its disks have room for the service's large values."""
+        """Create a site whose disks have room for the service's large values."""
         site = super().site(options, beside)
         for volume in map(site.world.volume, options.hosts):
             volume.options = replace(volume.options, size_bytes=DISK_BYTES)
@@ -199,7 +199,7 @@ def _unless_malformed(add: Callable[..., None], tracker: ProgressTracker, entry:
 
 
 def _as_former_leader() -> list[Patch]:
-    """The session does not check steps and eager reads, and the invoker lets them pass."""
+    """Patches that let unchecked steps and eager reads into the log, as former leaders did."""
     return [
         replaced(service_control, "check_command", service_commands.meaning),
         around(ProgressTracker, "add", _unless_malformed),

@@ -35,7 +35,7 @@ TARGETS: Final = (
 )
 KEYS: Final = ("a", "a", "a", "b", "b", "", "\0", "a\0b", "\U0010ffff", "é/%\r\n")
 MESSAGES_MAX: Final = 6
-"""In one attempt, before its last message."""
+"""The most random messages in one attempt, before its last message."""
 MALFORMED_PROBABILITY: Final = 0.04
 
 _TEXTS: Final = (*KEYS, "x" * 70_000)
@@ -77,7 +77,7 @@ class DefectiveService:
         self._unix_ms = unix_ms
 
     def deployment(self) -> Deployment:
-        """Its three services, with extreme retentions and a very deep JSON schema."""
+        """The deployment: three services, with extreme retentions and a very deep JSON schema."""
 
         def kept(*names: str) -> dict[str, int]:
             return {f"{name}Retention": self._rng.choice(_RETENTIONS_MS) for name in names}

@@ -45,7 +45,8 @@ from restate_node.types.partition_keys import partition_key_of_key
 
 FORMING_SECONDS: Final = 6.0
 NOTICE_SECONDS: Final = 10.0
-"""For failure detectors and scrubbers. It is also the longest pause between two writes."""
+"""The time that failure detectors and scrubbers get to notice a fault. It is also the longest pause
+between two writes."""
 POLLS: Final = 2
 POLL_SECONDS: Final = 1.0
 WRITE_SECONDS: Final = 0.5

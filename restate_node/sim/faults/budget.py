@@ -21,9 +21,10 @@ class FaultBudget:
     faults_min: int = 3
     faults_max: int = 9
     impaired_hosts_max: int = 1
-    """Hosts that are dead, frozen, cut off or without a disk at one time, blackouts aside."""
+    """The most hosts that are dead, frozen, cut off or without a disk at one time, blackouts
+    aside."""
     blackouts_max: int = 1
-    """Times that all hosts lose power together."""
+    """How often all hosts may lose power together."""
     down_seconds_max: float = 5.0
     """A host that is impaired is back after this."""
 

@@ -46,7 +46,7 @@ FailingDisk: TypeAlias = HungDisk | SlowDisk
 
 
 def draw_failing_disk(rng: Random, hosts: Sequence[str], at: float, seconds: float) -> FailingDisk:
-    """One of the two faults, on one of the hosts."""
+    """Draw a hung or a slow disk, on one of the hosts."""
     host = rng.choice(list(hosts))
     if rng.random() < HANG_PROBABILITY:
         return HungDisk(at, host, seconds)

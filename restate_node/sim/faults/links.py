@@ -26,7 +26,7 @@ class CutLink:
     at: float
     hosts: tuple[str, str]
     both_ways: bool
-    """Otherwise only the frames of the first host are lost."""
+    """Whether both directions are cut. Otherwise only the frames of the first host are lost."""
     seconds: float
 
     def __str__(self) -> str:

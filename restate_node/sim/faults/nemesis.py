@@ -72,7 +72,7 @@ class Crash:
 
 @dataclass(frozen=True, slots=True)
 class PowerOutage:
-    """`seconds` is how long each host stays away, in the order of `hosts`."""
+    """All hosts lose power. `seconds` is how long each stays away, in the order of `hosts`."""
 
     at: float
     hosts: tuple[str, ...]
@@ -191,13 +191,13 @@ Fault: TypeAlias = (
 )
 
 IMPAIRING: Final = (Crash, Pause, Isolation, Stall, DiskError, FullDisk, HungDisk, SlowDisk)
-"""These take a host away; the budget counts them."""
+"""The faults that take a host away, which the budget counts."""
 COMPANION_PROBABILITY: Final = 0.6
 LONG_CUT_PROBABILITY: Final = 0.1
 FAILING_DISK_PROBABILITY: Final = 0.1
 LONG_SECONDS: Final = (8.5, 12.0)
 DRAWS_MAX: Final = 20
-"""Times at which a fault is tried before it is left out of a full schedule."""
+"""How often a fault is drawn before it is left out of a full schedule."""
 RECOVERY_SECONDS_MAX: Final = 1.0
 """Between two faults that take a host away, up to this much time passes."""
 
@@ -300,7 +300,10 @@ def _kinds(
         return round(rng.uniform(0, budget.seconds), 3)
 
     def down() -> float:
-        """Short and long absences are equally frequent, because they cause different problems."""
+        """Draw the length of an absence.
+
+        Short and long ones are equally frequent, because they cause different problems.
+        """
         shortest = 0.05
         return round(shortest * (budget.down_seconds_max / shortest) ** rng.random(), 3)
 

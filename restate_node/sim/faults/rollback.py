@@ -25,7 +25,7 @@ REPLICATION_SECONDS: Final = 0.5
 
 
 async def roll_back(fault: Rollback, world: World) -> None:
-    """Returns when all hosts are started again."""
+    """Roll a host back to an older copy of its data. Returns when all hosts are started again."""
     host, volume = fault.host, world.volume(fault.host)
     absent, *others = (name for name in world.hosts if name != host)
     was_whole = world.all_vote

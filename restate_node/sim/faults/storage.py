@@ -33,7 +33,8 @@ DAMAGED_STORES_MAX: Final = 6
 ROLLBACK_PROBABILITY: Final = 0.4
 OBJECT_FAILURES_MAX: Final = 3
 OBJECT_WEIGHTS: Final = (2, 2, 2, 2, 5, 2)
-"""In the order of `ObjectFault`. Reads that end early without an error are hard to detect."""
+"""The weights of the faults, in the order of `ObjectFault`. Reads that end early without an error
+are hard to detect."""
 
 
 class ObjectFault(Enum):
@@ -63,7 +64,7 @@ class FullDisk:
     at: float
     host: str
     free_bytes: int
-    """Without the reserved file of the node, whose space is taken, too."""
+    """The free space that is left, without the node's reserved file, whose space is taken, too."""
     seconds: float
 
     def __str__(self) -> str:
@@ -109,7 +110,7 @@ class HostLoss(StoreLoss):
 
 @dataclass(frozen=True, slots=True)
 class Rollback(StoreLoss):
-    """`faults.rollback` has its steps."""
+    """A host returns with an older copy of its data. `faults.rollback` has the steps."""
 
     is_whole: bool
     """The copy replaces the whole data directory, or else only the log store."""

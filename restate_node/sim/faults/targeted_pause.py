@@ -40,7 +40,8 @@ DEAD_AFTER_SECONDS: Final = (
     BUSY_FACTOR * _GOSSIP.failure_threshold * _GOSSIP.tick_interval_ms / 1000
 )
 FROZEN_SECONDS: Final = (DEAD_AFTER_SECONDS + 0.5, DEAD_AFTER_SECONDS + 2.0)
-"""Long enough for the others to elect another leader, although the connections stay open."""
+"""How long a node is frozen: enough for the others to elect another leader, although the
+connections stay open."""
 SLOW_READS_SECONDS: Final = 2.0
 
 
@@ -53,7 +54,7 @@ class HostControl(Protocol):
 
 
 class TargetedPause:
-    """Waits for such a moment while `armed`."""
+    """Freezes a node at a critical moment, while `armed`."""
 
     def __init__(
         self,

@@ -28,7 +28,8 @@ CLOCKS_APART_SECONDS: Final = 0.2 + GossipOptions().time_skew_threshold_ms / 100
 more than the threshold.
 """
 STEP_SECONDS: Final = (0.000_3, 0.001, 0.003, 0.01)
-"""A node runs about 1,000 callbacks a second: the slowest CPUs are overloaded."""
+"""The time that a callback takes on a slow CPU. A node runs about 1,000 a second, so the slowest
+CPUs are overloaded."""
 PROBABILITY: Final = 0.3
 
 
@@ -91,6 +92,6 @@ def _slow_processor(rng: Random, host: str, seconds: float) -> SlowCpu:
 
 
 def _span(rng: Random, seconds: float) -> tuple[float, float]:
-    """When it begins, and how long it lasts: at least a third of the time."""
+    """Draw a fault's start and length, which is at least a third of the time."""
     at = round(rng.uniform(0, seconds / 3), 3)
     return at, round(rng.uniform(seconds / 3, seconds - at), 3)

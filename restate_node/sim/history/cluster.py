@@ -62,7 +62,7 @@ class NodeObserved:
 
     @property
     def host(self) -> str:
-        """A further member has the name of the first, and more."""
+        """The name of the node's host. A further member's name begins with that of the first."""
         return self.name.partition("/")[0]
 
 
@@ -88,7 +88,7 @@ class PartitionObserved:
     is_bound: bool = False
     wanted: tuple[int, ...] = ()
     working: tuple[int, ...] = ()
-    """The nodes on which it has caught up, in a sound store."""
+    """The nodes on which the partition has caught up, in a sound store."""
     is_moving: bool = False
 
 
@@ -166,7 +166,7 @@ class QuiescenceStarted(Event, frozen=True):
 
 
 class QuiescenceEnded(Event, frozen=True):
-    """The end of that."""
+    """The time without external events has ended."""
 
 
 class TimingFaultsStarted(Event, frozen=True):
@@ -174,4 +174,4 @@ class TimingFaultsStarted(Event, frozen=True):
 
 
 class TimingFaultsEnded(Event, frozen=True):
-    """The end of that."""
+    """The time of wrong clocks and slow nodes has ended."""

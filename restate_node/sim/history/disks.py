@@ -21,7 +21,7 @@ class RepositoryFailed(Event, frozen=True):
 
 
 class DiskFailureStarted(Event, frozen=True):
-    """The last part of a run begins."""
+    """The last part of a run begins, in which one disk fails."""
 
     process: str
 
@@ -31,14 +31,14 @@ class FailingDiskObserved(Event, frozen=True):
 
     process: str
     duties: tuple[str, ...]
-    """What it leads."""
+    """What the node still leads."""
     is_ready: bool
     unanswered: tuple[int, ...]
     """The partitions that have not taken a write through another node."""
 
 
 class RecoveredDiskObserved(Event, frozen=True):
-    """The same node, when its disk has worked again for a while."""
+    """The node of the failing disk, when that has worked again for a while."""
 
     process: str
     is_ready: bool

@@ -200,7 +200,7 @@ class RegisterCalled(Event, frozen=True):
 
 
 class RegisterReturned(Event, frozen=True):
-    """The client is done with it. None: it certainly had no effect.
+    """A client's operation on a register has returned. With None, it certainly had no effect.
 
     A call that is never followed by this may have taken effect, or may yet.
     """

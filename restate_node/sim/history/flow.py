@@ -35,7 +35,7 @@ class QueueStateChanged(Event, frozen=True):
     record_ms: int
     invocation: str
     path: tuple[str, ...]
-    """Its scope, and the levels of its limit key."""
+    """The invocation's scope, and the levels of its limit key."""
     standing: Standing
 
     def line(self) -> Line:

@@ -21,7 +21,7 @@ class Recorder:
         return self._loop.time()
 
     def add(self, event: Event) -> None:
-        """See `History.add`."""
+        """Add an event to the history, and print it in the timeline."""
         self.history.add(event)
         self.timeline.add(event.at, *event.line())
 

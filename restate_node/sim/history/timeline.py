@@ -36,7 +36,7 @@ what       fault/over: begin and end of a fault   boot/ready/end: processes of a
 
 
 class Timeline:
-    """Collects lines."""
+    """Collects the lines of a run's log."""
 
     def __init__(self, trace: Sink, sink: Sink | None = None, lines_max: int = LINES_MAX) -> None:
         self._trace = trace
@@ -44,7 +44,7 @@ class Timeline:
         self._lines: deque[str] = deque(maxlen=lines_max)
 
     def add(self, at: float, who: str, what: str, details: str) -> None:
-        """One event."""
+        """Add the line of one event."""
         line = f"{at:9.3f}  {who:<8}  {what:<9}  {details}"
         self._trace(f"{who} {what} {details}")
         self._lines.append(line)

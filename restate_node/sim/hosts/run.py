@@ -107,7 +107,7 @@ class _HostsRun(HarnessRun):
         return [one for one in self.machines if one.startswith(machine)]
 
     async def _strike(self) -> None:
-        """A further member or a whole host is down for a while."""
+        """Take a further member or a whole host down for a while."""
         await asyncio.sleep(self.rng.uniform(0, FAULT_SECONDS_MAX))
         victims, death = (
             self._members_of(self.rng.choice(self.machines)),
@@ -121,7 +121,7 @@ class _HostsRun(HarnessRun):
         await until(lambda: self._site.has_replicas(COPIES), "the cluster recovers")
 
     async def _retire(self, machine: str) -> None:
-        """`restatectl nodes retire`."""
+        """Retire a node, as `restatectl nodes retire` does."""
         request, answer = RetireNodeRequest(node=self._ids[machine]), None
 
         async def step(node: Node) -> RetireNodeResponse:
@@ -178,6 +178,6 @@ class _HostsRun(HarnessRun):
 
 
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> HostsResult:
-    """A whole run."""
+    """Run one seed to its end."""
     run = run_to_end(lambda loop: _HostsRun(loop, sink), seed, bug)
     return HostsResult(run.first_findings(), run.member_count, len(run.bank.transfers))

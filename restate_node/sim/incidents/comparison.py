@@ -18,7 +18,7 @@ from restate_node.sim.mutant import Mutant
 
 SEEDS: Final = (1, 2, 3)
 SPREAD_MIN: Final = 1
-"""Few seeds can agree by chance."""
+"""The least spread that a comparison assumes, since few seeds can agree by chance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,8 @@ class Comparison:
 
     runs: Sequence[IncidentResult]
     without: dict[str, Sequence[IncidentResult]]
-    """By mechanism. One that has acted in no run is missing: without it, the runs are the same."""
+    """The runs without each mechanism. One that has acted in no run is missing: without it, the
+    runs are the same."""
 
     def violations(self) -> Iterator[str]:
         """The violated invariants."""

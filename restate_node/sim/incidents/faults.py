@@ -21,12 +21,12 @@ from restate_node.types.messages.invocations import ReadRows, Rows
 FAULT_SECONDS: Final = 45.0
 PAUSE_SECONDS: Final = 5.0
 SATURATED: Final = LinkOptions(1.3, 0.1, 1.5, bytes_per_second=100_000)
-"""Each packet waits in a queue of a second and a half."""
+"""The quality of a saturated link, on which each packet waits in a queue of a second and a half."""
 
 Fault: TypeAlias = Callable[[Site, Random], Coroutine[object, object, None]]
-"""It lasts until it returns."""
+"""A fault of all nodes, which lasts until the function returns."""
 Event: TypeAlias = Callable[[Site, Random, str], Coroutine[object, object, None]]
-"""It happens to one host."""
+"""An everyday event that happens to one host."""
 
 
 async def _certificates_expire(site: Site, _: Random) -> None:
@@ -50,7 +50,7 @@ async def _disks_are_slow(site: Site, rng: Random) -> None:
 
 
 async def _nodes_pause(site: Site, rng: Random) -> None:
-    """Three times, as when their hypervisor or their shared storage stalls."""
+    """Pause all nodes three times, as when their hypervisor or their shared storage stalls."""
 
     async def pause(host: str, seconds: float) -> None:
         await asyncio.sleep(rng.uniform(0, 1))
@@ -75,7 +75,7 @@ async def _object_store_is_gone(site: Site, _: Random) -> None:
 
 
 async def _nothing(_site: Site, _rng: Random, _host: str) -> None:
-    """The fault comes alone."""
+    """Cause no event, so that the fault comes alone."""
 
 
 async def _query(site: Site, _: Random, host: str) -> None:
@@ -130,4 +130,4 @@ EVENTS: Final[Mapping[str, Event]] = {
     "restart": _restart,
 }
 STOPPING: Final = (_pause, _restart)
-"""These events stop a node. Its failover repeats the steps that it runs, in any incident."""
+"""The events that stop a node. Its failover repeats the steps that it runs, in any incident."""

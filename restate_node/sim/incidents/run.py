@@ -197,5 +197,5 @@ def _knows_service(life: NodeIncarnation) -> bool:
 def run_incident(
     seed: int, fault: Fault, event: Event, bug: Sequence[Patch] = (), sink: Sink | None = None
 ) -> IncidentResult:
-    """A whole run. The seed chooses the host of the event."""
+    """Run one incident to its end. The seed chooses the host of the event."""
     return run_to_end(lambda loop: _IncidentRun(loop, sink, fault, event), seed, bug).result()

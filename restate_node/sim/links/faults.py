@@ -18,8 +18,8 @@ HARMLESS: Final = {
     "distance": LinkOptions(delay_seconds_min=0.04),
     "saturation": LinkOptions(0.15, 0.1, 0.6, bytes_per_second=16_000, loss_probability=0.01),
 }
-"""These links are poor, but work. A transfer leaves the other connections of its link a long queue
-and a small share."""
+"""The links that are poor, but work. A transfer leaves the other connections of its link a long
+queue and a small share."""
 _HARMFUL: Final = (*FirewallRule, FirewallRule.DROP, WRONG_MTU, JUMBO_FRAMES_LOST)
 
 
@@ -29,11 +29,11 @@ class NetworkFault:
 
     hosts: tuple[str, ...]
     links: tuple[tuple[str, str], ...]
-    """Each from the machine that connects or sends, to its peer."""
+    """The affected links, each from the machine that connects or sends, to its peer."""
     effect: FirewallRule | LinkOptions
     seconds: float = 45.0
     members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
-    """As in `WorldOptions`."""
+    """The host and number of each further member, as in `WorldOptions`."""
     restarted: str | None = None
     """This host restarts when the fault begins."""
     flaps: tuple[float, float] | None = None

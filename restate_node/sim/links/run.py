@@ -168,6 +168,6 @@ def run_seed(
     sink: Sink | None = None,
     fault: NetworkFault | None = None,
 ) -> LinksResult:
-    """A whole run. Without `fault`, the seed chooses one."""
+    """Run one seed to its end. Without `fault`, the seed chooses one."""
     run = run_to_end(lambda loop: _LinksRun(loop, sink, fault), seed, bug)
     return LinksResult(run.first_findings(), run.fault, run.rounds)
