@@ -16,7 +16,7 @@ from restate_node.wire import value_splitter
 
 
 class CallKind(Enum):
-    """What clients call."""
+    """A kind of invocation that clients start."""
 
     PROGRAM = "program"
     REGISTER = "register"
@@ -32,20 +32,20 @@ class WorkloadSpec:
 
     kinds: tuple[CallKind, ...]
     pause_seconds: float = 0.15
-    """Between two calls of a client; each node has one."""
+    """The pause between two calls of a client. Each node has one client."""
     under_way_max: int = 6
     keys_max: int = 3
-    """Keys of each kind of object: few, so that calls meet."""
+    """The number of keys of each kind of object. It is small, so that calls contend."""
     services: SimServiceOptions = field(default_factory=SimServiceOptions)
     outages_max: int = 0
     """How often a service goes away and comes back."""
     versions: tuple[int, int] = (6, 7)
     """The highest version of the service protocol that each deployment speaks."""
     is_lazy: bool = False
-    """State is not sent along; handlers ask for it."""
+    """Whether state is lazy: the server does not send it along, and handlers ask for it."""
     meddling_probability: float = 0.0
-    """That a node's operator cancels, kills, pauses, resumes or purges some invocation, at each
-    turn of a client."""
+    """The probability that a node's operator cancels, kills, pauses, resumes or purges some
+    invocation, at each turn of a client."""
     limits_seed: int | None = None
     """The seed for rules and for calls in scopes. None: the run has neither."""
     has_large_values: bool = False
@@ -111,47 +111,50 @@ def choose_load(rng: Random) -> WorkloadSpec | None:
 
 
 def with_limits(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
-    """Some runs with invocations also have flow control."""
+    """Add flow control to some of the runs with invocations."""
     if load is None or rng.random() >= LIMITS_PROBABILITY:
         return load
     return replace(load, limits_seed=rng.getrandbits(32))
 
 
 def with_failures(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
-    """In some runs with invocations, workflows fail."""
+    """Add failing workflows to some of the runs with invocations."""
     if load is None or rng.random() >= FAILURES_PROBABILITY:
         return load
     return replace(load, has_failures=True)
 
 
 def with_few_slots(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
-    """In some runs with invocations, the nodes reach their limit of running handlers."""
+    """Lower the nodes' limit of running handlers in some of the runs with invocations."""
     if load is None or rng.random() >= FEW_SLOTS_PROBABILITY:
         return load
     return replace(load, slots_max=rng.choice((4, 8)))
 
 
 def with_moves(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
-    """In some runs with invocations, operators move them to other code."""
+    """Let operators move invocations to other deployments, in some of the runs with invocations."""
     if load is None or rng.random() >= MOVES_PROBABILITY:
         return load
     return replace(load, has_moves=True)
 
 
 def with_batches(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
-    """In some runs with invocations, operators act on chains of calls in batches."""
+    """Add batch operations on chains of calls to some of the runs with invocations."""
     if load is None or rng.random() >= BATCHES_PROBABILITY:
         return load
     return replace(load, has_batches=True)
 
 
 def with_streams(load: WorkloadSpec | None) -> WorkloadSpec:
-    """For the simulator `streams`, whose runs all have invocations."""
+    """Add streams to the load, or create one: all runs of `streams` have invocations."""
     return replace(load or WorkloadSpec((CallKind.ONCE,), 0.4), has_streams=True)
 
 
 def _services(rng: Random) -> SimServiceOptions:
-    """Each fault occurs in some runs, and in every run some exchanges succeed."""
+    """Choose the faults of services.
+
+    Each occurs in some runs, and some exchanges always succeed.
+    """
     return SimServiceOptions(
         delay_seconds_max=rng.choice((0.002, 0.005, 0.05)),
         window_bytes=rng.choice((128, 2 * 1024 * 1024)),

@@ -16,7 +16,7 @@ from restate_node.sim.scenario import DataLossKind
 from restate_node.sim.world import WorldOptions
 
 PROBABILITY: Final = 0.5
-"""Among the runs without operators, growth and lost stores."""
+"""The probability of further members, in runs without operators, growth and lost stores."""
 FURTHER_MEMBERS: Final = (1, 2, 2, 3)
 LETTERS: Final = "bcd"
 

@@ -125,11 +125,11 @@ class RunOptions:
     seed: int
     mutant: str | None = None
     world: WorldOptions | None = None
-    """None: a cluster of three, and the scenario of the seed."""
+    """The size of the cluster. None: three nodes, and the scenario of the seed."""
     budget: FaultBudget = field(default_factory=FaultBudget)
     steps_max: int = 20_000_000
     order: int = 0
-    """Varies the run, and keeps the scenario and the planned faults of the seed."""
+    """A number that varies the run, but keeps the scenario and the planned faults of the seed."""
     has_streams: bool = False
 
 
@@ -148,7 +148,7 @@ class Report:
     patched: int
     swapped: int
     answered: int
-    """Calls of services whose clients got the outcome."""
+    """The number of service calls whose clients got the outcome."""
     streams_read: int = 0
 
     @property
@@ -157,7 +157,7 @@ class Report:
 
 
 class SimulatedRun:
-    """The parts of a run, while it lasts."""
+    """One run in progress: its world, its clients, its faults and its findings."""
 
     def __init__(self, loop: SimLoop, options: RunOptions, sink: Sink | None) -> None:
         self.findings: list[str] = []
@@ -202,7 +202,7 @@ class SimulatedRun:
             self.findings.append(text)
 
     def logged(self, who: str, level: str, text: str) -> None:
-        """A log line of a node."""
+        """Handle a log line of a node."""
         self.timeline.add(self.recorder.now(), who, level, text)
         if level in LEVELS_FATAL and not self.world.is_excused(who):
             self.found(f"{who} logged an ERROR at {self.recorder.now():.3f}s: {text}")
@@ -224,7 +224,10 @@ class SimulatedRun:
                 self._spawn(life, ingestion.produce(self._topic, life, self.stage), "producer")
 
     def _schedule_load(self) -> schedules.ScheduleLoad:
-        """Its moments begin when the first node is ready."""
+        """The run's schedules, created at first use.
+
+        They begin to fire when the first node is ready.
+        """
         if self._schedules is None:
             first = SimClock(self.loop).unix_ms() // 1000
             moments = range(first, first + int(self.options.budget.seconds) + 1)
@@ -278,7 +281,7 @@ class SimulatedRun:
         self._judge()
 
     def failed(self, error: SimulationFailed) -> None:
-        """The simulated program failed; the history may show the reason."""
+        """Record that the simulated program failed. The history may show the reason."""
         self.found(f"{type(error).__name__}: {error}")
         self._judge()
 
@@ -431,8 +434,10 @@ class SimulatedRun:
             await reboot.run(self.world, self.loop.streams.stream("reboot"), self._is_well)
 
     async def _be_strained(self) -> None:
-        """After the quiet: all nodes live and are connected, but they are slow, and a clock is
-        wrong."""
+        """After the quiet phase, make the nodes slow and one clock wrong.
+
+        All stay alive and connected.
+        """
         if not self.scenario.quiet_seconds:
             return
         rng, hosts = self.loop.streams.stream("strain"), self.world.hosts
@@ -532,7 +537,7 @@ def known_mutants() -> Mapping[str, Mutant]:
 
 
 def run_seed(options: RunOptions, sink: Sink | None = None, bug: Sequence[Patch] = ()) -> Report:
-    """A whole run. `bug` is a mutant of another simulator."""
+    """Run one seed of the cluster simulator. `bug` is a mutant of another simulator."""
     if options.mutant is not None and not bug:
         bug = known_mutants()[options.mutant].patches
     limits = LoopOptions(steps_max=options.steps_max, order=options.order)

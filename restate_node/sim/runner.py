@@ -11,22 +11,22 @@ from restate_node.runtime.simulated.patching import Patch, patched
 
 
 class Runnable(Protocol):
-    """The parts of a run."""
+    """The interface of a run that `run_to_end` can execute."""
 
     def patches(self) -> Sequence[Patch]:
-        """What the run changes in the product, such as its intervals."""
+        """The substitutions that the run makes in the product, such as shorter intervals."""
         ...
 
     async def main(self) -> None:
-        """The whole run."""
+        """Execute the whole run."""
         ...
 
     def logged(self, who: str, level: str, text: str) -> None:
-        """A log line of a node."""
+        """Handle a log line of a node."""
         ...
 
     def failed(self, error: SimulationFailed) -> None:
-        """The loop has given the run up."""
+        """Called when the simulated loop has aborted the run with an error."""
         ...
 
 
@@ -39,7 +39,10 @@ def run_to_end(
     bug: Sequence[Patch] = (),
     options: LoopOptions | None = None,
 ) -> Run:
-    """Returns the run, from which the caller reads its findings."""
+    """Create a run and execute it on a simulated loop.
+
+    Returns the run, which holds the findings.
+    """
     runs: list[Run] = []
     logs = NodeLogs()
 

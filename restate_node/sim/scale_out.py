@@ -14,7 +14,8 @@ from restate_node.sim.world import World
 
 POLL_SECONDS: Final = 0.1
 TRIMMED_LOGS_MAX: Final = 5
-"""Of many partitions, some have none of the clients' keys, and so nothing to trim."""
+"""The growth waits until this many logs are trimmed, or all if there are fewer. Of many partitions,
+some have none of the clients' keys, and so nothing to trim."""
 
 
 async def grow(world: World, operator: Operator) -> None:

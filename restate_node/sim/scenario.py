@@ -26,7 +26,8 @@ from restate_node.sim.load import WorkloadSpec
 from restate_node.types.options.choices import DurabilityMode
 
 DESTINATION: Final = "s3://simulated/backup"
-"""The bucket is the simulated one whatever it is called; the prefix counts."""
+"""The URL of the snapshot repository. Any bucket name means the simulated bucket; only the prefix
+counts."""
 COPY_IDLE_SECONDS: Final = 5.0
 
 
@@ -49,7 +50,7 @@ class DataLossKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotPolicy:
-    """When leaders publish, and how many snapshots stay."""
+    """When leaders publish snapshots, and how many snapshots are kept."""
 
     every_records: int | None = None
     every_ms: int | None = None
@@ -96,12 +97,12 @@ class Scenario:
     partitions: int = 2
     hosts: int = 3
     load: WorkloadSpec | None = None
-    """Invocations that run; None: the cluster is used for its logs and state only."""
+    """The invocations of the run. None: the cluster is used for its logs and state only."""
     has_schedules: bool = False
     has_ingestion: bool = False
-    """Both only with a load."""
+    """Whether producers ingest records. Like schedules, they need a run with invocations."""
     quiet_seconds: float = 0.0
-    """At the end nothing happens for so long, and nothing may change."""
+    """The length of the final phase without activity, in which the cluster must change nothing."""
     grows: bool = False
     """The first host is alone until it has trimmed its logs. Faults begin as the others join."""
     replacement_delay_ms: int | None = 5_000
@@ -148,7 +149,10 @@ def choose(rng: Random) -> Scenario:
 
 
 def with_replacement_delay(scenario: Scenario, rng: Random) -> Scenario:
-    """A run that loses a host would end before the default delay does."""
+    """Choose the replacement delay.
+
+    A run that loses a host gets a short one, since it would end before the default delay does.
+    """
     may_reboot = scenario.losses is DataLossKind.NONE and not scenario.quiet_seconds
     if may_reboot and rng.random() < REBOOT_PROBABILITY:
         return replace(scenario, replacement_delay_ms=None)

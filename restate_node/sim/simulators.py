@@ -27,20 +27,20 @@ RIGHT_SHARE_MIN: Final = 0.9
 
 @dataclass(frozen=True, slots=True)
 class SeedResult:
-    """One seed. Without findings, all invariants hold."""
+    """The result of one seed. Without findings, all invariants hold."""
 
     seed: int
     summary: str
     findings: tuple[str, ...]
     story: str = ""
-    """What is printed in place of the findings, if the simulator has more to say."""
+    """A longer report that is printed in place of the findings, if the simulator has one."""
     marks: tuple[str, ...] = ()
-    """For `Simulator.conclude`."""
+    """Labels for what happened in the run, which `Simulator.conclude` counts over all seeds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Simulator:
-    """One kind of run."""
+    """One kind of simulated run, as the command line selects it."""
 
     run: Callable[[RunOptions, Sink | None], SeedResult]
     mutants_module: str | None = None
@@ -71,7 +71,7 @@ def _cluster(options: RunOptions, sink: Sink | None) -> SeedResult:
 
 
 def _streams(options: RunOptions, sink: Sink | None) -> SeedResult:
-    """The cluster and the faults of the seed, with writers and readers of streams."""
+    """Run the cluster and the faults of the seed, with writers and readers of streams."""
     report = run_seed(replace(options, has_streams=True), sink, _bug("streams", options))
     summary = (
         f"{len(report.faults)} faults, {report.streams_read} streams read, "
@@ -189,5 +189,5 @@ SIMULATORS: Final[Mapping[str, Simulator]] = {
 
 
 def run_silently(simulator: str, options: RunOptions) -> SeedResult:
-    """One seed, by arguments that can travel to another process."""
+    """Run one seed without output. The arguments can be sent to another process."""
     return SIMULATORS[simulator].run(options, None)

@@ -193,6 +193,6 @@ class _SpaceRun(HarnessRun):
 
 
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> SpaceResult:
-    """A whole run."""
+    """Run one seed in which logs fill the disks."""
     run = run_to_end(lambda loop: _SpaceRun(loop, sink), seed, bug)
     return SpaceResult(run.first_findings(), run.settings, run.recovery_seconds)

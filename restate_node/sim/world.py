@@ -73,7 +73,7 @@ class WorldOptions:
 
     @property
     def forms(self) -> Formation:
-        """How the cluster forms. The default is the procedure of the manual."""
+        """The way in which the cluster forms. The default is the procedure of the manual."""
         return self.formation or plain([host for host in self.hosts if host not in self.members])
 
     def further_members(self, first: str) -> list[str]:
@@ -87,7 +87,7 @@ class WorldOptions:
 
 @dataclass(frozen=True, slots=True)
 class NodeIncarnation:
-    """One life of a node, as clients and probes get it."""
+    """One process of a node, from its start to its end, as clients and probes see it."""
 
     node: Node
     incarnation: Incarnation
@@ -118,7 +118,7 @@ class NodeIncarnation:
 
 @dataclass(slots=True)
 class Host:
-    """A machine."""
+    """A simulated machine, with its disk and its current process."""
 
     name: str
     volume: SimVolume
@@ -126,17 +126,17 @@ class Host:
     step_seconds: float = 0.0
     """How long each callback of a process keeps the CPU busy."""
     wanted: bool = False
-    """A process should run here."""
+    """Whether a process should run on this host."""
     excuses: int = 0
-    """The number of reasons for its errors and exits: an injected disk fault, an operator."""
+    """The number of causes that explain the host's errors and exits, such as a disk fault or an
+    operator."""
     has_lost_store: bool = False
-    """Its log store is gone, or an older copy: it may never serve again, and it must say so and
-    end.
-    """
+    """Whether its log store is gone or an older copy. Then the node may never serve again, and must
+    say so and end."""
     life: NodeIncarnation | None = None
     incarnation: Incarnation | None = None
     node: Node | None = None
-    """The node of that incarnation, ready or not."""
+    """The node of the current process, ready or not."""
 
 
 OnLife = Callable[[NodeIncarnation], None]
@@ -281,7 +281,7 @@ class World:
         self.recorder.add(CopyCorrupted(self.recorder.now(), host, LOG_STORE))
 
     def later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Call back as the world, which no fault can stop."""
+        """Call the action after a delay, outside of all processes, so that no fault can stop it."""
         self.loop.call_later(seconds, action, context=_WORLD)
 
     def excuse(self, host: str, excused: bool) -> None:
@@ -305,7 +305,7 @@ class World:
     # ------------------------------------------------------------ one life
 
     async def _live(self, machine: Host, incarnation: Incarnation) -> None:
-        """Runs as part of the incarnation."""
+        """Build a node and run it until it ends, inside its own process."""
         try:
             node = self._build(machine, incarnation)
             watcher = asyncio.ensure_future(self._greet(machine, incarnation, node))
@@ -345,7 +345,7 @@ class World:
         self.on_life(machine.life)
 
     def _ended(self, machine: Host, incarnation: Incarnation, reason: str) -> None:
-        """The process ended by itself; runs as part of the world."""
+        """Handle a process that has ended by itself. This runs outside of all processes."""
         if not machine.excuses and not machine.has_lost_store:
             self.on_finding(f"{incarnation!r} ended by itself: {reason}")
         if machine.incarnation is incarnation:
@@ -371,7 +371,7 @@ def _address(host: str) -> str:
 
 
 def node_options(host: str, world: WorldOptions) -> NodeOptions:
-    """How each node of the cluster is configured: as by default, with all roles."""
+    """The options of a node of the cluster: the defaults, with all roles."""
     plain = NodeOptions()
     first, _ = world.members.get(host, (host, 1))
     addresses = tuple(map(_address, world.forms.known[first]))

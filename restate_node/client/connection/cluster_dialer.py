@@ -120,7 +120,7 @@ class ClusterDialer:
                 lookup.cancel()
 
     async def watch(self, link: LinkConnection) -> None:
-        """See `Dialer`."""
+        """Implements `Dialer.watch`."""
         while link.count_silence() < REDIAL_S:
             await asyncio.sleep(TICK_S)
             with suppress(EmbeddingError, StreamBroken, TimeoutError):  # The file may be half new.
@@ -129,7 +129,7 @@ class ClusterDialer:
         link.close()
 
     def report_loss(self, reason: str | None) -> None:
-        """See `Dialer`."""
+        """Implements `Dialer.report_loss`."""
         if reason is None:
             self._lease_end_s = asyncio.get_running_loop().time() + LEASE_S
             logger.warning("the link to the cluster is lost, and is opened again")

@@ -63,7 +63,7 @@ class LocalDialer:
         self._may_start = True
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
-        """See `Dialer`."""
+        """Implements `Dialer.join`."""
         try:
             if not self._may_start and _is_free(prepare_home(self._directory)):
                 self._may_start = True
@@ -104,12 +104,12 @@ class LocalDialer:
         """
 
     def report_loss(self, reason: str | None) -> None:
-        """See `Dialer`."""
+        """Implements `Dialer.report_loss`."""
         if reason is None:
             logger.warning("the embedded node has ended, and is started again")
 
     def report_return(self) -> None:
-        """See `Dialer`."""
+        """Implements `Dialer.report_return`."""
         logger.info("the embedded node runs again")
 
     def _no_answer(self) -> TransientConnectError:

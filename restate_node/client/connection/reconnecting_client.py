@@ -229,14 +229,14 @@ class ReconnectingClient:
         return stream
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """See `StreamTransport`."""
+        """Implements `StreamTransport.post`."""
         try:
             return await self.ask("POST", path, [_NO_CALL], body, has_timeout=False)
         except EmbeddingError as error:
             raise StreamError(f"the stream cannot be written: {error}") from None
 
     def run_for_thread(self, work: Coroutine[Any, Any, None]) -> None:
-        """See `StreamTransport`."""
+        """Implements `StreamTransport.run_for_thread`."""
         run_on(self.loop, work)
 
     def note_end(self, error: object) -> None:
@@ -332,7 +332,7 @@ class ReconnectingClient:
             await asyncio.wait(tasks, timeout=CANCELLED_S_MAX)
 
     def new_link(self) -> LinkConnection:
-        """See `DialerCallbacks`."""
+        """Implements `DialerCallbacks.new_link`."""
         return LinkConnection(self._on_request)
 
     def spawn(

@@ -177,7 +177,7 @@ class AttemptRunner:
         self._tasks.spawn(running, context)
 
     def submit(self, execution: Execution, job: Job) -> None:
-        """See `AttemptOwner`."""
+        """Implements `AttemptOwner.submit`."""
         if IS_FROM_THREAD.get():
             self._threads.submit_for_thread(execution.handler, job)
             return
@@ -186,11 +186,11 @@ class AttemptRunner:
             self._backpressure.note_job(execution, job)
 
     def abandon_threads(self, execution: Execution) -> None:
-        """See `AttemptOwner`."""
+        """Implements `AttemptOwner.abandon_threads`."""
         self.abandoned.add(execution)
 
     def note_step(self, handler: str, took_s: float) -> None:
-        """See `AttemptOwner`."""
+        """Implements `AttemptOwner.note_step`."""
         self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
 
     def may_have_failed(self, execution: Execution, step: StepTask) -> bool:

@@ -68,7 +68,7 @@ class HttpStreamTransport:
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """See `StreamTransport`."""
+        """Implements `StreamTransport.post`."""
         async with asyncio.timeout(ANSWER_TIMEOUT_S):
             return await self._exchange(path, body)
 

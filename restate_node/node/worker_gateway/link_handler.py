@@ -67,7 +67,7 @@ class LinkHandler:
         return self._session and self._session.worker
 
     def tick(self) -> None:
-        """See `ConnectionHandler`."""
+        """Implements `ConnectionHandler.tick`."""
         try:
             self._check_token(self._credentials)
         except AdmissionError:
@@ -94,7 +94,7 @@ class LinkHandler:
             await worker.drain()
 
     def close(self) -> None:
-        """See `ConnectionHandler`."""
+        """Implements `ConnectionHandler.close`."""
         self.link.close(LEFT)
 
     # ------------------------------------------------------------ joining

@@ -89,7 +89,7 @@ class TunnelHandler:
         node.tasks.spawn(TaskKind.CONNECTION, "tunnel", self._join())
 
     def tick(self) -> None:
-        """See `ConnectionHandler`."""
+        """Implements `ConnectionHandler.tick`."""
         tunnel, worker = self.tunnel, self.worker
         services = worker.services if worker else frozenset[str]()
         try:
@@ -119,7 +119,7 @@ class TunnelHandler:
             )
 
     async def move(self) -> None:
-        """See `ConnectionHandler`."""
+        """Implements `ConnectionHandler.move`."""
         if self.worker is not None:
             self.worker.departure = WorkerState.RECONNECTING
             self._port.remove_worker(self.worker)
@@ -127,7 +127,7 @@ class TunnelHandler:
             await self.worker.drain()
 
     def close(self) -> None:
-        """See `ConnectionHandler`."""
+        """Implements `ConnectionHandler.close`."""
         self.tunnel.end(FailureCause.LEFT, HAS_LEFT)
 
     def _follow_tunnel(self) -> None:

@@ -33,7 +33,7 @@ class NetworkFault:
     effect: FirewallRule | LinkOptions
     seconds: float = 45.0
     members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
-    """The host and number of each further member, as in `WorldOptions`."""
+    """The machines whose nodes are further members, as in `WorldOptions`."""
     restarted: str | None = None
     """This host restarts when the fault begins."""
     flaps: tuple[float, float] | None = None

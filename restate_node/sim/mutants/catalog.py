@@ -51,4 +51,4 @@ _MODULES: Final = (
 MUTANTS: Final = {
     bug.name: bug for module in _MODULES for bug in vars(module).values() if isinstance(bug, Mutant)
 }
-"""By name."""
+"""All mutants, by name."""

@@ -81,7 +81,7 @@ def drained_worker_is_eligible(inner: Original, view: ClusterView) -> tuple[Node
 
 
 class ZeroLeaderCounts(Counter[PlainNodeId]):
-    """Says that no node leads anything."""
+    """Leader counts that always say that a node leads no partition."""
 
     def __setitem__(self, node: PlainNodeId, count: int) -> None:
         """Ignore the count."""

@@ -81,7 +81,7 @@ def timer_early(
 
 
 class EarlyAckAppender:
-    """Reports a message as committed as soon as it was sent."""
+    """An appender that reports a message as committed as soon as it was sent."""
 
     def __init__(self, appender: Any) -> None:
         self._appender = appender

@@ -52,7 +52,8 @@ FIRST_SEEDS: Final = {
     "tokens-pile-up": 22,
     "trim-past-durable-point": 173,
 }
-"""As `--find-mutants` prints it; 1 if a name is missing. An outdated seed only costs time."""
+"""The first seed that finds each mutant, as `--find-mutants` prints it; 1 if a name is missing. An
+outdated seed only costs time."""
 TELLING: Final = {
     "leaders-swing": "C2",
     "leaders-uncounted": "C4",
@@ -74,7 +75,7 @@ TELLING: Final = {
     "last-come-first-served": "F3",
     "schedule-continues-from-now": "T1",
 }
-"""These test one checker, so the findings of other checkers do not count."""
+"""The invariant that must find each of these mutants. Findings of other checkers do not count."""
 RARE: Final = (
     "cancel-forgets-callers",
     "cancel-wakes-nobody",
@@ -102,7 +103,8 @@ RARE: Final = (
     "trim-forgets-replica",
     "update-forgets-waiting-run",
 )
-"""Few seeds reveal these. `tests/sim/test_mutants.py` has a cluster and faults for each."""
+"""The mutants that few seeds reveal. `tests/sim/test_mutants.py` has a cluster and faults for
+each."""
 
 
 def find_seed(simulator: str, mutant: str, seeds: Iterable[int] | None = None) -> int | None:

@@ -64,7 +64,7 @@ def ack_before_fsync(inner: Original, store: KeyValueStore, *others: object) -> 
 
 
 class EarlyAckSequencer(Sequencer[Any]):
-    """Answers what is under way along with the first group that is committed."""
+    """A sequencer that acknowledges all appends in flight when the first group is committed."""
 
     def __init__(self, options: SequencerOptions, tail: LogletOffset = OLDEST_OFFSET) -> None:
         super().__init__(options, tail)

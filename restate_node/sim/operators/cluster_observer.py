@@ -48,7 +48,7 @@ async def read_nodes(console: Console) -> NodesConfiguration:
 
 
 async def read_logs(console: Console) -> Logs:
-    """The newest chains. Raises OperationRefused."""
+    """Read the newest chains of all logs. Raises OperationRefused."""
     return decode_logs(await console.read(LOGS_KEY))
 
 

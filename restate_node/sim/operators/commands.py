@@ -49,7 +49,7 @@ from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
 
 INFEASIBLE: Final = 7
-"""More copies than any cluster here has nodes."""
+"""A replication that asks for more copies than any simulated cluster has nodes."""
 LSN_WORTH_IT: Final = 20
 
 
@@ -106,7 +106,7 @@ async def set_configuration(operator_state: OperatorState) -> str:
 
 
 async def read_configuration(console: Console) -> ClusterConfiguration:
-    """`config get`. Raises OperationRefused."""
+    """Read the cluster configuration, as `config get` does. Raises OperationRefused."""
     answer = await console.call(
         ClusterCtrlSvc.GetClusterConfiguration, ctrl.GetClusterConfigurationRequest()
     )
@@ -118,7 +118,7 @@ async def read_configuration(console: Console) -> ClusterConfiguration:
 async def write_configuration(
     console: Console, wanted: ClusterConfiguration, *, force: bool
 ) -> None:
-    """`config set`. Raises OperationRefused."""
+    """Write the cluster configuration, as `config set` does. Raises OperationRefused."""
     if force:
         forced = operator.SetConfigurationRequest(configuration=wanted, force=True)
         await console.call(OperatorSvc.SetConfiguration, forced)
@@ -128,7 +128,7 @@ async def write_configuration(
 
 
 def configuration_text(configuration: ClusterConfiguration) -> str:
-    """Replications and size on a line."""
+    """Format the replications and the nodeset size as one line."""
     provider = configuration.bifrost_provider
     return (
         f"log {provider.replication_property.replication_property}, partition "
@@ -165,7 +165,10 @@ async def change_storage_state(console: Console, node: Node, state: StorageState
 
 
 async def _declare_lost(operator_state: OperatorState, node: Node) -> str:
-    """Set `data-loss`. A node refuses to start in that state, so its exit is expected."""
+    """Set a log server to `data-loss`.
+
+    A node refuses to start in that state, so its exit is expected.
+    """
     operator_state.console.world.excuse(node.name, True)
     operator_state.declared_lost = node.name
     await edit_node(
@@ -195,7 +198,7 @@ async def change_worker_state(console: Console, node: Node, state: WorkerState) 
 
 
 async def remove_node(operator_state: OperatorState) -> str:
-    """The removal must be refused, because all these nodes hold data."""
+    """Try to remove a node. That must be refused, because all nodes of a run hold data."""
     nodes, logs = await read_nodes(operator_state.console), await read_logs(operator_state.console)
     node = operator_state.console.rng.choice(nodes.all_nodes())
     reason = unsafe_removal(node, logs)
@@ -304,7 +307,7 @@ async def create_snapshot(operator_state: OperatorState) -> str:
 
 
 async def lead(operator_state: OperatorState) -> str:
-    """pin, unpin, freeze or unfreeze the leadership of a partition."""
+    """Pin, unpin, freeze or unfreeze the leadership of a partition."""
     rng = operator_state.console.rng
     verb = rng.choice(["pin", "pin", "unpin", "freeze", "unfreeze"])
 
@@ -329,7 +332,7 @@ async def lead(operator_state: OperatorState) -> str:
 
 
 async def place(operator_state: OperatorState) -> str:
-    """freeze or unfreeze the replica set of a partition."""
+    """Freeze or unfreeze the replica set of a partition."""
     verb = operator_state.console.rng.choice(["freeze", "unfreeze"])
     reason = "simulated" if verb == "freeze" else None
 
@@ -368,7 +371,7 @@ async def change_partition(
 
 
 def free_partition(present: EpochMetadata) -> EpochMetadata:
-    """Neither pinned nor frozen."""
+    """The epoch metadata without a pinned or frozen leadership and without a frozen replica set."""
     freed = _with_leadership(present, LeadershipPolicy())
     if freed.placement_policy.is_frozen:
         freed = freed.with_placement_policy(PlacementPolicy())
@@ -437,10 +440,11 @@ COMMANDS: Final[Sequence[tuple[Command, int]]] = (
     (place, 1),
     (nonsense, 2),
 )
-"""With their weights."""
+"""The operator's commands, each with its weight in the random choice."""
 WITHOUT_A_HOST: Final = tuple(
     (command, weight * 5 if command is set_configuration else weight)
     for command, weight in COMMANDS
     if command not in (reconfigure, set_storage_state)
 )
-"""For runs that lose a host. A nodeset of only two could need that host until it is retired."""
+"""The commands for runs that lose a host. A nodeset of only two could need that host until it is
+retired."""

@@ -53,14 +53,14 @@ class NodeResponse:
 
     @property
     def is_final(self) -> bool:
-        """Other nodes would give the same answer."""
+        """Whether other nodes would give the same answer."""
         if self.error is None:
             return self.message is not None
         return self.error.code in (StatusCode.FAILED_PRECONDITION, StatusCode.INVALID_ARGUMENT)
 
 
 class Console:
-    """One per run; everything that it chooses by chance comes from `rng`."""
+    """The operator's connection to the nodes of one run. All its random choices come from `rng`."""
 
     def __init__(self, world: World, rng: Random, found: Callable[[str], None]) -> None:
         self.world = world
@@ -73,7 +73,10 @@ class Console:
         self.tails_seen_at = 0.0
 
     async def call(self, method: UnaryMethod[Request, Response], request: Request) -> Response:
-        """The first answer of a node, tried one after the other. Raises OperationRefused."""
+        """Try the nodes one after the other, and return the first answer.
+
+        Raises OperationRefused.
+        """
         lives = self.world.lives
         self.rng.shuffle(lives)
         refusal = OperationRefused("no node is there")
@@ -94,7 +97,7 @@ class Console:
             await asyncio.wait(tasks, timeout=ABANDONED_SECONDS_MAX)
 
     async def read(self, key: str) -> bytes:
-        """An object of the metadata store. Raises OperationRefused."""
+        """Read an object of the metadata store. Raises OperationRefused."""
         found = await self.call(MetadataProxySvc.Get, GetRequest(key=key))
         if not found.HasField("value"):
             raise OperationRefused(f"there is no {key}")
@@ -107,7 +110,10 @@ class Console:
         encode: Callable[[Value], bytes],
         change: Callable[[Value], Value | None],
     ) -> bool:
-        """Read, change, swap; False when there is nothing to change. Raises OperationRefused."""
+        """Change a metadata object by compare-and-swap.
+
+        Returns False if there is nothing to change. Raises OperationRefused.
+        """
         for _ in range(EDIT_ATTEMPTS_MAX):
             before = await self.read(key)
             changed = change(decode(before))
@@ -152,7 +158,7 @@ class Console:
         return task.result()
 
     async def _handle(self, handler: Any, request: Message) -> NodeResponse:
-        """Runs as part of the node's life."""
+        """Run the handler of a request, inside the node's process."""
         try:
             response = await handler.handle(request)
         except GrpcError as error:

@@ -43,7 +43,7 @@ LEFT_OUT_PROBABILITY: Final = 0.4
 
 
 class Operator:
-    """One per run."""
+    """The simulated operator of one run."""
 
     def __init__(
         self, world: World, rng: Random, found: Callable[[str], None], losses: DataLossKind

@@ -15,7 +15,7 @@ LATEST: Final = "latest.json"
 
 
 class BucketProbe:
-    """Called by the bucket for every object that is written."""
+    """Observes each object that is written to the bucket, and records what `latest.json` names."""
 
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder

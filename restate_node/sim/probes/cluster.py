@@ -61,7 +61,7 @@ from restate_node.types.raft import Entry, RaftRole
 from restate_node.types.wal import Envelope, PatchState
 
 COMMITS_PER_COMPARISON: Final = 100
-"""The hashes of states follow what was written. This often they are compared with the rows."""
+"""The number of commits after which an incremental state hash is compared with the actual rows."""
 
 Where = tuple[float, str, PartitionId, Lsn]
 """Time, process, partition, LSN: the first fields of a `PartitionEvent`."""

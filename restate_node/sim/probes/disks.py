@@ -11,7 +11,7 @@ from restate_node.sim.world import LOG_STORE, RECORDS, World
 
 
 def survey_disks(world: World) -> None:
-    """Record all of them at one moment."""
+    """Record the content of the disks of all living nodes at one moment."""
     disks = tuple(_disk(world.volume(life.host)) for life in world.lives)
     world.recorder.add(DisksObserved(world.recorder.now(), disks))
 

@@ -17,7 +17,7 @@ from restate_node.types.execution.scopes import levels_of
 
 
 class FlowProbe:
-    """Watches the first application of each record."""
+    """Records changes of flow control when a log record is applied for the first time."""
 
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder

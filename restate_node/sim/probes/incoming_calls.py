@@ -19,7 +19,7 @@ from restate_node.types.wal import Invoke
 
 
 def arrival_probe(recorder: Recorder) -> Patch:
-    """Records `ScheduleFired` and `OffsetInvoked`."""
+    """A probe that records `ScheduleFired` and `OffsetInvoked`."""
 
     def note(machine: ApplyContext, command: Invoke) -> None:
         call, partition = command.invocation, machine.partition.id

@@ -38,7 +38,7 @@ _DIGEST_BYTES: Final = 6
 
 
 class JournalProbe:
-    """Records an event for each changed row."""
+    """Records an event for each changed row of invocations, journals and state."""
 
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder

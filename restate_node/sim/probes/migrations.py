@@ -11,7 +11,7 @@ from restate_node.types.wal import Repin
 
 
 def move_probe(recorder: Recorder) -> RecordProbe:
-    """Records each move that has changed its invocation."""
+    """A probe that records each move to another deployment that has changed its invocation."""
 
     def probe(record: AppliedRecord) -> None:
         command = record.envelope.command

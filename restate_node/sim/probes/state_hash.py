@@ -17,7 +17,7 @@ _MASK: Final = (1 << 128) - 1
 
 
 class StateHash:
-    """Follows the changes of one store."""
+    """The hash of all rows of one store, updated with each change."""
 
     def __init__(self, reader: TableReader) -> None:
         self._sum = sum(_hash(key, value) for key, value in all_rows(reader)) & _MASK
@@ -38,7 +38,7 @@ def state_hash(reader: TableReader) -> str:
 
 
 def _hash(key: bytes, value: bytes | None) -> int:
-    """0 for a row that does not exist."""
+    """The hash of a row. 0 for a row that does not exist."""
     if value is None:
         return 0
     return xxhash.xxh3_128_intdigest(len(key).to_bytes(4, "big") + key + value)

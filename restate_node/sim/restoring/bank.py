@@ -99,7 +99,7 @@ class Bank:
         await site.update(RULE_BOOK_KEY, lambda blob: None if blob else encode_shape(book))
 
     def invent(self) -> Transfer:
-        """A new transfer, which its client submits next."""
+        """Create a new transfer, which its client submits next."""
         rng, name = self._rng, f"t{len(self.transfers)}"
         source, target = (f"a{rng.randrange(ACCOUNTS)}" for _ in range(2))
         scope, sleep_ms = rng.choice(SCOPES), rng.choice(SLEEPS_MS)
@@ -119,7 +119,7 @@ class Bank:
                 await asyncio.sleep(self._rng.expovariate(1 / pause_seconds))
 
     async def submit(self, site: Site, transfer: Transfer) -> bool:
-        """Submit it through any node. Returns whether it was acknowledged."""
+        """Submit a transfer through any node. Returns whether it was acknowledged."""
 
         async def send(node: Node) -> bool:
             if (handler := node.cache.schema.value.handler("Bank", "transfer")) is None:
@@ -150,7 +150,10 @@ class Bank:
     def wrong_bookings(
         self, stores: Sequence[TableReader], needed_before_ms: float, absent_after_ms: float
     ) -> Iterator[str]:
-        """Of an idle cluster. Each transfer has both bookings once, or none."""
+        """Describe the wrong bookings in an idle cluster.
+
+        Each transfer must have both bookings once, or none.
+        """
         booked = Counter[tuple[str, str]]()
         for entry in (entry for store in stores for entry in tables.all_state(store)):
             if entry.owner.service == "Account":

@@ -22,12 +22,12 @@ from restate_node.sim.scenario import PollIntervals
 from restate_node.types.archives.backups import Progress
 
 PACE: Final = PollIntervals(flush=0.5, durability=0.3)
-"""Logs are trimmed within a second or two."""
+"""Short polling intervals, so that logs are trimmed within a second or two."""
 FINDINGS_MAX: Final = 10
 
 
 class Harness:
-    """What the runs of the simulator and the tests of single cases share."""
+    """The bucket, operator and findings that simulator runs and single tests share."""
 
     def __init__(self, loop: SimLoop, sink: Sink | None = None) -> None:
         self.loop = loop
@@ -45,7 +45,7 @@ class Harness:
         return site
 
     def logged(self, who: str, level: str, text: str) -> None:
-        """A log line of a node."""
+        """Handle a log line of a node."""
         self.timeline.add(self.loop.time(), who, level, text)
         if level in ("error", "critical", "exception"):
             self.findings.append(f"{who} logged an ERROR: {text}")
@@ -56,7 +56,7 @@ class Harness:
         return Archive(lambda url: (objects, url.rpartition("/")[2]), URL)
 
     async def problems(self, site: Site) -> list[str]:
-        """What `restatectl backup verify --from` finds."""
+        """The problems that `restatectl backup verify --from` finds in the backup."""
         return (await verify(self.archive(site), self.workspace(), self.clock.unix_ms())).problems
 
     def workspace(self) -> Workspace:
@@ -66,14 +66,14 @@ class Harness:
 
 
 class HarnessRun(Harness, ABC):
-    """A whole run on a stage; see `Runnable`."""
+    """The base of a whole run that uses a harness; see `Runnable`."""
 
     progress_code = "B4"
     """The invariant that is violated if the cluster does not reach a state in time."""
 
     @abstractmethod
     async def play(self) -> None:
-        """The steps of a run. Raises ConditionTimeout."""
+        """Run the steps of the scenario. Raises ConditionTimeout."""
 
     async def main(self) -> None:
         try:

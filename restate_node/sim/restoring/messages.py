@@ -15,7 +15,7 @@ from restate_node.types.ids import PartitionId
 
 
 def wrong_messages(stores: Mapping[PartitionId, TableReader]) -> Iterator[str]:
-    """Messages that were accepted but not created, or deleted but not accepted."""
+    """Describe the messages that were accepted but not created, or deleted but not accepted."""
     for sender, rows in stores.items():
         created = tables.read_outbox_number(rows, sender) - 1
         deleted = next((number - 1 for number, _ in messages_from(rows, 1, 1)), created)

@@ -145,7 +145,10 @@ class _RestoreRun(HarnessRun):
                 world.bucket.faults = BUCKET_FAULTS
 
     async def _restore(self, site: Site, order: RestoreSpec) -> RestoreSummary:
-        """The operator repeats the command until it succeeds. The founder may die at any moment."""
+        """Repeat the restore until it succeeds, as an operator does.
+
+        The founding node may die at any moment.
+        """
         world, founder, reason = site.world, site.world.hosts[0], ""
         world.bucket.faults = READ_FAULTS
         if self.rng.random() < 0.5:
@@ -174,7 +177,7 @@ class _RestoreRun(HarnessRun):
         self.findings += bank.wrong_bookings(await idle_stores(site), needed_ms, absent_ms)
 
     async def _repeat_some(self, site: Site, bank: Bank) -> None:
-        """Idempotency keys hold, and lost transfers can be made again."""
+        """Resubmit some transfers: idempotency keys must hold, and lost transfers must succeed."""
         repeated = self.rng.sample(bank.transfers, min(12, len(bank.transfers)))
         for transfer in bank.transfers:
             transfer.acknowledged_ms = None
@@ -183,8 +186,10 @@ class _RestoreRun(HarnessRun):
 
 
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> RestoreRunResult:
-    """A run that loses its cluster. Every third seed cuts all values into pieces. In every
-    second one, the leaders upload even the smallest round.
+    """Run one seed that loses its cluster and restores it.
+
+    Every third seed cuts all values into pieces. In every second one, the leaders upload even the
+    smallest round.
     """
     pieces = [
         replaced(value_splitter, "INLINE_BYTES_MAX", 2),
@@ -201,6 +206,9 @@ def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> 
 def prove_seed(
     seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None
 ) -> tuple[int, tuple[str, ...]]:
-    """A run of `verification`. Returns the number of its restores, and its findings."""
+    """Run one seed of the scenario in `verification`.
+
+    Returns the number of its restores, and its findings.
+    """
     run = run_to_end(lambda loop: VerificationRun(loop, sink), seed, bug)
     return run.restores, run.first_findings()

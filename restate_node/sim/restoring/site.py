@@ -34,7 +34,7 @@ TIMEOUT_SECONDS: Final = 40.0
 
 
 class ConditionTimeout(Exception):
-    """A cluster did not get somewhere in time."""
+    """A cluster did not reach an expected state in time."""
 
 
 class NodeDied(Exception):
@@ -51,7 +51,7 @@ class SiteOptions:
     scenario: Scenario = PLAIN
     restore_from: str | None = None
     members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
-    """As in `WorldOptions`."""
+    """The machines whose nodes are further members, as in `WorldOptions`."""
     workers: WorkersOptions = field(default_factory=WorkersOptions)
     copies: int = 2
 
@@ -90,7 +90,7 @@ class Site:
             self.world.start(host)
 
     def lose(self) -> None:
-        """All machines are gone."""
+        """Destroy all machines of the cluster."""
         for host in self.world.hosts:
             self.world.crash(host, CrashKind.POWER_LOST)
 
@@ -109,13 +109,13 @@ class Site:
         return task.result()
 
     async def restore(self, order: RestoreSpec) -> RestoreSummary:
-        """`restatectl restore` at the first node. Raises NodeDied, BackupError and the like."""
+        """Run `restatectl restore` at the first node. Raises NodeDied, BackupError and the like."""
         return await self.ask(
             self.world.hosts[0], lambda node: node.restorer.restore(order, Progress())
         )
 
     async def release(self) -> None:
-        """`restatectl release`."""
+        """Release the restored cluster from its hold, as `restatectl release` does."""
 
         def edit(blob: bytes | None) -> bytes:
             return encode_nodes_configuration(decode_nodes_configuration(blob or b"").held(None))

@@ -46,7 +46,8 @@ OPTIONS: Final = replace(
     BACKUP, upload_interval_ms=1000, full_interval_ms=600_000, verify_interval_ms=30_000
 )
 UNSEEN_LOSS_SECONDS: Final = 20.0
-"""The pause between two checks of so few files, and a check."""
+"""How long a lost file may go unnoticed: the pause between two checks of so few files, plus one
+check."""
 UNSEEN_CHANGE_SECONDS: Final = OPTIONS.verify_interval_ms / 1000 + 10
 FAULTS: Final = 3
 FAULT_SECONDS_MAX: Final = 9.0
@@ -77,7 +78,10 @@ class _RestoredTransfers(NamedTuple):
 
 
 class VerificationRun(HarnessRun):
-    """All times of its checks are those of the world, whatever the cluster's clock shows."""
+    """One run that verifies a backup.
+
+    Its checks use the world's time, whatever the cluster's clock shows.
+    """
 
     restores = 0
 
@@ -128,7 +132,7 @@ class VerificationRun(HarnessRun):
             self._unseen_until_s = max(self._unseen_until_s, self.loop.time() + unseen_s)
 
     async def _turn_clock(self, by_ms: int) -> None:
-        """Sometimes while the machine is down, so that no uploader sees it."""
+        """Make the clock jump, sometimes while the node is down, so that no uploader sees it."""
         world = self._site.world
         if restarts := self.rng.random() < 0.3:
             world.crash("n1", CrashKind.KILLED)
@@ -155,7 +159,7 @@ class VerificationRun(HarnessRun):
             await asyncio.sleep(POLL_SECONDS)
 
     async def _check_health(self) -> bool:
-        """B6. Returns whether the backup is called healthy."""
+        """Check invariant B6. Returns whether the diagnosis calls the backup healthy."""
         needed_ms = self.clock.unix_ms() - OPTIONS.upload_interval_ms - UPLOAD_MS_MAX
         try:
             facts = await self._site.ask("n1", lambda node: node.doctor.collect())
@@ -174,7 +178,7 @@ class VerificationRun(HarnessRun):
         return True
 
     async def _check_times(self, began_ms: int) -> None:
-        """B7."""
+        """Check B7: a restore to a time has exactly the earlier transfers, or is refused."""
         last_ms, tolerance_ms = self.clock.unix_ms(), TOLERANCE_SECONDS * 1000
         await asyncio.sleep(2 * OPTIONS.upload_interval_ms / 1000)
         busy_ms = max(one.submitted_ms for one in self._bank.transfers)

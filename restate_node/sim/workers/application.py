@@ -16,7 +16,10 @@ MANIFEST_TYPE: Final = "application/vnd.restate.endpointmanifest.v4+json"
 
 
 class _AsgiCall(ServiceCall):
-    """The SDK writes without waiting, so its messages pass through a queue. None ends that."""
+    """One ASGI request as a call of the fake SDK.
+
+    The SDK writes without waiting, so its messages pass through a queue, which None ends.
+    """
 
     def __init__(self, scope: Scope, receive: Receive) -> None:
         headers = tuple((name.decode(), value.decode()) for name, value in scope["headers"])
@@ -39,11 +42,11 @@ class _AsgiCall(ServiceCall):
         self.outgoing.put_nowait({"type": "http.response.body", "body": data, "more_body": True})
 
     async def drained(self) -> None:
-        """The queue takes all at once."""
+        """Return at once, because the queue has no limit."""
 
 
 def application_of(services: Sequence[Mapping[str, object]], invoke: Service) -> AsgiApplication:
-    """`services` are those of its manifest, and `invoke` answers the attempts."""
+    """Build an ASGI application that lists `services`, and runs attempts with `invoke`."""
     versions = {"minProtocolVersion": 5, "maxProtocolVersion": 7}
     manifest = json.dumps({"protocolMode": "BIDI_STREAM", **versions, "services": services})
 

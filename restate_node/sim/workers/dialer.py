@@ -29,11 +29,11 @@ from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, JoinRequest
 from restate_node.version import __version__
 
 WORKERS_ADDRESS: Final = "192.0.2.1"
-"""Where a node sees all workers come from."""
+"""The source address that a node sees for all workers."""
 
 
 def open_port(node: Node, life: Incarnation, network: SimNetwork) -> WorkersPort:
-    """Call it in the process of a node that is ready."""
+    """Open the workers' port on the simulated network. Call it in the process of a ready node."""
     port = WorkersPort(node)
     node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
     transport = network.transport(life, _address(life.host))
@@ -61,10 +61,10 @@ class SimDialer:
         self._joining = encoded(JoinRequest(__version__, application, life.host))
         self._headers = [] if token is None else [("authorization", f"Bearer {token}")]
         self.pipes: dict[LinkConnection, SimPipe] = {}
-        """Of the open links."""
+        """The simulated connection of each open link."""
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
-        """See `Dialer`."""
+        """Implements `Dialer.join`."""
         problems: list[Exception] = []
         if (link := await first_link(self._dials(owner), problems)) is not None:
             return link, 0
@@ -74,17 +74,17 @@ class SimDialer:
         raise next(refusals, TransientConnectError("no node admits this process"))
 
     async def watch(self, link: LinkConnection) -> None:
-        """See `Dialer`."""
+        """Implements `Dialer.watch`."""
         while link.is_open and link.count_silence() * PING_S < REDIAL_S:
             self.pipes[link].write(PING_FRAME)
             await asyncio.sleep(PING_S)
         link.close()
 
     def report_loss(self, reason: str | None) -> None:
-        """Nothing: the trace of the network has it."""
+        """Do nothing: the trace of the network already shows the lost link."""
 
     def report_return(self) -> None:
-        """Nothing, as for the loss."""
+        """Do nothing: the trace of the network already shows the new link."""
 
     async def _dials(self, owner: DialerCallbacks) -> Dials:
         for node in self._nodes:

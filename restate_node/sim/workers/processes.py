@@ -47,7 +47,7 @@ class ShopProcess:
         self._main = world.loop.spawn(self.life, self._live(), "main")
 
     async def stop(self) -> None:
-        """SIGTERM. Returns when the process has ended."""
+        """Stop the process as SIGTERM does. Returns when the process has ended."""
         self._steps.stopping.add(self.life)
         self._main.cancel()
         await asyncio.wait([self._main])
@@ -67,8 +67,10 @@ class ShopProcess:
             await self._link.close()
 
     def _check_slots(self, running: int, retried: set[str]) -> None:
-        """The process would let a surplus attempt wait. So the links are counted, too, except
-        for the attempts that a lease may have brought: those need no free slot.
+        """Check K1: the worker neither runs nor receives more attempts than it has slots.
+
+        The process would let a surplus attempt wait, so the attempts on the links are counted, too.
+        Those that a lease may have brought need no free slot.
         """
         sent = max((len(_attempts_on(link) - retried) for link in self._dialer.pipes), default=0)
         if (slots := self._offer.slots) is not None and max(running, sent) > slots:

@@ -33,7 +33,7 @@ REPLICAS: Final = 3
 SLOTS: Final = 1
 STEP_SECONDS: Final = 0.8
 CALL_PAUSE_SECONDS: Final = 0.5
-"""One worker cannot carry this load."""
+"""The pause between two calls. It is so short that one worker cannot carry the load."""
 SLEEP_SECONDS: Final = (0.0, 0.0, 3.0)
 READY_SECONDS: Final = (0.3, 1.0, 5.0)
 CANARY_SECONDS: Final = 6.0
@@ -44,11 +44,11 @@ _SERVICES: Final = ({"name": "Quotes", "ty": "SERVICE", "handlers": [{"name": "g
 
 @dataclass(slots=True)
 class _QuoteService:
-    """A step, and often a sleep."""
+    """The state of one call, which runs a step and often a sleep."""
 
     sleep_s: float
     ready_s: float
-    """From when on it only needs a worker."""
+    """The time from which the call only waits for a worker."""
     pod: _Pod | None = None
     waited_s: float = 0.0
 
@@ -94,7 +94,7 @@ class _Pod:
 
 
 class RolloutScenario:
-    """The last phase of a run."""
+    """The rolling updates that form the last phase of a run."""
 
     def __init__(self, world: World, clock: SimClock) -> None:
         self.world = world

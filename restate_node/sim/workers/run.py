@@ -47,7 +47,7 @@ PARTITIONS: Final = 4
 BUDGET: Final = FaultBudget(seconds=20.0, down_seconds_max=15.0)
 OPTIONS: Final = WorkersOptions(move_after_ms=3000)
 ABSENT_SECONDS: Final = (0.1, 1.0, 4.0, 14.0)
-"""The longest outlasts the silence that a link may have."""
+"""The possible durations of a fault. The longest exceeds the time that a link may be silent."""
 CALM_SECONDS_MAX: Final = 3.0
 CALL_PAUSE_SECONDS: Final = 0.3
 RELEASE_PROBABILITY: Final = 0.6
@@ -60,13 +60,16 @@ class WorkersOutcome:
     findings: tuple[str, ...]
     calls: int
     unanswered: int
-    """The calls that got 503, because their partition had no leader or no room."""
+    """The number of calls that got 503, because their partition had no leader or no room."""
     faults: int
     trace_hash: str
 
 
 class _WorkersRun(HarnessRun):
-    """Each machine of the application has one task that strikes it, so its faults never overlap."""
+    """One run with workers.
+
+    Each machine of the application has one task that injects its faults, so they never overlap.
+    """
 
     progress_code = "K5"
 
@@ -84,11 +87,15 @@ class _WorkersRun(HarnessRun):
         self.fault_count = 0
 
     def patches(self) -> Sequence[Patch]:
-        """None: frequent trims would only cost time here."""
+        """No substitutions: frequent trims would only cost time here."""
         return ()
 
     def logged(self, who: str, level: str, text: str) -> None:
-        """A move that cannot be proven pauses its invocation until the old version returns."""
+        """Check a log line of a node against K4.
+
+        A pause is allowed only for a move that cannot be proven: it lasts until the old version
+        returns.
+        """
         self.shop.steps.logged(text)
         if text.startswith("invocation paused"):
             self._has_unproven = True
@@ -121,7 +128,7 @@ class _WorkersRun(HarnessRun):
         self._processes[host] = ShopProcess(self._world, host, self.shop, version, rng)
 
     def _versions(self) -> list[int]:
-        """How many each node knows."""
+        """The number of deployments that each node knows."""
         return [len(life.node.cache.schema.value.deployments) for life in self._world.lives]
 
     def _note(self, fault: str) -> None:
@@ -170,7 +177,7 @@ class _WorkersRun(HarnessRun):
     # ------------------------------------------------------------ faults
 
     async def _interrupt(self) -> None:
-        """Faults that cost no worker its lease."""
+        """Inject short faults, which cost no worker its lease."""
         for host in WORKERS:
             await self._reset(host, self.rng.uniform(0.5, 1.5))
         life = self.rng.choice(self._world.lives)
@@ -193,7 +200,10 @@ class _WorkersRun(HarnessRun):
         self._world.heal()
 
     async def _fail_machine(self, host: str) -> None:
-        """A worker ends at least once, and so gets the new version."""
+        """Inject two faults at a machine.
+
+        One of them ends a worker, which so gets the new version.
+        """
         rng = self.loop.streams.stream(f"nemesis/{host}")
         faults = [rng.choice((self._freeze, self._cut, self._cut, self._reset)), self._reset]
         if host in WORKERS:
@@ -253,7 +263,7 @@ class _WorkersRun(HarnessRun):
 
 
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> WorkersOutcome:
-    """A whole run."""
+    """Run one seed with workers that dial in."""
     run = run_to_end(lambda loop: _WorkersRun(loop, sink), seed, bug)
     orders, trace_hash = run.shop.orders.values(), run.loop.log.digest()
     unanswered = sum(not order.is_accepted for order in orders)

@@ -35,7 +35,7 @@ ORDERS: Final = "Orders"
 FRAGILE: Final = "Fragile"
 LEDGERS: Final = 8
 STEP_SECONDS: Final = (0.0, 0.0, 0.05, 0.3, 0.3, 2.5)
-"""The longest outlasts the time that a worker has to stop."""
+"""The possible durations of a step. The longest exceeds the time that a worker has to stop."""
 SLEEPS_MS: Final = (0, 0, 0, 400, 8000)
 _RUN: Final = {"ty": "SERVICE", "handlers": [{"name": "run"}]}
 _SERVICES: Final = (
@@ -56,7 +56,7 @@ class Order:
 
 
 class Shop:
-    """It outlives all processes."""
+    """The handlers and orders of the simulated application. It outlives all processes."""
 
     def __init__(self, clock: SimClock, rng: Random, found: Callable[[str], None]) -> None:
         self._clock = clock
@@ -68,8 +68,10 @@ class Shop:
     # ------------------------------------------------------------ workers
 
     def application(self, on_attempt: Callable[[int, set[str]], None]) -> AsgiApplication:
-        """The code of one process. `on_attempt` gets how many invocations run as an attempt
-        begins, and those that have had an attempt here before.
+        """Build the ASGI application of one process.
+
+        `on_attempt` gets how many invocations run as an attempt begins, and those that have had an
+        attempt here before.
         """
         running, retried = Counter[str](), set[str]()
 
@@ -144,7 +146,10 @@ class Shop:
         return any(order.is_open for order in self.orders.values())
 
     def wrong_bookings(self, stores: Sequence[TableReader]) -> Iterator[str]:
-        """Of an idle cluster. An order that was answered with 503 may be missing."""
+        """Describe the wrong bookings in an idle cluster.
+
+        An order that was answered with 503 may be missing.
+        """
         booked = Counter[str]()
         for entry in (entry for store in stores for entry in tables.all_state(store)):
             booked[entry.name] += len(entry.value)

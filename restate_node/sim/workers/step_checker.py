@@ -26,7 +26,7 @@ class _StepExecution:
 
 
 class StepChecker:
-    """The starts of all steps of a run. None of them fails."""
+    """Checks K6 on the starts of all steps of a run. None of them fails."""
 
     def __init__(self, found: Callable[[str], None]) -> None:
         self._found = found
@@ -34,10 +34,10 @@ class StepChecker:
         self._lives: dict[str, Incarnation] = {}
         self.stopping: set[Incarnation] = set()
         self.may_leases_expire = False
-        """False while all faults are short."""
+        """Whether a lease may expire. False while all faults are short."""
 
     def add_process(self, life: Incarnation) -> str:
-        """Returns its id."""
+        """Register a worker process, and return its id."""
         process = f"p{len(self._lives)}"
         self._lives[process] = life
         return process

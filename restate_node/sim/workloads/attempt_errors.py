@@ -13,7 +13,7 @@ JOURNAL_MISMATCH: Final = 570
 
 
 class SuspendedError(Exception):
-    """The handler waits for all of these, and the server has closed its side."""
+    """The handler waits for these notifications, and the server has closed its side."""
 
     def __init__(self, *awaited: NotificationId) -> None:
         super().__init__(*awaited)

@@ -117,7 +117,7 @@ class TripService:
 
 
 class _TripClient:
-    """Starts trips at one node, and runs the batches of the product on them."""
+    """Starts trips at one node, and runs the product's batch operations on them."""
 
     def __init__(self, life: NodeIncarnation, stage: WorkloadContext) -> None:
         node = life.node
@@ -130,7 +130,10 @@ class _TripClient:
         )
 
     async def start_trip(self) -> None:
-        """Operators learn of a purchase when it has failed, and of a booking at once."""
+        """Start a purchase or a booking.
+
+        Operators learn of a purchase when it has failed, and of a booking at once.
+        """
         action = self._life.rng.choice(list(_FIRST_HANDLERS))
         handler = self._life.node.cache.schema.value.handler(SERVICE, _FIRST_HANDLERS[action])
         if handler is None:
@@ -156,7 +159,10 @@ class _TripClient:
                         await self._batches.apply(BatchPart(action, plan.batch, [subject]), "ada")
 
     async def _rows(self, trip: str) -> list[ChainRow]:
-        """As a query reads them: one partition after the other. The simulator has no SQL."""
+        """Read the invocations of a trip as a query would, one partition after the other.
+
+        The simulator has no SQL.
+        """
         node, found = self._life.node, list[dict[str, Any]]()
         for partition in node.cache.partition_table.value.partitions.values():
             after: bytes | None = b""
@@ -182,7 +188,7 @@ def _needs(row: ChainRow, action: BatchAction) -> bool:
 
 
 async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
-    """Start trips and batches side by side, while the run writes."""
+    """Start trips and batch operations concurrently, during the writing phase."""
     if stage.load is None or not stage.load.has_batches:
         return
     traveller = _TripClient(life, stage)

@@ -64,8 +64,8 @@ class CallPlanner:
         return key
 
     def _register(self) -> PlannedCall | None:
-        """Limit the number of concurrent calls, because the linearizability check takes exponential
-        time in it.
+        """Plan a call of a register, unless it has too many open calls: the linearizability check
+        takes exponential time in their number.
         """
         key = f"r{self._rng.randrange(self._load.keys_max)}"
         if self._tracker.under_way("Register", key) >= REGISTER_CALLS_MAX:

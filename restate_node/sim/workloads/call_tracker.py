@@ -62,10 +62,10 @@ class PendingCall:
 
 @dataclass(slots=True)
 class CallTracker:
-    """The tracker of one run."""
+    """Tracks the open and planned calls of all clients of one run."""
 
     open: dict[int, PendingCall] = field(default_factory=dict[int, PendingCall])
-    """By number of the call."""
+    """The calls without an answer, by their number."""
     planned_calls: deque[PlannedCall] = field(default_factory=deque[PlannedCall])
     """Calls that any client should make next."""
     workflows: list[str] = field(default_factory=list[str])

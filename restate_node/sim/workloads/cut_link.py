@@ -17,7 +17,10 @@ CUT_SECONDS: Final = NOTICE_SECONDS + SECONDS_MAX
 
 
 async def run(life: NodeIncarnation) -> None:
-    """Start it together with the cut."""
+    """Wait until the nodes have noticed the cut, then write to every partition.
+
+    Start it with the cut.
+    """
     await asyncio.sleep(NOTICE_SECONDS)
     partitions = life.node.cache.partition_table.value.partitions.values()
     await asyncio.gather(*(_write(life, partition) for partition in partitions))

@@ -32,7 +32,8 @@ RECOVERY_SECONDS: Final = 2 * PROBATION_S + 3
 failed before, among the other faults.
 """
 FILLING: Final = bytes(70 * 1024)
-"""Two of these fill the buffer of a replica, which then cannot apply the next record."""
+"""Filler for a write. Two such writes fill the buffer of a replica, which then cannot apply the
+next record."""
 
 
 def is_tolerated(world: World) -> bool:
@@ -48,7 +49,7 @@ def is_tolerated(world: World) -> bool:
 
 
 async def run(fault: FailingDisk, world: World) -> None:
-    """Returns when the node should serve again."""
+    """Fail one disk, and record the effects. Returns when its node should serve again."""
     sick = next(life for life in world.lives if life.host == fault.host)
     client = next(life for life in world.lives if life is not sick)
     sick.record(DiskFailureStarted)
@@ -82,7 +83,12 @@ async def _write(life: NodeIncarnation) -> tuple[int, ...]:
 
 
 def _duties(life: NodeIncarnation, witness: NodeIncarnation) -> Iterator[str]:
-    """What the node still leads. Its own metadata may be old, so the logs come from the witness."""
+    """Describe the leader roles that the node still has.
+
+    Its own metadata may be old, so the logs come from the witness.
+
+    Its own metadata may be old, so the logs come from the witness.
+    """
     node, server = life.node, life.node.metadata_server
     if node.partitions:
         for status in node.partitions.statuses():

@@ -31,20 +31,21 @@ from restate_node.types.execution.invocations import Failure, RawInvocationId, S
 from restate_node.types.messages.invocations import ControlAction
 
 AGAIN: Final = "+"
-"""Each restart appends this to the key."""
+"""The suffix that each restart appends to the workflow key."""
 LAST_KEPT_ENTRY: Final = 5
-"""After the input: a step and its result, the state, a promise and its answer."""
+"""The index of the last journal entry that a restart keeps. After the input come a step and its
+result, the state, and a promise and its answer."""
 FAILURE_PROBABILITY: Final = 0.3
-"""Of a restarted order, and of the hook. A new order always fails."""
+"""The probability that a restarted order or the hook fails. A new order always fails."""
 PAUSE_PROBABILITY: Final = 0.1
 RIVAL_PROBABILITY: Final = 0.3
-"""That two operators ask for the same key at once."""
+"""The probability that two operators ask for the same key at once."""
 PAUSE_SECONDS: Final = 0.7
 
 
 @dataclass(frozen=True, slots=True)
 class OrderService:
-    """The handlers. They run outside of the nodes."""
+    """The handlers of the orders and of the hook. They run outside of the nodes."""
 
     recorder: Recorder
     rng: Random
@@ -74,7 +75,10 @@ class OrderService:
         return await self._end(ctx, FAILURE_PROBABILITY)
 
     async def _end(self, ctx: SdkContext, failure_probability: float) -> bytes:
-        """A step decides, so that all attempts end alike."""
+        """End the handler with success or a terminal error.
+
+        A step decides, so that all attempts end alike.
+        """
         if await ctx.run(lambda: b"no" if self.rng.random() < failure_probability else b""):
             raise TerminalError(402, "declined")
         self.recorder.add(HandlerReturned(self.recorder.now(), ctx.invocation, ""))
@@ -126,7 +130,7 @@ class _Operator:
 
 
 async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
-    """Orders run side by side, because a paused one waits for the end of the run."""
+    """Place orders concurrently, because a paused one waits for the end of the run."""
     if stage.load is None or not stage.load.has_failures:
         return
     operator = _Operator(life, stage)

@@ -455,7 +455,7 @@ class SdkContext:
             self._call.send(encode_frame(MessageType.AWAITING_ON, message.SerializeToString()))
 
     def _point(self, awaited: tuple[NotificationId, ...]) -> pb.Future:
-        """An await point for all of these, or the cancel signal."""
+        """Build an await point for all awaited notifications, or the cancel signal."""
         stop = self._stop_signals()
         everything = pb.Future(combinator_type=pb.ALL_COMPLETED)
         _fill(everything, awaited)

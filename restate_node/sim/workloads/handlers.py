@@ -116,7 +116,7 @@ class Handlers:
     # ------------------------------------------------------------ programs
 
     async def _program(self, ctx: SdkContext) -> bytes:
-        """Returns the values of its steps as a JSON list."""
+        """Run the steps of a program, and return their values as a JSON list."""
         try:
             return await self._steps(ctx)
         except Cancelled:
@@ -226,7 +226,10 @@ class Handlers:
         return b"slept"
 
     async def _send_later(self, ctx: SdkContext, name: str, key: str, ms: int) -> bytes:
-        """A separate step determines the time, so that every attempt uses the same."""
+        """Send a delayed call.
+
+        A separate step determines the time, so that every attempt uses the same.
+        """
         due_ms = int(await ctx.run(lambda: str(self._now_ms() + ms).encode()))
         now = self._recorder.now()
         self._recorder.add(TimerSet(now, name, self._seconds(due_ms)))
@@ -261,8 +264,9 @@ class Handlers:
     # ------------------------------------------------------------ objects
 
     async def _add(self, ctx: SdkContext) -> bytes:
-        """Returns the number of tokens. A step between the read and the write gives other calls
-        time.
+        """Add a token to the counter, and return the number of tokens.
+
+        A step between the read and the write gives other calls time.
         """
         token = ctx.argument.decode()
         if token.startswith(DUE):
@@ -297,7 +301,10 @@ class Handlers:
         return await ctx.get("value") or b""
 
     async def _swap(self, ctx: SdkContext) -> bytes:
-        """`expected>new`. During its sleep it may be suspended while it holds the key."""
+        """Compare and swap a register, with the argument `expected>new`.
+
+        During its sleep the handler may be suspended while it holds the key.
+        """
         expected, _, new = ctx.argument.decode().partition(">")
         found = (await ctx.get("value") or b"").decode()
         await ctx.sleep(self._now_ms() + self._rng.choice((1, 50, 700)))

@@ -34,7 +34,8 @@ SMALL_SIZES: Final = (
     replaced(ingest, "CHUNK_CALLS_MAX", 2),
     replaced(ingestion, "BACKLOG_BYTES_MAX", 600),
 )
-"""With them, a few records make a burst, a backlog of several chunks, and a full backlog."""
+"""Small limits, so that a few records make a burst, a backlog of several chunks, or a full
+backlog."""
 _HEADERS: Final = ((b"content-type", b"application/grpc"),)
 _REQUEST: Final = {"type": "http", "http_version": "2", "path": PATH, "headers": _HEADERS}
 
@@ -49,7 +50,7 @@ class Topic:
 
 
 async def produce(shared: Topic, life: NodeIncarnation, stage: WorkloadContext) -> None:
-    """The client of one node: one stream after the other."""
+    """Run the producer of one node, which sends one stream after the other."""
     ingress = ingress_api(life.node)
     while stage.writing:
         topic = shared
@@ -108,7 +109,7 @@ def _start(topic: Topic) -> bytes:
 
 
 def _record(offset: int) -> bytes:
-    """Every second record goes to an object."""
+    """Encode the record with this offset. Every second record goes to an object."""
     record = pb.IngestionInvocation(offset=offset, payload=b"%d" % offset)
     if offset % 2:
         record.service, record.handler, record.key = "Register", "set", f"ingested-{offset % 5}"

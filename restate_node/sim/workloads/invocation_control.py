@@ -64,7 +64,7 @@ class ControlClient:
         return said
 
     async def meddle(self, stage: WorkloadContext) -> None:
-        """Send an order for one invocation, if there is any."""
+        """Send a random order, such as cancel or kill, for one invocation, if there is any."""
         rng = self._life.rng
         controls, weights = zip(*WEIGHTS.items(), strict=True)
         control = rng.choices(controls, weights)[0]

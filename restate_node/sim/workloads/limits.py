@@ -47,7 +47,10 @@ def _has_room(tracker: CallTracker) -> bool:
 
 
 def _planned_call(rng: Random) -> PlannedCall:
-    """The longer sleep suspends the program."""
+    """Plan a call of a program in a random scope.
+
+    The longest of its sleeps suspends the program.
+    """
     steps = json.dumps([["draw"], ["sleep", rng.choice((30, 200, 600))]])
     scope, limit_key = rng.choice(SCOPES), rng.choice(LIMIT_KEYS)
     return PlannedCall(

@@ -34,7 +34,7 @@ from restate_node.types.execution.replays import CHECK_HEADER
 SERVICE: Final = "Release"
 STEPS: Final = ("common", "common", "own", "own")
 SLEEPS_MS: Final = (20, 200, 700)
-"""During the longest, the invocation is suspended."""
+"""The possible durations of a sleep. During the longest, the invocation is suspended."""
 CHECK_SECONDS: Final = (0.0, 0.0, 0.15)
 OPEN_MAX: Final = 4
 PAUSE_SECONDS: Final = 0.4
@@ -50,7 +50,7 @@ class ServiceVersion:
     deployment: str = ""
 
     def serve_all(self, services: SimServices) -> None:
-        """Each version listens at its address."""
+        """Let each version of the service listen at its address."""
         for deployment, address in RELEASES.items():
             services.serve(address, replace(self, deployment=deployment)._serve)
 

@@ -20,7 +20,7 @@ RECOVERY_SECONDS: Final = 30.0
 
 
 async def run(world: World, rng: Random, is_well: Callable[[], bool]) -> None:
-    """Returns when the cluster is well again, or should be."""
+    """Reboot one host. Returns when the cluster is healthy again, or should be."""
     recorder = world.recorder
     host, other = rng.sample([one for one in world.hosts if one not in world.options.members], 2)
     client = next(life for life in world.lives if life.host == other)
@@ -37,14 +37,17 @@ async def run(world: World, rng: Random, is_well: Callable[[], bool]) -> None:
 
 
 async def _outlast_detours(world: World) -> None:
-    """After a cut, a detour stays in use for a while. Its loss would be a second fault."""
+    """Wait until no link is broken.
+
+    After a cut, a detour stays in use for a while, and its loss would be a second fault.
+    """
     for _ in range(round(RECOVERY_SECONDS / PAUSE_SECONDS)):
         if any(life.node.parts.membership.broken_links() for life in world.lives):
             await asyncio.sleep(PAUSE_SECONDS)
 
 
 async def _write(life: NodeIncarnation) -> None:
-    """Takes `AWAY_SECONDS`."""
+    """Write to all partitions repeatedly, for `AWAY_SECONDS`."""
     partitions = life.node.cache.partition_table.value.partitions.values()
     for _ in range(round(AWAY_SECONDS / PAUSE_SECONDS)):
         writes = (write_to(life, life.node.parts.calls, partition) for partition in partitions)

@@ -13,9 +13,8 @@ from restate_node.sim.world import NodeIncarnation
 
 REGISTER: Final = "Register"
 PATCHES_MAX: Final = 6
-"""Maximum per register. The time at which a patch takes effect is unknown, so each one makes the
-check longer.
-"""
+"""The maximum number of state patches per register. The time at which a patch takes effect is
+unknown, so each one makes the check longer."""
 PAUSE_SECONDS: Final = 0.8
 
 

@@ -36,17 +36,18 @@ OBJECTS: Final = "http://objects:9080"
 PROGRAMS: Final = "http://programs:9080"
 ADDRESSES: Final = (OBJECTS, PROGRAMS)
 RELEASES: Final = {id_text(IdKind.DEPLOYMENT, n): f"http://release-{n}:9080" for n in (1, 2, 3)}
-"""The versions of the service in `migrations`."""
+"""The deployments with the versions of the service in `migrations`."""
 RETRY_SECONDS: Final = 0.5
 ORDERS, ORDERS_DEPLOYMENT = "http://orders:9080", "dp_orders"
-"""The services in `failing_workflows`."""
+"""The address and the deployment of the services in `failing_workflows`."""
 TRIPS: Final = "http://trips:9080"
-"""The service in `batch_operations`."""
+"""The address of the service in `batch_operations`."""
 STORIES: Final = "http://stories:9080"
-"""The service in `streaming`."""
+"""The address of the service in `streaming`."""
 STORIES_KEPT_MS: Final = 4_000
 TRIPS_KEPT_MS: Final = 600_000
-"""Longer than a run: a batch cannot follow a chain through a caller that is gone."""
+"""The retention of trips. It exceeds a run, because a batch cannot follow a chain through a deleted
+caller."""
 
 EXCLUSIVE, SHARED = TargetKind.OBJECT_EXCLUSIVE, TargetKind.OBJECT_SHARED
 PLAIN, RUN, BESIDE = TargetKind.SERVICE, TargetKind.WORKFLOW_RUN, TargetKind.WORKFLOW_SHARED
@@ -74,7 +75,8 @@ _RETRY: Final = RetryOverrides(
 _OVERRIDES: Final = Overrides(
     journal_retention_ms=0, inactivity_timeout_ms=300, abort_timeout_ms=1_000, retry=_RETRY
 )
-"""Journals are deleted soon, because a probe hashes all rows of a store after each transaction."""
+"""The settings of all services. Journals are deleted soon, because a probe hashes all rows of a
+store after each transaction."""
 
 
 def schema(load: WorkloadSpec) -> Schema:
@@ -102,7 +104,10 @@ def schema(load: WorkloadSpec) -> Schema:
 
 
 def _orders() -> Deployment:
-    """Both services name the hook, and keep their journals long enough for a restart."""
+    """The deployment of the orders.
+
+    Both services name the hook, and keep their journals long enough for a restart.
+    """
     overrides = replace(_OVERRIDES, journal_retention_ms=int(JOURNAL_KEPT_SECONDS * 1000))
     plain, hook = deployment_of(ORDERS_DEPLOYMENT, ORDERS, 7, _ORDERS, overrides), "Alerts/failed"
     hooked = {n: replace(one, metadata={ON_FAILURE: hook}) for n, one in plain.services.items()}

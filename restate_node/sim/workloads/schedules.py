@@ -32,7 +32,7 @@ POLICIES: Final[tuple[tuple[Overlap, CatchUp], ...]] = (
 
 
 class ScheduleLoad:
-    """The schedules of one run. Their moments are those Unix seconds."""
+    """The schedules of one run. They fire at the Unix seconds in `moments`."""
 
     def __init__(self, moments: range, recorder: Recorder, rng: Random) -> None:
         self._moments = moments
@@ -42,7 +42,7 @@ class ScheduleLoad:
         self._confirmed: set[str] = set()
 
     async def run(self, life: NodeIncarnation, stage: WorkloadContext) -> None:
-        """The client of one node."""
+        """Create and change the schedules through one node, during the writing phase."""
         control = schedule_control(life.node, self._rng)
         while stage.writing:
             with suppress(ScheduleError, LeaderTimeout):

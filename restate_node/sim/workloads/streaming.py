@@ -44,11 +44,11 @@ from restate_node.types.execution.streams import STREAM_HEADER, EventParser, Str
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
 STAGES: Final = ("a", "bcd", "a")
-"""The parts of the steps that run side by side."""
+"""The stream parts that a story writes, stage by stage. The steps of one stage run concurrently."""
 STUMBLE_PROBABILITY: Final = 0.04
 REPEAT_PROBABILITY: Final = 0.15
 LEAVE_PROBABILITY: Final = 0.15
-"""That a reader loses its connection after an event."""
+"""The probability that a reader loses its connection after an event."""
 SLEEPS_MS: Final = (1, 1, 450)
 WORD_SECONDS: Final = 0.06
 ANSWER_SECONDS: Final = 1.0
@@ -60,7 +60,7 @@ READERS_MAX: Final = 16
 
 @dataclass(slots=True)
 class _Reader:
-    """A browser. It outlives the nodes that it reads at."""
+    """A reader of a stream, like a browser. It outlives the nodes that it reads from."""
 
     invocation: RawInvocationId
     events: list[StreamEvent] = field(default_factory=list[StreamEvent])
@@ -104,7 +104,7 @@ class StreamWorkload:
     async def _side_by_side(
         self, address: str, ctx: SdkContext, parts: str, first: int
     ) -> list[str]:
-        """The texts of the steps with the numbers from `first` on."""
+        """Run one step per part concurrently, numbered from `first` on, and return their texts."""
         steps = [CompletionId(ctx.next_completion()) for _ in parts]
         for step in steps:
             command = pb.RunCommandMessage(result_completion_id=step.number, name="step")
@@ -122,7 +122,10 @@ class StreamWorkload:
         return [outcome.value.decode() for outcome in outcomes if isinstance(outcome, Success)]
 
     async def _step(self, address: str, part: str, step_number: int) -> bytes:
-        """Only steps that run side by side need their number, so the others often omit it."""
+        """Write random words to a stream, and return them.
+
+        Only concurrent steps need their number, so the others often omit it.
+        """
         is_numbered = part != "a" or self._rng.random() < 0.5
         step = {"stepNumber": step_number} if is_numbered else {}
         writer, count = str(self._recorder.next_number()), self._rng.choice((0, 1, 2, 3))
@@ -143,7 +146,7 @@ class StreamWorkload:
         return await self._post(address, {**write, **step})
 
     async def _post(self, address: str, write: Mapping[str, object]) -> bool:
-        """False if the write is refused, or no node answers."""
+        """Send a write through any node. Returns False if it is refused, or no node answers."""
         for _ in range(TRIES_MAX):
             if not (lives := self._world.lives):
                 break
@@ -175,7 +178,7 @@ class StreamWorkload:
                         tasks.create_task(self._read(life, number, reader))
 
     async def _ask(self, life: NodeIncarnation, client: InvocationClient) -> None:
-        """One reader comes at once, and another one during the story or after it."""
+        """Start a story with two readers: one comes at once, the other during or after it."""
         if (handler := life.node.cache.schema.value.handler("Story", "tell")) is None:
             return
         call = client.invocation(CallRequest(handler, None, b""))

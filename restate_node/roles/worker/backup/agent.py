@@ -146,21 +146,21 @@ class BackupAgent:
     # ------------------------------------------------------------ for leaders
 
     def uploaded(self, partition: PartitionId) -> Lsn:
-        """See `BackupGuard`."""
+        """Implements `BackupGuard.uploaded`."""
         if self.uploader is None or (catalog := self.uploader.catalog.value) is None:
             return self._heard.uploaded.get(partition, INVALID_LSN)
         position = catalog.head and catalog.head.positions.get(partition)
         return INVALID_LSN if position is None else position.lsn
 
     def trim_wait_ms(self) -> int:
-        """See `BackupGuard`."""
+        """Implements `BackupGuard.trim_wait_ms`."""
         context = self.context
         wait_ms = context.options.trim_wait_ms_max if self._is_possible else 0
         is_stalled = (context.worker.clock.monotonic() - self._advanced_s) * 1000 > STALLED_MS
         return min(wait_ms, STALLED_MS) if is_stalled and context.full_disks() else wait_ms
 
     async def upload_now(self) -> None:
-        """See `BackupGuard`."""
+        """Implements `BackupGuard.upload_now`."""
         if self.uploader is None:
             await self._ask_lower_workers(GetBackupStatus(after_upload=True), UPLOAD_S_MAX)
         else:
