@@ -119,6 +119,7 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
     assert set(statuses) == {200}
 
 
+@pytest.mark.slow
 async def test_options_that_a_node_applies(tmp_path: Path) -> None:
     """Goal: marked options take effect, others are named, and a broken file changes nothing. How:
     change the file of a node, and look at what the node does.

@@ -230,7 +230,7 @@ def start_worker(stack: ExitStack, directory: Path, node: Pod) -> None:
     start(stack, command, directory / "worker.log", {"PYTHONPATH": str(ROOT / "examples/shop")})
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_three_pods(tmp_path: Path) -> None:
     """Goal: the manifests' arguments, variables and probes work. How: the steps of the manual, and

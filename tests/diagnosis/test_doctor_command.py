@@ -42,6 +42,7 @@ def test_each_remedy_names_a_command_that_exists() -> None:
     assert len(ours) > 15 and [words for words in ours if run_here([*words, "--help"])] == []
 
 
+@pytest.mark.slow
 def test_one_diagnosis_in_all_places(tmp_path: Path) -> None:
     """Goal: terminal, status, bundle, metric and log say the same, and the bundle has no private
     text. How: a handler that fails with its input, a key that waits, and then a dead node.

@@ -66,11 +66,8 @@ async def are_on_node(node, count: int) -> bool:
     return len(await node.invocations(status="ready")) == count
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    ("quick_jobs", "is_async"),
-    [(0, False), pytest.param(0, True, marks=medium), pytest.param(200, False, marks=medium)],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize(("quick_jobs", "is_async"), [(0, False), (0, True), (200, False)])
 async def test_a_waiting_call_runs_no_code(directory, gate, quick_jobs, is_async):
     """Goal: no `finally` and no timer, in a burst or after it. How: count starts and entries."""
     uploads, count = Uploads(gate, is_async=is_async), 3 * THREADS_MIN

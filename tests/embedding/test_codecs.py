@@ -68,7 +68,7 @@ def test_a_connected_caller_can_have_a_codec():
     assert restate_node.connect(restate.app([]), "http://127.0.0.1:1", name="a").runs_handlers
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_an_open_hook_fits_the_next_version(directory):
     """Goal: the check encodes its event, too. How: it waits for an awakeable during a deploy."""
     bills, waits, pages = restate.Service("Bills", metadata={"on-failure": "Pager/page"}), [], []

@@ -53,10 +53,8 @@ async def test_calls_work_without_a_port(directory: Path, caplog: pytest.LogCapt
         await client.service_call(handlers.say, "late")
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)], ids=str
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM], ids=str)
 async def test_open_calls_outlast_the_node(directory: Path, number: int) -> None:
     """Goal: no second execution. How: end the node under a waiting workflow call, and under a
     call whose handler keeps no outcome. Both get their results, and each has counted once.

@@ -118,7 +118,7 @@ async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
         assert set(await asyncio.gather(*calls)) == {os.getpid()}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_blocking_form_serves_threads(directory: Path) -> None:
     """Goal: it suits the threads of Django and Flask. How: calls from eight threads, a failure,
     a wait with a limit, and a call after the end.

@@ -12,7 +12,7 @@ import restate_node
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_schedules_and_numbers_have_limit_keys(directory):
     """Goal: the node has them. How: read both back. Before that, no worker has the handler."""
     jobs = restate.Service("Jobs")

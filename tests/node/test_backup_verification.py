@@ -278,7 +278,7 @@ async def test_a_lasting_refusal_shows_the_words_of_the_service(case: Case) -> N
         await until(lambda: not case.old.agent.status.problem, "the recovery")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @simulated
 async def test_full_backups_follow_the_load(case: Case) -> None:
     """Goal: the replay stays short, the bucket does not grow, and all times stay restorable.

@@ -143,7 +143,7 @@ def test_numbers_survive_their_text(number: int) -> None:
     assert parse_size(size_in_one_unit(number)) == number
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @given(st.text())
 def test_text_survives_toml(text: str) -> None:
     """Goal: any text can be quoted. How: write it as TOML, read it with the TOML parser."""

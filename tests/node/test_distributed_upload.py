@@ -135,7 +135,7 @@ def on_three_nodes(scenario: Callable[[Cluster], Awaitable[None]]) -> Callable[[
     return simulated(run)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @on_three_nodes
 async def test_only_large_rounds_are_shared(cluster: Cluster) -> None:
     """Goal: all leaders write then, and leave nothing else. A backlog takes several increments."""

@@ -186,7 +186,7 @@ def test_a_node_keeps_the_roles_that_it_owes(copies: int) -> None:
     run(scenario)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_replica_also_catches_up_with_what_was_written_meanwhile(monkeypatch) -> None:
     """Goal: a ready node can lead at once. How: it reads three times as fast as a client writes."""
     apply_run = applier.LogApplier._apply_run

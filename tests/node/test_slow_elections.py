@@ -73,10 +73,8 @@ def test_a_start_on_a_slow_disk() -> None:
     testing.run(story, seed=2)
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "lost", ["n1", *(pytest.param(host, marks=pytest.mark.slow) for host in ("n2", "n3"))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", ["n1", "n2", "n3"])
 def test_a_failover_between_busy_nodes(lost: str) -> None:
     """Goal: timeouts grow until answers fit into them. How: each answer takes 1.4 s."""
 

@@ -133,6 +133,7 @@ def test_a_deep_input_of_a_schedule_is_shown_or_refused(node: NodeProcess, level
     assert http(f"{node.admin}/schedules/deep-{levels}")[0] == (200 if status == 201 else 404)
 
 
+@pytest.mark.slow
 def test_the_web_ui_shows_them(page: Page, node: NodeProcess) -> None:
     """Goal: no view has an error in place of its content."""
     for row in query(node, "select id, target from sys_invocation"):

@@ -54,6 +54,7 @@ def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
     see(page, "4 invocations")
 
 
+@pytest.mark.slow
 def test_a_rule_is_not_overwritten_unseen(page: Page, node: NodeProcess) -> None:
     """Goal: a form refuses a bad, known or changed rule, keeps a rate, and can remove it."""
     limit(node, "post", rate={"count": 5, "per": "hour", "burst": 3})
@@ -122,6 +123,7 @@ def test_a_schedule_from_creation_to_deletion(page: Page, node: NodeProcess) -> 
     assert http(f"{node.admin}/schedules/pay")[0] == 404
 
 
+@pytest.mark.slow
 def test_a_change_keeps_the_other_fields(page: Page, node: NodeProcess) -> None:
     """Goal: all digits and milliseconds survive the form, and a stale form saves nothing."""
     body = {"name": "fig", "amount": 2**53 + 1, "price": 1.0}
@@ -144,6 +146,7 @@ def test_a_change_keeps_the_other_fields(page: Page, node: NodeProcess) -> None:
     assert stored(node, "refill")["every"] == "4h"
 
 
+@pytest.mark.slow
 def test_hostile_text_and_a_reader(page: Page, node: NodeProcess) -> None:
     """Goal: markup stays text at all sizes, and a viewer who may change nothing gets no control."""
     text = MARKUP + "x" * 90

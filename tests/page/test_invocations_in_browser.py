@@ -27,6 +27,7 @@ def test_values_show_without_a_click(page: Page, node: NodeProcess) -> None:
     expect(card(page, "Input")).to_contain_text("The first 4 KiB of 2.3 MiB")
 
 
+@pytest.mark.slow
 def test_a_failing_call_stands_out_and_a_kill_is_no_failure(page: Page, node: NodeProcess) -> None:
     """Goal: the row of a call has its callee's failure; a killed one is counted apart."""
     checkout = failing_checkout(node, "jo", "card expired")
@@ -61,6 +62,7 @@ def test_of_two_calls_the_failing_one_is_named(page: Page, node: NodeProcess) ->
     expect(page.locator(".row.warn .subject")).to_have_text(["Payment/charge"])
 
 
+@pytest.mark.slow
 def test_a_long_journal_keeps_its_input_and_numbers(page: Page, node: NodeProcess) -> None:
     """Goal: of 602 entries the last 500 are shown, each with its own number and value."""
     auth(page, node, f"invocations/{send(node, 'Cart/ned/count', 600)}")
@@ -69,6 +71,7 @@ def test_a_long_journal_keeps_its_input_and_numbers(page: Page, node: NodeProces
     expect(page.locator(".step").first).to_have_text("102setcounted102")
 
 
+@pytest.mark.slow
 def test_the_list_has_a_time_range(page: Page, node: NodeProcess) -> None:
     """Goal: filters apply without a button, and both kinds of range are part of the address."""
     call(node, "Cart/lea/add", PEAR)
@@ -89,6 +92,7 @@ def test_the_list_has_a_time_range(page: Page, node: NodeProcess) -> None:
     check_views(page, node, {f"invocations?created={quote(MARKUP)}": "is no time range"})
 
 
+@pytest.mark.slow
 def test_a_service_translates_its_own_format(page: Page, node: NodeProcess) -> None:
     """Goal: users write and read JSON, and see the bytes if the service cannot translate them."""
     barcodes.register(node)

@@ -75,6 +75,7 @@ def test_an_operator(page: Page, node: NodeProcess) -> None:
     assert page.context.cookies() == []
 
 
+@pytest.mark.slow
 def test_a_reader(page: Page, node: NodeProcess) -> None:
     """Goal: it sees all, and is offered only what it may. How: it may also call one service."""
     lingering = send(node, "Greeter/linger")
@@ -90,6 +91,7 @@ def test_a_reader(page: Page, node: NodeProcess) -> None:
     wait_for_line(node, f"audit who={LONG}", "what=send", "result=ok")
 
 
+@pytest.mark.slow
 def test_a_token_expires(page: Page, node: NodeProcess) -> None:
     """Goal: the page asks again, and keeps what was typed. How: let it expire while editing."""
     reload(node, *KNOWN, entry("brief", "read"))

@@ -12,6 +12,7 @@ from tests.process.node_processes import NodeProcess
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
+@pytest.mark.slow
 def test_a_link_leads_to_its_section(page: Page, node: NodeProcess) -> None:
     """Goal: the index, a page, and the address of a finding work. How: follow them."""
     auth(page, node, "manual")

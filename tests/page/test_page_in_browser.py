@@ -55,6 +55,7 @@ def test_first_steps(page: Page, tmp_path: Path) -> None:
         see(page, "starts in 1.5 h")
 
 
+@pytest.mark.slow
 def test_changed_code_at_a_known_address(page: Page, node: NodeProcess) -> None:
     """Goal: the page says that nothing has changed, and what differs. How: add a handler."""
     growing = restate.Service("Growing")
@@ -72,6 +73,7 @@ def test_changed_code_at_a_known_address(page: Page, node: NodeProcess) -> None:
     see(page, "What differs: handler Growing/wave is new.")
 
 
+@pytest.mark.slow
 def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
     """Goal: the overview leads to the cause, and the invocation ends on a fixed deployment."""
     failing_checkout(node, "anna", "no such column")
@@ -186,6 +188,7 @@ def test_a_filter_selects_what_is_cancelled(page: Page, node: NodeProcess) -> No
     expect(page.locator("h1")).to_contain_text("Cart/bulk-2/add")
 
 
+@pytest.mark.slow
 def test_an_action_takes_all_that_match(page: Page, node: NodeProcess) -> None:
     """Goal: more than the 1,000 rows that the list can show, and not one that came later."""
     with ThreadPoolExecutor(16) as callers:

@@ -209,6 +209,7 @@ def test_text_stays_text(invocations: Invocations, node: NodeProcess) -> None:
     assert "there is no invocation" in invocations.text("purge", id, "--yes").stderr
 
 
+@pytest.mark.slow
 def test_an_interrupted_command_is_continued(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: the rate holds, Ctrl-C says how far it came, and the next run does the rest."""
     chosen = ("--service", "Greeter", "--status", "scheduled")

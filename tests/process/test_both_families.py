@@ -77,6 +77,7 @@ def first_service() -> restate.Service:
     return names["greeter"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not has_ipv6_loopback(), reason="no IPv6")
 def test_the_first_service_and_a_session_answer(node: NodeProcess) -> None:
     """Goal: all three ports serve both families, and the node calls a service at [::1]. How:

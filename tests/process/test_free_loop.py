@@ -172,6 +172,7 @@ def stalls(node: NodeProcess) -> int:
     return int(float(found[1]))
 
 
+@pytest.mark.slow
 def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
     """Goal: the bound includes caches and write buffers. How: the first calls of the node."""
     assert copies(node, 3, lambda: check_call(node, "Large/take", VALUE, b"true")) <= 3
@@ -196,6 +197,7 @@ def test_calls_leave_the_loop_free(
     check_free(node, lambda: check_call(node, path, body, expected))
 
 
+@pytest.mark.slow
 def test_state_leaves_the_loop_free(node: NodeProcess) -> None:
     """Goal and method: as above. Queries show the value, and not how it is stored."""
     for handler in ("keep", "read", "read_lazily"):
@@ -210,6 +212,7 @@ def test_state_leaves_the_loop_free(node: NodeProcess) -> None:
     assert f"{stored.ByteSize()} {digest}".encode() in ask(node, f"SELECT {columns} FROM {entries}")
 
 
+@pytest.mark.slow
 def test_a_state_of_many_keys_leaves_the_loop_free(node: NodeProcess) -> None:
     """Goal and method: as above, with a handler that gets all entries at its start."""
     for first in range(0, KEYS, KEYS_PER_CALL):

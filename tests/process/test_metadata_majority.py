@@ -86,6 +86,7 @@ def check_reads(node: NodeProcess) -> None:
     assert writes(node)
 
 
+@pytest.mark.slow
 def test_reads_go_on_without_a_majority(nodes: list[NodeProcess]) -> None:
     """Goal: reads and appends go on, writes of metadata are refused with the reason, and work when
     the majority is back. How: kill two of three voters, look, start one of them again."""

@@ -99,6 +99,7 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
     assert total("rocksdb_number_keys_written_total", db="db") > 10
 
 
+@pytest.mark.slow
 def test_counters_exist_before_their_first_event(tmp_path: Path) -> None:
     """Goal: `rate` shows the first calls and failures. How: scrape before and after them."""
 

@@ -40,6 +40,7 @@ sys.exit(main())
 """
 
 
+@pytest.mark.slow
 def test_snapshots_and_backups_without_the_calls_of_linux(tmp_path: Path) -> None:
     """Goal: both work on macOS. How: a node whose modules lack what they lack there."""
     (tmp_path / "snapshots").mkdir()

@@ -128,7 +128,7 @@ def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
         assert second.result() == (200, json.dumps(names[1]).encode())
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("members", MEMBERS)
 def test_a_call_that_outlasts_the_node_gets_its_id(tmp_path: Path, members: int) -> None:
     """Goal: the caller can attach later, and the node ends in time. How: never release the call."""

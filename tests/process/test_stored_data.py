@@ -157,7 +157,7 @@ def check_format_2(node: NodeProcess, expected: dict[str, Any]) -> None:
     assert (code, json.loads(large)) == (200, "".join(parts))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_everything_of_format_3_is_there(tmp_path: Path) -> None:
     """Goal: the same for release 0.3.0. How: as above, with both members."""
     keys = ('cluster-name = "data-v3"', "members = 2", "worker.disable-scheduler = true")
@@ -181,8 +181,8 @@ def check_format_3(node: NodeProcess, expected: dict[str, Any]) -> None:
         assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("without", ["", pytest.param("data/embedded/db", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("without", ["", "data/embedded/db"])
 def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.4.0, from its stores, and from its log. How: as above."""
     held = "worker.disable-scheduler = true"
@@ -203,8 +203,8 @@ def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
         assert [str(journal.target) for journal in read_journals(file)] == ["Fragile/change"]
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("without", ["", "data/one/db"])
 def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.5.0. How: as above."""
     held = "worker.disable-scheduler = true"
@@ -220,8 +220,8 @@ def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
         assert deployments >= {version["deployment"] for version in expected["versions"]}
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("without", ["", "data/one/db"])
 def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.6.0. How: as above."""
     held = "worker.disable-scheduler = true"

@@ -167,7 +167,7 @@ def test_a_log_server_that_lost_its_data(nodes: list[NodeProcess]) -> None:
     write_to_all_partitions(nodes[1], "after")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_log_server_is_repaired_from_its_peers(nodes: list[NodeProcess]) -> None:
     """Goal: lost data stops the node with the line of Restate's cluster guide, and it can return;
     with the option it starts, is repaired by one command, and is a whole log server again.

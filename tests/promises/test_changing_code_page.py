@@ -30,7 +30,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
         node.kill()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_walk(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: the check names three orders and runs no step, the same code breaks none, and they move

@@ -79,6 +79,7 @@ def _read(descriptor: int) -> bytes:
         return b""
 
 
+@pytest.mark.slow
 def test_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
     """Goal: nothing changes before a user has seen the plan and confirmed it. How: on a terminal
     answer no, with `--log-replication 3`; then without any input; then yes, and watch the logs and
@@ -107,6 +108,7 @@ def test_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
     trio.settle().write("after")
 
 
+@pytest.mark.slow
 def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     """Goal: an operator's mistake cannot stop a log. How: more copies than nodes, invalid values, a
     change of the fixed number of partitions; nothing may change."""

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.process, pytest.mark.medium]
 LONG_AGO = re.compile(r"(\d+ \w+, )*(\d+ seconds? and )?\d+ (ms|seconds?|minutes?) ago")
 
 
+@pytest.mark.slow
 def test_a_dead_node_is_listed_and_its_leaders_move(trio: OperatedCluster) -> None:
     """Goal: an operator sees which node is dead and for how long, and the cluster keeps working.
     How: kill -9 a node that leads; watch the list, the leaders, `status`; start it again."""

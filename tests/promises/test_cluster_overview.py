@@ -33,13 +33,8 @@ def test_status_is_one_overview(calm: OperatedCluster) -> None:
     assert counts == {"LEADER": 2, "FOLLOWER": 2, "NODESET-MEMBER": 6, "SEQUENCER": 2}
 
 
-@pytest.mark.parametrize(
-    "option",
-    [
-        "--address",
-        *(pytest.param(name, marks=pytest.mark.slow) for name in ("--addresses", "--server", "-s")),
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--address", "--addresses", "--server", "-s"])
 def test_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None:
     """Goal: the page's option and its other names. How: each names one node, alone behind the
     command and beside a dead address before it; the variable would lead nowhere."""
@@ -51,6 +46,7 @@ def test_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None
         assert [row["NODE"] for row in table(outcome.out, NODES)] == EVERYBODY
 
 
+@pytest.mark.slow
 def test_addresses_of_sockets_and_variables(calm: OperatedCluster) -> None:
     """Goal: a node is reached without a port, and without an option. How: its Unix socket; the
     variable; and an address without a listener, which the error must name."""

@@ -122,7 +122,7 @@ def test_snapshots_in_a_bucket(empty: OperatedCluster, bucket: Bucket) -> None:
     eventually(by_itself, PUBLISHED_WITHIN_S, "ARCHIVED moves", empty.nodes)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_directories_that_are_merged(empty: OperatedCluster, tmp_path: Path) -> None:
     """Goal: step 2b, without an object store. How: two nodes lead a partition each and publish it
     to directories of their own; the contents of both are copied to a third, which starts from

@@ -108,6 +108,7 @@ def test_appends_stop_below_the_replication(servers: OperatedCluster) -> None:
     eventually(lambda: node.patch_state("on", b"1") == 202, 30, "appends go on", servers.nodes)
 
 
+@pytest.mark.slow
 def test_transitions_that_need_force(servers: OperatedCluster) -> None:
     """Goal: nothing dangerous by mistake. How: every change that is not one of the safe ones is
     refused with the reason and changes nothing; --force does it."""

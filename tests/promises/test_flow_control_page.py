@@ -77,7 +77,7 @@ def test_a_first_limit(node: NodeProcess, tmp_path: Path) -> None:
     assert "does not exist" in node.ctl("why", "invocation", "inv_1" + "0" * 33).refused()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_in_tests(tmp_path: Path) -> None:
     """Goal: the test on the page passes. How: run it in an empty directory."""
     [(name, text)] = FILE.findall(PAGE)

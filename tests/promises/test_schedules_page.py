@@ -30,7 +30,7 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
         yield shell, ports
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_commands(started: Started) -> None:
     """Goal: what readers paste works, and a mistake gets one line. How: paste all blocks."""
     shell, ports = started

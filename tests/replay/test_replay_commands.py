@@ -48,7 +48,7 @@ def waiting_order(node: NodeProcess, key: str) -> tuple[str, str]:
     return node.ctl_json("deployments", "list")["deployments"][-1]["id"], order
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_bad_arguments_get_one_line(node: NodeProcess) -> None:
     """Goal: each mistake is named, and none is a pass. How: a table of commands."""
     known = node.ctl_json("deployments", "list")["deployments"][0]

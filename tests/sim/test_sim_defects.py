@@ -8,7 +8,7 @@ from restate_node.sim.defects.run import run_seed
 from restate_node.sim.mutants.defects import MUTANTS
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 3])
 def test_partitions_sql_and_backup_survive(seed: int) -> None:
     """Goal: X1 to X3 hold. How: a whole run, in seed 3 with malformed steps in the log."""

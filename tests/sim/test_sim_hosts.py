@@ -8,7 +8,7 @@ from restate_node.sim.hosts.__main__ import main
 from restate_node.sim.hosts.run import run_seed
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_cluster_survives_the_loss_of_a_host() -> None:
     """Goal: W1 to W3 hold. How: a whole run."""
     outcome = run_seed(3)

@@ -51,13 +51,9 @@ async def reset_appends(site, _, host: str) -> None:
         site.world.network.reset(host, peer, Swimlane.APPEND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "event",
-    [
-        pytest.param(EVENTS["pause"], marks=medium, id="pause"),
-        pytest.param(EVENTS["query"], marks=slow, id="query"),
-        pytest.param(reset_appends, marks=slow, id="reset"),
-    ],
+    "event", [EVENTS["pause"], EVENTS["query"], reset_appends], ids=["pause", "query", "reset"]
 )
 def test_open_connections_carry_all_calls(event: Event) -> None:
     """Goal: no call fails, and no node is given up. How: no new connection opens."""
@@ -91,14 +87,9 @@ def test_a_fault_of_five_seconds_repeats_no_step(blocked: str, rule: FirewallRul
     assert not [line for line in result.reports if "demoted" in line or "should lead" in line]
 
 
-@pytest.mark.parametrize(
-    ("host", "seconds"),
-    [
-        pytest.param(host, seconds, marks=medium if (host, seconds) == ("n3", 4) else slow)
-        for host in ("n1", "n2", "n3")
-        for seconds in (4, 9)
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [4, 9])
+@pytest.mark.parametrize("host", ["n1", "n2", "n3"])
 def test_a_node_that_was_isolated_deposes_nobody(host: str, seconds: int) -> None:
     """Goal: only its own partition gets a new leader, once. How: cut both directions, while each
     node runs about five steps.

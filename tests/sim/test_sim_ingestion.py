@@ -20,7 +20,7 @@ def run(seed: int, mutant: str | None = None) -> Report:
     return run_seed(RunOptions(seed, mutant, WorldOptions(scenario=scenario), budget))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_records_survive_faults() -> None:
     """Goal: each offset is invoked once, in order. How: a short run with all checkers."""
     report = run(1)

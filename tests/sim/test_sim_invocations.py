@@ -56,15 +56,8 @@ def test_invocations_survive_troubles(seed: int) -> None:
     assert report.answered > 20
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "versions",
-    [
-        (5, 6),
-        pytest.param((6, 5), marks=pytest.mark.slow),
-        pytest.param((7, 7), marks=pytest.mark.slow),
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("versions", [(5, 6), (6, 5), (7, 7)])
 def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) -> None:
     """Goal: each version, negotiated by deployment, with lazy state. How: a short calm run."""
     kinds = (CallKind.PROGRAM, CallKind.COUNTER, CallKind.WORKFLOW)

@@ -48,7 +48,7 @@ WHOLE_HOST = NetworkFault(
     [
         pytest.param(CANNOT_CALL, ["n2"], id="cannot call", marks=slow),
         pytest.param(PORT_CLOSED, ["n1"], id="port closed", marks=medium),
-        pytest.param(LARGE_LOST, ["n3"], id="large packets lost", marks=medium),
+        pytest.param(LARGE_LOST, ["n3"], id="large packets lost", marks=slow),
         pytest.param(STATEFUL, ["n3"], id="only new connections blocked", marks=slow),
         pytest.param(JUMBO_LOST, ["n1"], id="jumbo frames lost", marks=slow),
         pytest.param(ONE_LINK, [], id="large packets take a detour", marks=slow),

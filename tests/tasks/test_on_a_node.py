@@ -86,7 +86,7 @@ async def test_a_job_uses_the_node_that_runs_it(directory: Path, tmp_path: Path)
         await end_node(tmp_path / "other")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_schedules_and_limits_follow_the_code(directory: Path) -> None:
     """Goal: a removed `cron` stops running. How: start again without it, beside a user's own."""
     ticks: list[None] = []
@@ -195,7 +195,7 @@ async def test_an_error_during_a_stop_repeats_no_such_job(directory: Path, tmp_p
     assert len(whole_lines(file)) == 1
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_async_jobs_keep_their_loop(directory: Path) -> None:
     """Goal: a global client works in each job, and a job may still block. How: count the loops in a
     reused process, and behind a plain decorator. A task that a job leaves ends with the process.

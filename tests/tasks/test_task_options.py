@@ -37,7 +37,7 @@ async def test_a_crash_repeats_only_a_job_that_allows_it(
 
 
 @pytest.mark.process
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_stop_repeats_no_job_that_forbids_it(directory: Path) -> None:
     """Goal: an orderly stop uses no attempt, so the start is recorded. How: stop the application
     during the job, and start it again.

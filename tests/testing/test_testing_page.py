@@ -33,7 +33,7 @@ def run(directory: Path, *arguments: str) -> str:
     return done.stdout
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_what_the_page_shows(tmp_path: Path) -> None:
     """Goal: the first thing that users try works. How: its files, in an empty directory."""
     files = dict(FILE.findall(PAGE.read_text(encoding="utf-8")))

@@ -86,7 +86,7 @@ def test_no_attempt_waits_while_another_node_has_room() -> None:
     run(story)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_absence_and_orderly_ends_use_no_retries() -> None:
     """Goal: only a crash is a failure. How: handlers with one attempt wait for a worker, outlast
     its stop, its node's stop, and a step that is longer than its time to stop.

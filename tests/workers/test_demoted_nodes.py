@@ -12,11 +12,8 @@ from tests.workers.step_lab import ONCE, in_lab
 from tests.workers.worker_world import NAMES
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "fault",
-    ["inbound", *(pytest.param(one, marks=pytest.mark.slow) for one in ("outbound", "mtu"))],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["inbound", "outbound", "mtu"])
 @in_lab
 async def test_steps_outlive_the_demotion_of_their_node(lab, fault):
     """Goal: no step repeats, and new calls run within 30 s. How: all workers are connected to the

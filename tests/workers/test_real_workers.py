@@ -131,7 +131,7 @@ async def test_a_silent_address_delays_no_other(site: Site, monkeypatch) -> None
             assert select.select([silent], [], [], 0)[0], "it was dialled"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 async def test_mistakes_get_one_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: with the remedy. How: a wrong token, name, authority, scheme and port."""

@@ -23,7 +23,7 @@ def run_with(fault: FailingDisk, monkeypatch, mutant: str | None = None) -> Repo
     return run_seed(RunOptions(1, mutant, WorldOptions(partitions=3), SUNNY))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [HUNG, SlowDisk(0, "n1", 0.4, SECONDS)], ids=str)
 def test_all_leaders_leave(fault: FailingDisk, monkeypatch) -> None:
     """Goal: calls go on, and the node returns by itself. How: the checker V6."""

@@ -45,7 +45,7 @@ def frozen_heap() -> Iterator[None]:
     gc.unfreeze()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", SEQUENCES)
 def test_no_call_harms_another(machine) -> None:
     """Goal: whatever has happened, each call ends with its own bytes, a further one succeeds, and
