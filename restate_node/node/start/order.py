@@ -10,9 +10,8 @@ the start at any `await`.
 from __future__ import annotations
 
 from functools import partial
-from typing import TypeVar
 
-from restate_node.node.cluster_access import (
+from restate_node.node.cluster_access import ClusterAccess, LogClient, (
     start_cluster_access,
     start_log_client,
 )
@@ -23,7 +22,6 @@ from restate_node.node.health.step_down import watch_health
 from restate_node.node.hosted_roles.admin import AdminRole
 from restate_node.node.hosted_roles.http_ingress import HttpIngressRole
 from restate_node.node.hosted_roles.log_server import LogServerRole
-from restate_node.node.hosted_roles.role import HostedRole
 from restate_node.node.hosted_roles.worker import WorkerRole, report_no_partitions
 from restate_node.node.identity.clone_check import refuse_clone
 from restate_node.node.identity.generations import record_generation
@@ -39,52 +37,82 @@ from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.node_rows import ReadNodeRows
 from restate_node.types.nodes import Role
 
-_Role = TypeVar("_Role", bound=HostedRole)
-
 
 async def start_node(node: NodeContext, restorer: Restorer, clients: ClientPorts | None) -> None:
     """Join the cluster, and start the roles. The simulator has no `clients`. Raises BootError."""
     await _prepare(node)
-    if node.metadata_role is not None:
-        await node.metadata_role.start()
+    await _start_metadata_server(node)
     joined = await _join(node, restorer)
     cluster = start_cluster_access(node, joined.me)
-    membership = cluster.membership
-
-    log_server = worker = admin = None
-    if node.has_role(Role.LOG_SERVER):
-        role = LogServerRole(node, node.metadata_server, has_moved=joined.has_moved)
-        log_server = await _started(role)
-    else:
-        await record_generation(node.generations, node.cache, node.client, node.ports.clock)
-    await membership.compare_clocks()
-    log, disk = start_log_client(node, membership), DiskMonitor(node, membership)
+    log_server = await _start_log_server(node, joined)
+    await cluster.membership.compare_clocks()
+    log = start_log_client(node, cluster.membership)
+    disk_monitor = DiskMonitor(node, cluster.membership)
     if log_server is not None:
-        log_server.start_repairs(membership, log)
-    if node.has_role(Role.WORKER):
-        worker = await _started(WorkerRole(node, cluster, log, log_server, disk))
-    else:
-        report_no_partitions(node, log_server)
-    if node.has_role(Role.ADMIN):
-        admin = await _started(AdminRole(node, cluster, log, node.forming))
-
-    calls, isolation = cluster.calls, cluster.isolation
-    parts = NodeParts(membership, calls, isolation, disk, log, log_server, worker, admin)
-    _become_ready(node, joined.me, parts)
-    if clients is None:
-        return
-    await clients.prepare()
-    admin_port = admin and clients.admin and admin.open_port(clients.admin, clients.admin_api)
-    if clients.ingress is not None:
-        await HttpIngressRole(node, clients.ingress, clients.further_members).start()
-    if admin_port:
-        await admin_port.started.wait()
-    clients.opened.set()
+        log_server.start_repairs(cluster.membership, log)
+    worker = await _start_worker(node, cluster, log, log_server, disk_monitor)
+    admin = await _start_admin(node, cluster, log)
+    shared = cluster.membership, cluster.calls, cluster.isolation, disk_monitor, log
+    _become_ready(node, joined.me, NodeParts(*shared, log_server, worker, admin))
+    if clients is not None:
+        await _start_http_ingress_and_admin_port(node, admin, clients)
 
 
-async def _started(role: _Role) -> _Role:
+async def _start_metadata_server(node: NodeContext) -> None:
+    if node.metadata_role is not None:
+        await node.metadata_role.start()
+
+
+async def _start_log_server(node: NodeContext, joined: JoinResult) -> LogServerRole | None:
+    """Start the role, which records the generation of the node's stores. A node without the role
+    only records that generation.
+    """
+    if not node.has_role(Role.LOG_SERVER):
+        await record_generation(node.generations, node.cache, node.client, node.ports.clock)
+        return None
+    role = LogServerRole(node, node.metadata_server, has_moved=joined.has_moved)
     await role.start()
     return role
+
+
+async def _start_worker(
+    node: NodeContext,
+    cluster: ClusterAccess,
+    log: LogClient,
+    log_server: LogServerRole | None,
+    disk_monitor: DiskMonitor,
+) -> WorkerRole | None:
+    if not node.has_role(Role.WORKER):
+        report_no_partitions(node, log_server)
+        return None
+    role = WorkerRole(node, cluster, log, log_server, disk_monitor)
+    await role.start()
+    return role
+
+
+async def _start_admin(
+    node: NodeContext, cluster: ClusterAccess, log: LogClient
+) -> AdminRole | None:
+    if not node.has_role(Role.ADMIN):
+        return None
+    role = AdminRole(node, cluster, log, node.forming)
+    await role.start()
+    return role
+
+
+async def _start_http_ingress_and_admin_port(
+    node: NodeContext, admin: AdminRole | None, clients: ClientPorts
+) -> None:
+    """Open both ports together: a client that has reached one expects the other to be open."""
+    await clients.prepare()
+    admin_server = None
+    if admin is not None and clients.admin is not None:
+        admin_server = admin.open_port(clients.admin, clients.admin_api)
+    if clients.ingress is not None:
+        await HttpIngressRole(node, clients.ingress, clients.further_members).start()
+    if admin_server is not None:
+        await admin_server.started.wait()
+    clients.opened.set()
 
 
 async def _prepare(node: NodeContext) -> None:
