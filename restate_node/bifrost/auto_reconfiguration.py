@@ -134,10 +134,10 @@ class AutoReconfigurer:
         return len(wanted) > share and not failed
 
     def _newly_taken(self) -> set[LogId]:
-        """The logs whose sequencer has changed since the last round.
+        """The logs whose sequencer has moved to another node since the last round.
 
-        They wait for the next round: that node may be a new leader whose announcement is still on
-        its way.
+        They are left alone until the next round: that node may be the partition's new leader, whose
+        announcement is still on its way.
         """
         chains, before = self._metadata.logs.value.chains, self._tails
         tails = {log: chains[log].tail for log in self._logs if log in chains}

@@ -99,8 +99,10 @@ class ChainWriter:
                 answer.set_result(outcome)
 
     async def _compare_and_swap(self, edits: list[Edit]) -> EditedLogs:
-        """Apply the edits to the cached chains first. If that does not write a new version, read
-        the chains from the metadata store and repeat.
+        """Write the edits to the metadata store with compare-and-swap.
+
+        The first try starts from the cached chains. If that writes no new version, it reads the
+        chains from the store and repeats.
         """
         logs = self._metadata.logs.value
         result = apply_edits(logs, edits)

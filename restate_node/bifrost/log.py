@@ -263,8 +263,10 @@ class Bifrost:
         return self._use
 
     def seal_would_hang(self, segment: Segment) -> bool:
-        """Whether a seal needs a disk that hangs. The segment may still take appends, and half a
-        seal would stop it.
+        """Whether sealing the segment would have to wait for a disk that hangs.
+
+        The caller should not try then: the segment may still take appends, and an unfinished seal
+        would stop them.
         """
         if not isinstance(segment, ReplicatedSegment) or not (hung := self._hung_disks()):
             return False
@@ -463,8 +465,11 @@ class Bifrost:
         return choice.nodes
 
     async def _trim_segment(self, log: LogId, chain: Chain, segment: Segment, point: Lsn) -> None:
-        """Trim one segment. If a whole segment has no write quorum, drop it from the chain: a dead
-        node must not keep all later records. Its log servers delete theirs when they see the chain.
+        """Trim one segment.
+
+        If all of it is to go, but no write quorum answers, drop it from the chain instead, so that
+        a dead node does not block the trimming of all later segments. Its log servers delete their
+        records when they see the new chain.
         """
         if isinstance(segment, SealMarker) or segment.base_lsn > point:
             return

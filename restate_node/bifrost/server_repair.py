@@ -280,8 +280,9 @@ class ServerRepair:
     async def _drop(self, work: RepairTask) -> None:
         """Remove a wholly trimmed segment from its chain. Raises RepairRefused.
 
-        A log server of an earlier release keeps no trim point beyond its records. If the only peer
-        with the trim point lost its disk, too, the trimmed records would count as lost.
+        Without this, the trim point could get lost: a log server of an earlier release keeps none
+        beyond its records. If the only peer that knows the trim point lost its disk, too, the
+        trimmed records would count as lost.
         """
         last = to_lsn(work.base_lsn, LogletOffset(work.end - 1))
         try:

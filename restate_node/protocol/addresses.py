@@ -35,15 +35,17 @@ class AddressCheck(msgspec.Struct, frozen=True):
 def is_loopback_address(address: str) -> bool:
     """Whether the address is loopback.
 
-    A pinned one never is: an operator has said where it is reached.
+    An address that an operator has pinned never counts as loopback: the operator has said that the
+    node is reached there.
     """
     url = urlsplit(address)
     return not url.fragment and is_loopback(url.hostname or "")
 
 
 def is_provisional(address: str, registered: str | None) -> bool:
-    """Whether a starting node may not have chosen its address yet. If it has registered a unix
-    socket, all nodes are on its machine, and loopback is final.
+    """Whether a starting node's address may still change, because it is a loopback address.
+
+    If the node has registered a unix socket, all nodes are on its machine, and loopback is final.
     """
     return is_loopback_address(address) and not (registered or "").startswith(SOCKET_SCHEME)
 
@@ -64,10 +66,13 @@ def of_other_hosts(configuration: NodesConfiguration, name: str) -> list[Node]:
 
 
 def route_targets(configuration: NodesConfiguration, name: str) -> list[str]:
-    """The addresses whose routes give a node its automatic address. Without any, it is loopback.
+    """The addresses to which a node looks up its route, to learn its own address.
 
-    A further member follows the first, and the first ignores it. Otherwise they would keep each
-    other on the address of a network that the machine has left.
+    Without any, its own address is loopback.
+
+    A further member of a host uses the address of the first member, and the first member uses only
+    those of other hosts. Otherwise the members would keep each other on the address of a network
+    that the machine has left.
     """
     if name == host_of(name):
         nodes = of_other_hosts(configuration, name)

@@ -94,7 +94,9 @@ class ClockSkews:
         return unix_ms if abs(unix_ms - agreed_ms) <= self._threshold_ms else agreed_ms
 
     def _agreed_with(self, own: int) -> int | None:
-        """The median of all origins, if most are near it."""
+        """The median origin of all clocks, if more than half of them are near it; otherwise
+        None.
+        """
         origins = (own, *self._origins.values())
         middle = median_low(origins)
         near = sum(abs(origin - middle) <= self._threshold_ms for origin in origins)
@@ -116,8 +118,9 @@ class ClockSkews:
 
 
 def shared_clocks(nodes: NodesConfiguration, me: PlainNodeId) -> frozenset[PlainNodeId]:
-    """The nodes whose clocks do not count, so that each host has one vote on the time: those of
-    this host, and the further members of others.
+    """The nodes whose clocks are ignored, so that each host has one vote on the time.
+
+    These are the other members of this host, and all but the first member of each other host.
     """
     own = nodes.node(me)
     return frozenset(

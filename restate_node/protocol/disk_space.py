@@ -54,7 +54,7 @@ def room_needed(reserved_bytes: int, *, had_room: bool) -> int:
 
 
 def crowds_disk(store_bytes: int, room_bytes: int, disk_bytes: int) -> bool:
-    """Whether stores would fill the disk by doubling, and are large enough to matter."""
+    """Whether the stores would fill the disk if they doubled, and are large enough to matter."""
     reserve = reserve_bytes(disk_bytes)
     used_bytes = min(store_bytes, disk_bytes - room_bytes)  # A file system may compress them.
     return used_bytes > max(room_bytes - room_needed(reserve, had_room=True), reserve // 4)

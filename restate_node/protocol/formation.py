@@ -148,7 +148,7 @@ def decide(poll: PollResult) -> Verdict:
 
 
 def contact_of(me: PeerInfo, asked: Sequence[ProbedAddress]) -> str | None:
-    """An address at which another process has answered that belongs to a cluster."""
+    """The address of another process that has answered as a member of a cluster, or None."""
     for each in asked:
         who = each.answer
         if who is not None and who.standing is FormationState.JOINED and who.process != me.process:

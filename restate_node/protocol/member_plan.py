@@ -47,9 +47,11 @@ class MemberPlan(msgspec.Struct, frozen=True):
 def plan_members(
     configured: int | None, existing: Collection[int], cores: int, free_bytes: int
 ) -> MemberPlan:
-    """Decide the number of members, and their memory. None means as many as cores and memory allow.
-    `existing` have files on the disk. The first gets twice the memory of the others, because it
-    runs the SQL queries.
+    """Decide the number of members on a host, and the memory of each.
+
+    `configured=None` means as many as cores and memory allow. `existing` are the members that have
+    files on the disk. The first member gets twice the memory of the others, because it runs the SQL
+    queries.
     """
     wanted = configured or max(1, min(cores, free_bytes // AUTOMATIC_BYTES_MIN - 1, AUTOMATIC_MAX))
     further = tuple(sorted({*range(2, wanted + 1), *existing}))

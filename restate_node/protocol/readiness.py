@@ -87,9 +87,10 @@ def awaits_repair_text(node: PlainNodeId) -> str:
 
 
 def _can_elect(start: StartProgress) -> bool:
-    """Whether enough nodes live for an election.
+    """Whether enough nodes are alive for the partitions to get leaders.
 
-    The next may be started only when this one is ready.
+    If not, readiness must not wait for leaders: the next node may be started only when this one is
+    ready.
     """
     one, provider = ReplicationProperty.of_nodes(1), start.logs.configuration
     needs = {Role.ADMIN: one, Role.WORKER: start.table.replication or one}
@@ -102,7 +103,7 @@ def _can_elect(start: StartProgress) -> bool:
 
 
 def _will_widen(start: StartProgress, number: PartitionId) -> bool:
-    """Whether the leader is about to add this node to a nodeset that has none to spare."""
+    """Whether the partition's leader is about to enlarge its log's nodeset by adding this node."""
     partition = start.table.partitions.get(number)
     chain = None if partition is None else start.logs.chain(partition.log_id)
     if not (start.improves_logs and partition and chain):

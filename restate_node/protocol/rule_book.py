@@ -44,7 +44,7 @@ class RuleDoesNotExist(msgspec.Struct, frozen=True, tag="does_not_exist"):
 
 
 class RuleMatches(msgspec.Struct, frozen=True, tag="matches"):
-    """Only replace this version of the rule."""
+    """A precondition: replace the rule only if it still has this version."""
 
     version: int
 
@@ -138,7 +138,11 @@ def _expect(pattern: str, rule: Rule | None, version: int) -> None:
 
 
 def _replaced(old: Rule | None, put: PutRule, version: int, now_ms: int) -> Rule:
-    """A new rule gets `version`, which no rule has had. A change adds one to that of the rule."""
+    """The rule after a put.
+
+    A new rule gets `version`, which no rule has had. A change of the limits or of `disabled` adds
+    one to the rule's own version.
+    """
     rate = put.limits.rate
     if isinstance(rate, UnsetType):
         rate = None if old is None else old.limits.rate

@@ -70,7 +70,10 @@ def _suspects(rule: Mapping[str, object]) -> Iterator[tuple[str, str | None]]:
 
 
 def _meant(name: str, value: object) -> str | None:
-    """The limit that a field looks like. Texts such as `"limit_reason": "cost"` are none."""
+    """The name of the limit that an unknown field was probably meant to set, or None.
+
+    A field with a text, such as `"limit_reason": "cost"`, is never taken for a limit.
+    """
     if name in _EXAMPLES:
         return name
     if name.lower() in Rate.__struct_fields__:

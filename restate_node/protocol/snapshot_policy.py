@@ -69,8 +69,10 @@ def is_due(
 def allows_trim(
     applied: Lsn, newest: NewestSnapshot | None, trim_point: Lsn, *, now_ms: int
 ) -> bool:
-    """Whether a new snapshot would let the leader trim further. It would not while something else
-    keeps the log from being trimmed up to the newest one.
+    """Whether a new snapshot would let the leader trim the log further.
+
+    It would not if something else has kept the log from being trimmed even up to the newest
+    snapshot.
     """
     if newest is None:
         return is_worth_proposing(applied, None)

@@ -44,7 +44,7 @@ class Locality(IntEnum):
 
 
 def available_key(service: str, distance: Callable[[int], Locality], rng: Random) -> int:
-    """A random key of the service: that of an available partition, if the draws find one."""
+    """A random partition key for the service, if possible one whose partition is available."""
     key = _draw(service, rng)
     for _ in range(DRAWS_MAX):
         if distance(key) is not Locality.UNAVAILABLE:
@@ -54,7 +54,10 @@ def available_key(service: str, distance: Callable[[int], Locality], rng: Random
 
 
 def key_within(service: str, keys: KeyRange, rng: Random) -> int | None:
-    """A random key of the service in that range. Of many partitions, some have none."""
+    """A random partition key for the service within that range; None if the range has none.
+
+    That happens if there are many partitions.
+    """
     within = _keys_within(service, keys)
     return rng.choice(within) if within else None
 

@@ -214,8 +214,10 @@ class ReplicatedLoglet:
         return LogletTail(TailState.OPEN, state.known_global_tail)
 
     def _poll_target(self) -> PlainNodeId:
-        """Choose the log server to poll: usually this node's own, sometimes another, because its
-        own may be disconnected or the only one that is sealed.
+        """Choose the log server to poll for the tail.
+
+        Usually that is this node's own. Sometimes it is a random one, because the own log server
+        may be cut off from the sequencer, or be the only one on which the loglet is sealed.
         """
         order = self._nodes.reading_order(self._rng)
         if not order:

@@ -61,8 +61,10 @@ def _is_text(character: str) -> bool:
 
 
 def _claim(claims: Mapping[str, Any], path: str) -> object:
-    """The value at a path whose names may contain dots. The plain reading wins: only the last name
-    has dots. Any other one counts only if it is the only one.
+    """The claim at a dotted path, or None.
+
+    Since a name may itself contain dots, a path can be split in several ways. The split in which
+    only the last name has dots wins. Another split counts only if no other one finds a value.
     """
     if (plain := _plain_reading(claims, path)) is not None:
         return plain

@@ -67,7 +67,9 @@ class Keyring:
         *,
         are_keys_current: bool = True,
     ) -> None:
-        """The keys are current if the last request to the OIDC provider has succeeded."""
+        """`are_keys_current` says that the last request for the OIDC provider's keys has
+        succeeded.
+        """
         self._unknown = unknown or UnknownCredentialCache()
         self._key_grace_ms: float = 0
         if options.jwt.jwks_url is not None:
@@ -121,8 +123,10 @@ class Keyring:
         return found
 
     def _by_address(self, host: str) -> Principal | Unauthenticated:
-        """A client has the roles of all networks that contain its address. The two addresses of
-        `localhost` count as one, because its resolver chooses between them.
+        """Identify a client by its IP address.
+
+        It has the roles of all networks that contain the address. The two addresses of `localhost`
+        count as one, because its resolver chooses between them.
         """
         address = ip_address(host)
         if isinstance(address, IPv6Address):

@@ -118,8 +118,10 @@ class Principal(msgspec.Struct, frozen=True):
         return self._lack(f"serve for {min(others)[:_SERVICE_CHARACTERS_MAX]}")
 
     def takeovers(self, application: str) -> frozenset[str]:
-        """The services that the caller may take from HTTP deployments: those that its role serve
-        names. A shared scope grants none, since it may name a service only to allow calls.
+        """The services that the caller may take over from HTTP deployments.
+
+        These are the services that its role `serve` names. A list that limits both `invoke` and
+        `serve` grants none, since it may name a service only to allow calls.
         """
         named = filter(None, self._served_in(application))
         return frozenset(() if self.has_shared_scope else named)

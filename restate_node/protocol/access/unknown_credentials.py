@@ -24,7 +24,7 @@ file."""
 
 
 def key_digest(key_id: str | None) -> bytes:
-    """Stands for a signing key, as the hash of a token stands for the token."""
+    """The digest that identifies a signing key, as the hash of a token identifies the token."""
     return sha256(f"key {key_id!a}".encode()).digest()
 
 

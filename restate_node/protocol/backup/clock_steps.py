@@ -49,8 +49,10 @@ def stamp(
     elapsed_ms: int | None,
     interval_ms: int,
 ) -> IncrementTimes:
-    """The times of the increment after `former`. `began_ms` is None unless it is whole.
-    `elapsed_ms` is the monotonic time since `former`, which only its uploader knows.
+    """Compute the times of the increment after `former`, and detect a step of the clock.
+
+    `began_ms` is None unless it is whole. `elapsed_ms` is the monotonic time since `former`, which
+    only its uploader knows.
     """
     if former is None:
         return IncrementTimes(began_ms or 0, now_ms)
@@ -65,8 +67,10 @@ def stamp(
 
 
 def steps_to_keep(steps: Sequence[ClockStep], oldest: FullBackup | None) -> tuple[ClockStep, ...]:
-    """The steps that matter from the oldest full backup on. Above `STEPS_MAX`, old leaps go: that
-    can only put more times in doubt. If there are still too many, the series must end.
+    """The clock steps that matter from the oldest full backup on.
+
+    Above `STEPS_MAX`, the oldest forward leap is dropped, which can only make more times count as
+    ambiguous. If there are still too many steps, the series must end.
     """
     kept = [
         step
@@ -91,7 +95,10 @@ class RestorableSpan(NamedTuple):
 def spans_of(
     full: FullBackup, end: Increment, steps: Sequence[ClockStep]
 ) -> Iterator[RestorableSpan]:
-    """The times from a full backup to the end of its series, without doubtful leaps."""
+    """The time spans that can be restored from a full backup and its series.
+
+    A forward leap of the clock is left out if the clock was also set back across it.
+    """
     era = max((step.number for step in steps if step.number <= full.last), default=0)
     first, from_ms = full.last, full.at_ms
     for step in (step for step in steps if full.last < step.number <= end.number):
@@ -103,14 +110,14 @@ def spans_of(
 
 
 def shown_twice(spans: Iterable[RestorableSpan]) -> list[TimeRange]:
-    """The times that two eras of one history have."""
+    """The time ranges that are ambiguous, because the clock was set back and showed them twice."""
     eras = [span for span in spans if span.era is not None]
     shared = (_overlap(a.times, b.times) for a, b in combinations(eras, 2) if a.era != b.era)
     return [times for times in shared if times.from_ms < times.to_ms]
 
 
 def united(ranges: Iterable[TimeRange], without: Sequence[TimeRange] = ()) -> list[TimeRange]:
-    """The times of the ranges that lie in none of the others, in order."""
+    """Merge overlapping time ranges, cut out those of `without`, and return the rest in order."""
     found: list[TimeRange] = []
     for times in sorted(ranges, key=lambda times: times.from_ms):
         if found and times.from_ms <= found[-1].to_ms:
@@ -123,15 +130,17 @@ def united(ranges: Iterable[TimeRange], without: Sequence[TimeRange] = ()) -> li
 
 
 def running_ms(at_ms: int, number: int, steps: Sequence[ClockStep]) -> int:
-    """The time of an increment, moved over the leaps since: only the time in which the cluster has
-    run makes it older. So a clock that is ahead lets nothing expire.
+    """The time of an increment, shifted by the forward leaps of the clock since then.
+
+    An increment thus ages only while the cluster runs, and a clock that jumps ahead lets nothing
+    expire.
     """
     moved_ms = sum(step.after_ms - step.before_ms for step in steps if step.number > number)
     return at_ms + max(0, moved_ms)
 
 
 def is_in_future(at_ms: int, now_ms: int) -> bool:
-    """Whether a wrong clock has written this time, or is showing the other one."""
+    """Whether a stored time lies ahead of now by more than the tolerance, so a clock is wrong."""
     return at_ms > now_ms + TOLERANCE_MS
 
 

@@ -76,7 +76,7 @@ class CutBounds:
 
     @property
     def is_anchored(self) -> bool:
-        """Whether the bounds hold."""
+        """Whether enough increments were added for `floor` and `ceiling` to be valid."""
         return self._anchor is not None and self._anchor.number >= self._first_anchor
 
     @property
@@ -109,9 +109,9 @@ class CutBounds:
         return self.last.positions[partition].lsn
 
     def is_too_late(self, partition: PartitionId, lsn: Lsn, written_ms: int) -> bool:
-        """Whether a log ends before this record. Records up to the anchor were committed in time,
-        whatever the clocks of their writers said. Raises BackupError for a later one with a time
-        that cannot be true.
+        """Whether this record was written after the time to restore, so that its log ends before
+        it. Records up to the anchor were committed in time, whatever the clocks of their writers
+        said. Raises BackupError for a later one with a time that cannot be true.
         """
         assert self._anchor is not None and self.last is not None, "the window is anchored"
         if self.at_ms is None or lsn <= self._anchor.positions[partition].lsn:
@@ -121,9 +121,9 @@ class CutBounds:
         return written_ms > self.at_ms
 
     def _refuse_after_anchor(self) -> None:
-        """Refuse a time after the anchor.
+        """Raise BackupError if the time to restore lies after the time of the anchor increment.
 
-        The anchor's own time needs no other clock, so it passes.
+        A restore to the anchor's own time depends on no other clock, so it is allowed.
         """
         assert self._anchor is not None and self.last is not None and self.at_ms is not None
         if self.at_ms > (sure_ms := self._anchor.written_ms):

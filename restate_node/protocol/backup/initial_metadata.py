@@ -41,6 +41,9 @@ def first_logs_after(
 
 
 def first_epoch(founder: PlainNodeId, now_ms: int) -> EpochMetadata:
-    """The epoch of a restored partition: one replica, until others have the founder's store."""
+    """The first epoch metadata of a restored partition, with the founder as its only replica.
+
+    Other nodes become replicas once they have copied the founder's store.
+    """
     one_copy = ReplicationProperty.of_nodes(1)
     return EpochMetadata(INVALID_VERSION).set_initial_current(one_copy, (founder,), now_ms)

@@ -57,7 +57,7 @@ class BaseBackup(msgspec.Struct, frozen=True):
 
     @property
     def newest_ms(self) -> int:
-        """The time of a restore with all its increments."""
+        """The newest point in time that this full backup and its increments can restore."""
         has_stepped = any(step.number > self.full.last for step in self.end.steps)
         return self.end.complete_ms if has_stepped else max(self.full.at_ms, self.end.complete_ms)
 
@@ -146,8 +146,10 @@ class Catalog:
         return list(spans_of(base.full, base.end, self.steps_of(base)))
 
     def ranges(self, now_ms: int = 0) -> list[TimeRange]:
-        """The times that can be restored, history by history. It omits those that begin after now
-        and after the newest time: a clock that was ahead has left them.
+        """The time ranges that can be restored, history by history.
+
+        A range is omitted if it begins after both now and the newest restorable time: a clock that
+        was ahead has written it.
         """
         last_ms = max([now_ms, *(base.newest_ms for base in self.bases[-1:])])
         ranges = [times for own in self._ranges.values() for times in own]
@@ -162,7 +164,10 @@ class Catalog:
         return gaps
 
     def bases_for(self, at_ms: int | None) -> list[BaseBackup]:
-        """The bases that restore a time, best first. None is the newest. Raises BackupError."""
+        """The full backups that can restore a point in time, best first.
+
+        `at_ms=None` means the newest time. Raises BackupError.
+        """
         if not self.bases:
             reason = self.damaged_fulls[0] if self.damaged_fulls else "none was completed yet"
             raise BackupError(f"there is no full backup to restore: {reason}")
@@ -175,7 +180,7 @@ class Catalog:
         return [base for base in fitting if base.series == fitting[0].series]
 
     def later_histories(self, base: BaseBackup, at_ms: int) -> dict[str, int]:
-        """The other histories that go on after that time, and how far."""
+        """The other cluster histories that continue after that time, each with its newest time."""
         return {
             history_name(fingerprint): head.complete_ms
             for fingerprint, head in self.heads.items()

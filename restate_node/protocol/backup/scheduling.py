@@ -64,8 +64,10 @@ def damage_of(catalog: Catalog, proof: VerificationRecord) -> str | None:
 
 
 def has_lost_history(former: Catalog | None, catalog: Catalog, proof: VerificationRecord) -> bool:
-    """Whether all full backups have gone since the `former` catalog. An expiry keeps the newest.
-    Without a former catalog, only a passed verification shows that there was a full backup.
+    """Whether all full backups of the `former` catalog have vanished.
+
+    An expiry cannot be the cause, since it keeps the newest. Without a former catalog, only a
+    passed verification shows that there was a full backup.
     """
     if former is None:
         return (

@@ -33,7 +33,11 @@ _OF_INVOCATIONS: Final = {
 
 
 def key_text(key: bytes) -> str:
-    """Rows that belong to no object or invocation have their kind, and the rest in hexadecimal."""
+    """Format a row's key for people.
+
+    The key of a row that belongs to no object or invocation is shown as its kind, followed by the
+    rest in hexadecimal.
+    """
     return " ".join(filter(None, _words(key)))[:TEXT_LENGTH_MAX]
 
 

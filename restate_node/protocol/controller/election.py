@@ -34,8 +34,10 @@ _ABSENT: Final = (NodeLiveness.DEAD, NodeLiveness.SUSPECT)
 
 
 def rest_s(table: PartitionTable) -> float:
-    """The pause after a look at all partitions. Without it, each report of each worker node would
-    cause a poll, and the node of a large cluster's controller would do nothing else.
+    """How long the controller pauses after it has checked all partitions.
+
+    Without the pause, each report of each worker node would cause a check, and in a large cluster
+    the controller's node would do nothing else.
     """
     return min(len(table.partitions) * REST_PER_PARTITION_S, REST_MAX_S)
 

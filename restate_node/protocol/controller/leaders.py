@@ -115,8 +115,10 @@ class _Election:
             self._appoint(partition, chosen, cause)
 
     def _relieve(self, partition: PartitionId, epoch: EpochMetadata) -> None:
-        """Take this partition from a node that leads too many, or for one that leads too few. No
-        move brings either node beyond a limit.
+        """Move this partition's leadership to another replica if that balances the load.
+
+        It moves if its node leads too many partitions, or the other node too few. No move brings
+        either node beyond a limit.
         """
         leader = self._leaders.get(partition)
         if leader is None or _is_frozen(epoch) or self._is_preferred(epoch, leader):

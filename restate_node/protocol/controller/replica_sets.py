@@ -207,7 +207,9 @@ class _Assignment:
         return is_new_host and self._leaves_room(nodes, node)
 
     def _leaves_room(self, nodes: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
-        """Whether the places left after adding `node` are enough for the missing domains."""
+        """Whether, after adding `node`, enough replicas remain to cover the missing failure
+        domains.
+        """
         joined = [*nodes, node]
         copies_left = self.replication.copies - len(joined)
         if copies_left < 0:

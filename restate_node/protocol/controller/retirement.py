@@ -119,8 +119,9 @@ class Retirement:
         return node
 
     def all_drained(self) -> dict[PlainNodeId, Node]:
-        """The changes of one write: this node, and those that leave with it. A log would otherwise
-        move to one that is drained later. Each loss of data is judged after the one before.
+        """The drained state of this node and of those that leave with it, to be stored in one
+        write. With separate writes, a log could move to a node that is drained later. Other nodes
+        with lost data are left out, because each loss is judged after the one before.
         """
         others = (one.drained() for one in self.with_members())
         kept = (node for node in others if node.storage_state is not StorageState.DATA_LOSS)
@@ -137,7 +138,7 @@ class Retirement:
         return found
 
     def voters(self) -> tuple[PlainNodeId, ...]:
-        """The voters on which `refusal` counts."""
+        """The metadata voters that `refusal` assumes when it checks for a majority."""
         return tuple(node.id for node in self.nodes.all_nodes() if _votes(node))
 
     def refusal(self) -> str | None:
@@ -197,7 +198,11 @@ class Retirement:
         return self.table.replication or self.logs.configuration.replication
 
     def _lacking_voters(self, of_logs: ReplicationProperty) -> str | None:
-        """The smaller group needs a living majority, and as many copies as the records have."""
+        """Describe the shortage of metadata voters after the retirement; None if there are enough.
+
+        The remaining voters need a living majority, and must be as many as the copies of a log
+        record.
+        """
         nodes = sum(_votes(node) for node in self.nodes.all_nodes())
         living = sum(_votes(node) for node in self._others())
         needed = max((nodes - 1) // 2 + 1, min(nodes, of_logs.copies))

@@ -128,7 +128,7 @@ def _silence(cluster: ClusterAnalysis, node: PlainNodeId) -> str:
 def _without(
     cluster: ClusterAnalysis, nodes: Collection[PlainNodeId], action: str, then: str
 ) -> Remediation:
-    """The action, and how to continue if the nodes never return."""
+    """Build the remedy for silent nodes: `action`, and what to run if they never return."""
     voting = cluster.voting.intersection(cluster.voters)
     if not cluster.outage.metadata:
         firsts = {node: min(cluster.hosts[cluster.nodes[node].host]) for node in nodes}
@@ -239,7 +239,7 @@ def broken_links(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _refused_connections(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """Report links that work only on the connections that they have."""
+    """Report links on which new connections fail, while the open connections still work."""
     errors = ConnectErrors(cluster, lambda one, other: cluster.present.keys() >= {one, other})
     if nodes := {node for ends in errors.by_link for node in ends}:
         yield FindingCode.LINK_BROKEN.finding(

@@ -26,7 +26,7 @@ VERIFY: Final = "restatectl backup verify"
 
 
 def backup_of(nodes: Sequence[NodeFacts]) -> BackupFacts | None:
-    """The uploader's view, or the one that another worker has heard last."""
+    """The state of the backup as the uploader reports it, or else the freshest other report."""
     views = [node.backup for node in nodes if node.backup is not None]
     return min(views, key=lambda v: (not v.is_uploader, v.age_ms is None, v.age_ms), default=None)
 

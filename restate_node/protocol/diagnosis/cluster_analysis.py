@@ -159,7 +159,7 @@ class ClusterAnalysis:
     # ------------------------------------------------------------ one more failure
 
     def outage_without(self, node: PlainNodeId) -> Outage:
-        """What would stay stopped if the host of this node failed, too."""
+        """The outage that would remain if the host of this node failed, too."""
         host, numbers = self.hosts[self.nodes[node].host], range(self.layout.partitions)
         alone = (n for n in numbers if (active := self.active(n)) and active <= host)
         return Outage(self._lacks_majority(host), self._logs_without(host), frozenset(alone))
@@ -195,7 +195,7 @@ class ClusterAnalysis:
         return bool(self._waiting() or self.outage.partitions)
 
     def despite_calls(self, effect: str) -> str:
-        """An effect that does not stop calls. It says so, unless something else stops them."""
+        """Prefix the effect with "calls continue, but", unless something else has stopped calls."""
         return effect if self.calls_wait else f"calls continue, but {effect}"
 
     def effect_of(self, partitions: Collection[int]) -> str:

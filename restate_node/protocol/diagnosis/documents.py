@@ -90,8 +90,10 @@ def vote_of(node: PlainNodeId | None, status: MetadataServerStatus) -> VoteFacts
 
 
 def joined(documents: Sequence[ClusterFacts]) -> ClusterFacts:
-    """One document from those of several nodes, with the newest layout. For a node that is silent
-    in all, the first reason counts: that of its peers, who need not be where the operator is.
+    """Merge the facts that several nodes have reported, and keep the newest layout.
+
+    If a node is silent in all documents, the reason from the first document is kept. That reason
+    comes from the node's peers, whose view of the network may differ from the operator's.
     """
     layouts = (document.layout for document in documents if document.layout is not None)
     nodes = {node.name: node for document in documents for node in document.nodes}

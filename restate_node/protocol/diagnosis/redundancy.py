@@ -162,7 +162,10 @@ def _lacks_writable_servers(cluster: ClusterAnalysis) -> bool:
 
 
 def _needed_again(cluster: ClusterAnalysis) -> list[PlainNodeId]:
-    """The first running read-only log servers with which there are enough. Empty if none do."""
+    """The read-only log servers to make writable again, so that a log can get a new segment.
+
+    They are taken in order from the running ones. Empty if even all of them are too few.
+    """
     writable = _in_state(cluster, StorageState.READ_WRITE)
     drained = [n for n in _in_state(cluster, StorageState.READ_ONLY) if n in cluster.storing]
     for count in range(1, len(drained) + 1):

@@ -41,8 +41,10 @@ class Trend(Generic[Value]):
 
 
 def full_in_ms(free: Trend[int], free_bytes: int, now_s: float) -> int | None:
-    """When a disk will be full. It must have filled in both halves of a span, and the slower half
-    counts: so one large file gives no forecast.
+    """The time until a disk will be full, or None if there is no forecast.
+
+    Free space must have shrunk in both halves of an observed span, and the slower half counts. So
+    one large file gives no forecast.
     """
     for span_s in DISK_SPANS_S:
         middle = free.at(now_s - span_s / 2)

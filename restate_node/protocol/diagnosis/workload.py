@@ -348,7 +348,11 @@ def held_keys(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _release_of(cluster: ClusterAnalysis, key: LockedKey) -> str:
-    """What frees a key. If no call of the service can run, the next holder would wait as well."""
+    """The advice on how to free a blocked key.
+
+    If no call of the service can run, the advice is to fix that cause, because the key's next
+    holder would wait as well.
+    """
     if key.status != "paused" and (
         _is_stopped(cluster) or key.service in _blocked_services(cluster)
     ):

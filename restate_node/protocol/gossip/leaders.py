@@ -63,7 +63,10 @@ class LeaderTable:
         return tuple(self._by_partition[partition] for partition in chosen)
 
     def take_stretch(self) -> tuple[Leadership, ...]:
-        """The next part of the whole table, all of it when it fits; then it starts over."""
+        """The next part of the table to gossip, or all of it if it fits.
+
+        After the end, it starts over.
+        """
         start = self._stretch_start if self._stretch_start < len(self._by_partition) else 0
         end = start + LEADERSHIPS_PER_MESSAGE_MAX
         self._stretch_start = end

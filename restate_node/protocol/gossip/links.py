@@ -151,7 +151,7 @@ class LinkMonitor:
         link.broken_until = at + max(self._rules.probation_s, self._rules.probe_after_s)
 
     def _is_failing(self, link: _Link, part: float = 1.0) -> bool:
-        """Whether the link is now beyond that part of one of its limits."""
+        """Whether the link has reached this fraction of one of the limits at which it is broken."""
         lacks_small = link.unanswered_beats >= part * self._rules.broken_after_beats
         return lacks_small or link.only_small_answers_s > part * ONLY_SMALL_ANSWERS_S_MAX
 

@@ -197,7 +197,10 @@ class AttemptMachine:
         return None if self.is_idle and not self._is_notified else self.session.newest_open_step
 
     def leaves_steps(self, failure: AttemptFailure | None) -> bool:
-        """Whether the worker has steps for the next attempt. One that has failed does not count."""
+        """Whether the worker still runs steps that the next attempt can take over.
+
+        A step that has just failed does not count.
+        """
         assert self.session is not None, "the SDK has ended the attempt"
         has_failed = failure is not None and failure.related_command_type == MessageType.RUN_COMMAND
         return self.has_runner and self.session.open_step_count > has_failed

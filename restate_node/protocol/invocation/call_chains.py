@@ -61,7 +61,7 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
         return self.id == id_text(resolve(run))
 
     def caller(self, action: BatchAction) -> str | None:
-        """The invocation from which the action reaches this one."""
+        """The id of the caller, if the action on that caller would also reach this invocation."""
         return self.invoked_by_id if self.invoked_as in _REACHED.get(action, ()) else None
 
 
@@ -103,8 +103,10 @@ def _had(row: ChainRow, action: BatchAction) -> bool:
 
 
 def held_back(callees: Iterable[ChainRow], known: Mapping[str, ChainRow]) -> Iterator[str]:
-    """The callers whose restart would repeat a callee that was restarted by itself, or revive one
-    whose stop has made them fail.
+    """The callers that a batch must not restart.
+
+    Such a restart would repeat a callee that was already restarted on its own, or run a callee
+    again whose cancellation or kill has made the caller fail.
     """
     for callee in callees:
         for above in callers(callee, BatchAction.RESTART, known):

@@ -131,7 +131,10 @@ def successors(schema: Schema, source: str, wanted: Deployment | None) -> dict[s
 
 
 def names_in(deployments: Iterable[Deployment]) -> set[str]:
-    """All that a request may skip: `Order` and `Order/run`."""
+    """The names of all services and handlers, such as `Order` and `Order/run`.
+
+    A request may ask to skip these.
+    """
     services = [service for known in deployments for service in known.services.values()]
     handlers = {f"{service.name}/{name}" for service in services for name in service.handlers}
     return handlers | {service.name for service in services}

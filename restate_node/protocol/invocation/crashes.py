@@ -45,15 +45,17 @@ def crash_of(reason: str, suspicion: int, *, is_shared: bool) -> Crash:
 
 
 def unseen_crash(suspicion: int) -> Crash:
-    """A crash that has ended the node, too. It uses no retry here: the invocation may not have been
-    running, and an isolated attempt is counted before it begins.
+    """The crash of a worker that has ended its node, too, so that no leader saw it.
+
+    It uses up no retry: the invocation may not have been running, and an isolated attempt is
+    counted before it begins.
     """
     reason = "the application's process has ended together with its node"
     return Crash(_failure(reason, suspicion + 1, delay_ms=0), uses_retry=False)
 
 
 def isolation_wait_s(suspicion: int) -> float:
-    """How long an invocation waits for a worker that runs no isolated one."""
+    """How long a suspect invocation waits for a worker that runs no other isolated invocation."""
     return ISOLATION_WAITS_S[min(suspicion, SUSPICION_MAX)]
 
 

@@ -38,7 +38,7 @@ def is_suspect(suspicion: int) -> bool:
 
 
 def blame_of(error_code: str, suspicion: int = 0) -> FailureSource:
-    """What a failure with this code comes from."""
+    """Whether to blame the handler or something else for a failure with this error code."""
     if is_suspect(suspicion):
         return FailureSource.HANDLER
     return _BLAMES.get(error_code, FailureSource.HANDLER)

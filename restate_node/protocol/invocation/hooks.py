@@ -49,7 +49,10 @@ def hook_name(schema: Schema, defaults: HandlerDefaults, target: Target) -> str:
 def find_hook(
     schema: Schema, defaults: HandlerDefaults, formats: ClusterFormat, name: str, failing: str
 ) -> ResolvedHook:
-    """The handler for the events of the service `failing`. Raises InvalidHookError."""
+    """Resolve a hook's name to the handler that receives the events of the service `failing`.
+
+    Raises InvalidHookError.
+    """
     if not formats.has(Feature.HOOKS):
         raise InvalidHookError(NOT_UPGRADED)
     try:

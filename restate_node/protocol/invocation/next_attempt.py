@@ -122,7 +122,10 @@ def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
 
 
 def stored_retry(scope: str | None, delay_ms: int) -> Retry:
-    """A wait whose due time is stored, or what a later run has left of it."""
+    """The decision to retry after a delay whose due time is stored.
+
+    `delay_ms` is the whole delay, or the part that is left when a later run takes over.
+    """
     return Retry(delay_ms, frees_slots(scope, delay_ms), is_stored=True)
 
 

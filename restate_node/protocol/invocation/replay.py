@@ -181,8 +181,11 @@ class Replay:
         return [*kept, self._codec.fence()]
 
     def _guards(self) -> list[Entry]:
-        """Results for the open steps, and for the next completion ids. An eager read takes an id
-        that its entry does not show.
+        """Failed results to append to the replayed journal, so that the code executes no step.
+
+        An SDK does not run a step that has a result. So there is one for each open step, and one
+        for each of the next completion ids, which new steps would take. The search for the next id
+        counts eager reads of state, because each takes an id that its entry does not show.
         """
         following = 1
         for at in reversed(self._commands):

@@ -94,8 +94,9 @@ def by_record(journal: Journal, new: Ending) -> Mismatch | None:
 
 
 def at_last_wait(journal: Journal) -> Journal | None:
-    """The journal before the notifications that its handler has last waited for. The handler has
-    recorded nothing since, so code that could have taken over then can do so now.
+    """The journal as it was during the handler's last wait, without the notifications that ended
+    it. None if that wait is unknown. The handler has recorded nothing since, so code that could
+    have taken over then can do so now.
     """
     if (wait := journal.last_wait) is None:
         return None

@@ -60,7 +60,10 @@ def in_pieces(
 
 
 def may_hold(entries: list[ProposedEntry], held: int) -> bool:
-    """Whether the entries only begin steps, and fit into one report with `held` others."""
+    """Whether the entries may be held back for a later report.
+
+    They must all be small Run commands, and fit into one report with the `held` ones.
+    """
     for entry in reversed(entries):  # The result of a quick step comes last.
         if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
             return False
@@ -73,7 +76,7 @@ def with_waits(held: list[HeldEntry], now_s: float) -> list[ProposedEntry]:
 
 
 def is_ahead(unstored: list[int]) -> bool:
-    """Whether the next report must wait.
+    """Whether so many reports are not yet stored that the next one must wait.
 
     `unstored` has the entry counts of the reports on their way.
     """

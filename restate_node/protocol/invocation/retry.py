@@ -81,8 +81,11 @@ def _moment_ms(text: str) -> int | None:
 
 
 def is_limited(failure: AttemptFailure, course: ProgressStatus) -> bool:
-    """Whether the failure uses up an attempt of the handler's policy. The policy of a step has no
-    effect in a handler that starts over: to its SDK, each attempt of the step is the first.
+    """Whether the failure uses up an attempt of the handler's retry policy.
+
+    A step with a retry policy of its own uses up none, except in a handler that starts over: its
+    SDK takes each attempt of the step for the first, so the step's policy would never end the
+    retries.
     """
     if failure.next_retry_delay_ms is None:
         return True
@@ -95,8 +98,11 @@ def is_limited(failure: AttemptFailure, course: ProgressStatus) -> bool:
 
 
 def recovered(last: AttemptFailure, course: ProgressStatus, *, suspends: bool) -> bool:
-    """Whether an attempt has overcome the last failure. A handler that starts over may suspend
-    before the place where it fails, so its suspension only shows that the deployment works.
+    """Whether an attempt has overcome the last failure, by making progress or by suspending.
+
+    A handler that starts over is the exception: it may suspend before it reaches the place where it
+    fails. Its suspension only shows that the deployment works, so it overcomes only a failure of
+    the deployment.
     """
     if course is ProgressStatus.STARTS_OVER:
         return suspends and blame_of(last.error_code) is FailureSource.DEPLOYMENT
@@ -145,8 +151,11 @@ def next_step(
     *,
     limited: bool = True,
 ) -> NextStep:
-    """Decide what follows `attempts` failures against the policy, this one included if it is
-    `limited`. `jitter` is a number in [0, 1), drawn by the caller.
+    """Decide whether to retry, pause or kill an invocation after a failed attempt.
+
+    `limited` says whether this failure uses up an attempt of the policy. `attempts` is the number
+    of failures that have done so, including this one if it does. `jitter` is a number in [0, 1),
+    drawn by the caller.
     """
     assert attempts >= limited, f"{attempts} attempts cannot have failed"
     assert 0 <= jitter < 1, f"jitter {jitter} is not in [0, 1)"

@@ -120,13 +120,16 @@ class RunMachine:
         return failure if failure and failure.error_code is ErrorCode.ABORTED else None
 
     def announce_timeout(self) -> bool:
-        """Whether the hook should hear of `timeout`: once for equal ones in a row."""
+        """Whether to tell the hook about the `timeout`.
+
+        Of equal timeouts in a row, only the first is told.
+        """
         is_new, self._announced = self._announced != self.last_failure, self.last_failure
         return is_new
 
 
 def frees_slots(scope: str | None, delay_ms: int) -> bool:
-    """Whether a run should end for this pause, once none of its steps runs."""
+    """Whether a run should end and free its scope's slots for this pause, once no step runs."""
     return scope is not None and delay_ms > SLOT_KEPT_MS_MAX
 
 

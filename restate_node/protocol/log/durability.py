@@ -105,7 +105,9 @@ def trim_limit(
     *,
     lacks_space: bool,
 ) -> Lsn | None:
-    """The durable point, with the two exceptions for logs that are about to fill a disk.
+    """The LSN up to which a log may be trimmed.
+
+    It is the durable point, with two exceptions for a log that is about to fill a disk.
 
     The newest snapshot then counts as archived, not the oldest. If the repository fails as well,
     the log may be trimmed as far as in a cluster without a repository.

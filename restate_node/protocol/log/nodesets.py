@@ -117,8 +117,10 @@ def _works(
 
 
 def _turns(nodes: NodesConfiguration, own: PlainNodeId | None) -> dict[PlainNodeId, int]:
-    """The rank of each candidate within its location. Rank 0 is at the position that the writer
-    `own` has in its own location. Empty if the writer is no candidate.
+    """Rank the log servers within each location, so that different writers prefer different ones.
+
+    Rank 0 goes to the server at the same position that the writer `own` has in its location. Empty
+    if the writer is no candidate.
     """
     locations: dict[NodeLocation, list[PlainNodeId]] = {}
     for node in nodes.log_servers():

@@ -138,8 +138,9 @@ def _moved(
 ) -> ReplicatedParams:
     """The parameters of the segment after its move.
 
-    The former nodes stay beside the targets, so that trims reach them. If the nodes that answer
-    would then be no f-majority, only those stay: otherwise no node could learn the trim point.
+    The former nodes stay in the nodeset beside the targets, so that trims reach them. If the
+    answering nodes would be no f-majority of that larger nodeset, the others are dropped: otherwise
+    no node could learn the trim point.
     """
     kept = [node for node in params.nodeset if nodes.storage_state(node) not in LEFT]
     nodeset = tuple(dict.fromkeys((*targets, *kept)))

@@ -53,19 +53,21 @@ class JournalCodec(Protocol):
     def meaning(self, entry: Entry) -> Meaning: ...
 
     def completions(self, entry: Entry) -> tuple[int, ...]:
-        """The completion ids under which a command is answered."""
+        """The completion ids that the results of this command will carry."""
         ...
 
     def state_name(self, entry: Entry) -> str:
-        """The name in an eager or a lazy read of state."""
+        """The state key that an eager or a lazy read of state asks for."""
         ...
 
     def state_value(self, entry: Entry) -> bytes | None:
-        """What an eager read of state has found."""
+        """The value that an eager read of state has found; None if the key had none."""
         ...
 
     def state_names(self, entry: Entry) -> list[str]:
-        """The names in an eager read of names, or in the completion of a lazy one."""
+        """The state keys listed in an eager read of all keys, or in the completion of a lazy
+        one.
+        """
         ...
 
     def command_name(self, entry: Entry) -> str:

@@ -147,8 +147,9 @@ class InvocationIndex:
     # ------------------------------------------------------------ building
 
     def read_invoked(self, tables: TableReader) -> None:
-        """Read more of the running invocations, which may be many. Those that began since the store
-        was opened are known.
+        """Load the next page of running invocations into memory; there may be many.
+
+        Those that began since the store was opened are in memory already.
         """
         assert self._unread is not None, "all running invocations were read"
         found = running(tables, self._unread)

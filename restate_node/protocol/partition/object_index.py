@@ -69,7 +69,10 @@ class ObjectIndex:
         return self._built != b""
 
     def change(self, objects: Mapping[bytes, bool], applied: Lsn) -> dict[bytes, bytes | None]:
-        """The rows to write after these objects have changed. True: it is known to have state."""
+        """The index rows to write after these objects have changed.
+
+        An object maps to True if it is known to have state; for the others, the store is checked.
+        """
         rows: dict[bytes, bytes | None] = {_COVER: applied.to_bytes(_LSN_BYTES) + self._built}
         for owner, has_state in objects.items():
             is_listed = has_state or self._tables.scan(owner, successor(owner), rows_max=1)

@@ -53,8 +53,10 @@ def follow(state: RaftState, message: LeaderMessage) -> None:
 
 
 def _note_commit(state: RaftState, message: AppendEntries | Heartbeat) -> None:
-    """Record the leader's commit index. If this replica leads later, its heartbeats use the index
-    to reveal a reverted disk of that former leader.
+    """Record the leader's commit index.
+
+    If this replica leads later, it sends that index to the former leader in its heartbeats, which
+    reveals if that node's disk was reverted to an older state.
     """
     storage = message.sender, state.log.voters.created_at_millis.get(message.sender)
     known = state.announced_commits.get(storage, Index(0))

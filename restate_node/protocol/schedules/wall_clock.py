@@ -32,7 +32,11 @@ class WallClock(msgspec.Struct, frozen=True):
     match_after: Callable[[datetime], datetime | None]
 
     def next_time_of_day(self, after_s: int) -> int | None:
-        """The next moment at which the clock reaches or passes a match for the first time."""
+        """The next moment for a schedule with a fixed time of day.
+
+        A time that the clock repeats matches only once, and a time that it skips matches at the
+        moment of the change.
+        """
         wall = self._shown(after_s)
         before_s, behind_s = self._readings(wall)
         if before_s < after_s:  # the clock repeats this time: continue where it was set back
@@ -43,7 +47,7 @@ class WallClock(msgspec.Struct, frozen=True):
         return before_s if before_s <= behind_s else self._change(behind_s, before_s)
 
     def next_of_rhythm(self, after_s: int) -> int | None:
-        """The next moment at which the clock shows a match."""
+        """The next moment at which the clock shows a match. A repeated time matches twice."""
         found = [self._first_shown(after_s + 1)]
         before_s, behind_s = self._readings(self._shown(after_s + 1))
         if after_s + 1 < behind_s:  # the clock will be set back, and show earlier matches again
@@ -62,9 +66,10 @@ class WallClock(msgspec.Struct, frozen=True):
         return None
 
     def _readings(self, wall: datetime) -> tuple[int, int]:
-        """The moment of a wall time by the offset before a change, and by the offset behind it.
+        """The two Unix times of a wall time: by the UTC offset before a clock change, and after it.
 
-        The two are equal for most times, rise for a repeated one, and fall for a skipped one.
+        They are equal for most times. The first is lower for a repeated time, and higher for a
+        skipped one.
         """
         before, behind = (wall.replace(tzinfo=self.zone, fold=fold) for fold in (0, 1))
         return unix_ms_of(before) // 1000, unix_ms_of(behind) // 1000

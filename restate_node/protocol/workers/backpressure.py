@@ -32,8 +32,11 @@ class HandlerLoad(NamedTuple):
 
 
 def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
-    """How many more threads a handler may use that has `own` of the `busy` ones, if this many
-    `handlers` use any. It gets its share at once: the steps of others may take an hour.
+    """How many more threads of a pool one handler may use.
+
+    Of the pool's `size` threads, `busy` are in use, `own` of them by this handler, and `handlers`
+    handlers use any. A handler gets its equal share at once, even from a full pool, because the
+    steps of others may take an hour.
     """
     return max(size - busy, max(1, size // handlers) - own, 0)
 

@@ -50,7 +50,10 @@ def declarations_of(service: Service | None) -> dict[str, Declaration]:
 
 
 def without_declarations(service: Service) -> Service:
-    """The service with empty declarations. These may come from settings, and so are no code."""
+    """The service with empty task declarations, for comparing code.
+
+    Declarations may come from settings, so a change in them is no change of code.
+    """
     return _with_declarations(service, dict.fromkeys(service.handlers, ""))
 
 
@@ -85,7 +88,7 @@ def declared_limits(schema: Schema) -> dict[str, Limits]:
 
 
 def is_fallback(schema: Schema, service: str, *, is_starting: bool) -> bool:
-    """Whether the service may be with its version only because a newer one has no worker now.
+    """Whether the service's calls may go to its version only because a newer one has no worker now.
 
     The registry has no history of an embedded application. There, the start of a process is a
     release or a rollback, and any other change may be a fallback.

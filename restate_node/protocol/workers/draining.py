@@ -58,7 +58,10 @@ class DrainState:
 
     @property
     def awaits_lease(self) -> bool:
-        """Whether calls are left that a lost worker may release at any moment: then no backoff."""
+        """Whether calls are left that a lost worker may release at any moment.
+
+        If so, the next pass does not back off.
+        """
         return any(not is_idle for _, is_idle in self._repeated) and any(
             one.cause > WorkerState.DRAINING and not one.pauses for one in self.handovers.values()
         )
@@ -116,7 +119,7 @@ class DrainState:
 def is_drained(use: DeploymentUsage) -> bool:
     """Whether nothing needs the version any more.
 
-    Calls and schedules of a dropped service or handler still do.
+    Calls and schedules of a service or handler that newer versions have dropped still need it.
     """
     return not (use.pinned or use.waiting or use.schedules)
 

@@ -111,8 +111,9 @@ class Application:
         return ""
 
     def retained(self, version: str) -> set[str]:
-        """The version's services that the current one lacks, although no release has dropped
-        them.
+        """The services that stay with this version, because the current one lacks them.
+
+        Services that a release has dropped do not stay.
         """
         current = self.versions[self.current]
         programs = _programs(self.versions[version])
@@ -229,8 +230,10 @@ def route(schema: Schema, application: Application, service: str, version: str) 
 
 
 def use(schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]) -> Decision:
-    """An operator's choice of the current version. `served` has the services with workers at each
-    address. One that has a worker where it is, and none in this version, stays until it has.
+    """Make the version that an operator has chosen the current one.
+
+    `served` maps each address to the services that have workers there. A service that has a worker
+    in its present version, but none in the chosen one, moves only when it gets one.
     """
     application = application_named(schema, name)
     if application is None or version not in application.versions:
@@ -275,7 +278,10 @@ def rollout_targets(version: Deployment) -> dict[str, int]:
 
 
 def rolled_out(application: Application, workers: Mapping[Key, int]) -> Deployment | None:
-    """A version that has reached some of its `rollout_targets`, without those."""
+    """Find a version whose workers have reached some of its `rollout_targets`.
+
+    Returns it with those targets removed, or None.
+    """
     for version in application.versions.values():
         targets = rollout_targets(version)
         left = {name: n for name, n in targets.items() if workers.get((version.uri, name), 0) < n}
@@ -304,8 +310,9 @@ def names_of(deployment: Deployment | None) -> tuple[str | None, str | None]:
 
 
 def dropped_handlers(schema: Schema, version: Deployment) -> dict[str, str]:
-    """The handlers whose accepted calls need this version, as `Order/run`, each with the address of
-    the release that lacks it.
+    """The handlers that only this version still has, so that their accepted calls need it.
+
+    Maps each name, such as `Order/run`, to the address of the release that lacks the handler.
     """
     application = application_named(schema, names_of(version)[0])
     if application is None:
@@ -336,9 +343,10 @@ def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Regis
 
 
 def _next_targets(application: Application | None, workers: Mapping[Key, int]) -> dict[str, int]:
-    """The rollout targets of a new release.
+    """How many workers each service needs before the rollout of a new release is complete.
 
-    During a rollout it inherits the present ones. The first worker reaches a target of 1.
+    That is its present number of workers, or the target of an unfinished rollout if that is higher.
+    A target of 1 is left out, because the first worker reaches it.
     """
     if application is None:
         return {}
@@ -383,8 +391,9 @@ def _updated(
 ) -> Decision:
     """Add a worker's services to a known version.
 
-    Its workers may serve different services, but not one service differently. If one changes while
-    it has no worker, the code has changed: all without a worker need a check.
+    The workers of a version may serve different services, but not one service with different
+    handlers. If a service changes while it has no worker, the code has changed, so the invocations
+    of all services without a worker need a replay check.
     """
     known = application.versions[registration.version]
     facts: dict[str, str] = {}
@@ -418,7 +427,11 @@ def _updated(
 def _stored(
     schema: Schema, deployment: Deployment, services: Mapping[str, Service], *, is_current: bool
 ) -> Decision:
-    """Store the deployment with new revisions of these services: above the latest, or below."""
+    """Store the deployment with new revisions of these services.
+
+    If it `is_current`, they rank above the latest revisions and get the new calls; otherwise they
+    rank below.
+    """
     refusal = schema_registration.objection(schema, replace(deployment, services=services))
     if refusal is not None:
         return refusal
@@ -438,7 +451,9 @@ def _put(schema: Schema, deployment: Deployment) -> RegistrationResult:
 
 def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:
     """Whether a deployment outside the application has taken a service from a registered version.
-    Only a new version may take it back, because only then its token is asked.
+
+    Only a new version may take the service back, because only then is the worker's token checked
+    for that right.
     """
     known = schema.deployment(version.id)
     if known is None or service not in known.services:
@@ -515,7 +530,10 @@ def _history_texts(history: VersionHistory) -> dict[str, str]:
 
 
 def _programs(version: Deployment) -> list[Program]:
-    """The programs of a version. Release 0.5.0 has noted none, so its services count as one."""
+    """The programs of a version, each a set of services that one kind of worker serves.
+
+    Release 0.5.0 did not store them, so all its services count as one program.
+    """
     listed = _listed_programs(version, PROGRAMS_KEY)
     rest = Program(version.services).difference(*listed)
     return [*listed, rest] if rest else listed

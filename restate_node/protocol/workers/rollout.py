@@ -42,8 +42,10 @@ class Rollout:
         return {name: status.since_s for name, status in statuses if status.is_connected}
 
     def next_route(self) -> tuple[str, str] | None:
-        """A service whose new calls should go to another version, and that version. With `ANY` it
-        becomes current. For that, an older one must serve one of the same services.
+        """A service whose new calls should go to another version, and that version; or None.
+
+        The service `ANY` means that the version should become current. An older version does so
+        only if it serves a service of the current one.
         """
         application, current = self.application, self.application.current
         services = application.versions[current].services.keys()
@@ -61,13 +63,18 @@ class Rollout:
         return None
 
     def awaits_workers(self, service: str) -> bool:
-        """Whether only a web server's master has connected, so that a fallback is no rollback."""
+        """Whether only a web server's master process has connected, and none of its workers yet.
+
+        A fallback to another version is then no rollback.
+        """
         application = self.application
         home = application.versions[application.homes.get(service, application.current)]
         return self._status(home, service).state is WorkerState.REGISTERED
 
     def overflow(self, service: str, handler: str) -> Deployment | None:
-        """The previous version, if it may take a call that finds no room at its home."""
+        """The previous version, if it may take a call for which the service's own version has no
+        room.
+        """
         history, versions = self.application.history, self.application.versions
         if history.is_pinned or (home := self.application.homes.get(service)) is None:
             return None

@@ -42,9 +42,9 @@ class WorkerLoad(Protocol[_Need_contra]):
 
     @property
     def owes_answer(self) -> bool:
-        """Whether a request is unanswered.
+        """Whether the worker has not yet begun to answer a request.
 
-        An SDK sends its head at once, so such a worker may have blocked its loop.
+        An SDK sends the head of its response at once, so such a worker may have blocked its loop.
         """
         ...
 
@@ -73,7 +73,10 @@ class SlotQueue(Generic[Member, Claim, Need]):
         return best
 
     def any_worker(self, service: str | None) -> Member | None:
-        """A worker for a request that needs no slot. Without a service, one with the most."""
+        """Choose a worker for a request that needs no slot.
+
+        Workers with the most services come first.
+        """
         able = [worker for worker in self.workers if service is None or service in worker.services]
         return min(able, key=lambda worker: (-len(worker.services), _rank(worker)), default=None)
 

@@ -155,7 +155,10 @@ class VersionStatus:
         return VersionStatus(state, now_s, crashes, self.since_s if was_lost else None)
 
     def is_expected(self, beside: VersionStatus, policy: VersionPolicy, now_s: float) -> bool:
-        """Whether calls wait for these absent workers, although those `beside` are connected."""
+        """Whether calls should wait for these absent workers, although others are connected.
+
+        `beside` is the status of the connected ones.
+        """
         absent_s = now_s - self.since_s
         if self.has_left or self.state is WorkerState.STARTING:
             return absent_s < (policy.left_s if self.has_left else START_S)
@@ -174,8 +177,10 @@ class Availability:
         self._present: set[tuple[Hashable, Key]] = set()
 
     def observe(self, keys: Iterable[Key], reports: Reports, now_s: float) -> None:
-        """Take the registered keys, and what each living node says. A departure counts once, and
-        only if this observer has seen those workers: an older report proves nothing.
+        """Update the statuses from the registered keys and the reports of the living nodes.
+
+        A departure of workers counts once, and only if this observer has seen them connected,
+        because a report may describe a departure from long ago.
         """
         former = self._present
         self._present = {at for at, state in reports.items() if state <= WorkerState.DRAINING}
@@ -235,8 +240,10 @@ def agree(digests: Mapping[str, str], others: Mapping[str, str]) -> bool:
 
 
 def unreleased(old: Sequence[Program], new: Sequence[Program]) -> list[Program]:
-    """The old programs that no new one replaces. Their workers are only absent, so their services
-    stay. A release drops a service if it has the others of that program, but not this one.
+    """The old programs that no new program replaces.
+
+    Their workers are only absent, so their services stay. A program is replaced if a changed one
+    shares a service with it; the services that the changed one lacks are then dropped.
     """
     changed = [program for program in new if program not in old]
     return [one for one in old if one not in new and all(map(one.isdisjoint, changed))]

@@ -76,7 +76,10 @@ class DeploymentAddress:
 
     @property
     def version(self) -> TransportVersion:
-        """The HTTP version to use. HTTP/1.1 has to be asked for only where no ALPN decides."""
+        """The HTTP version to use for the deployment.
+
+        A user must ask for HTTP/1.1 only where ALPN cannot negotiate it.
+        """
         is_old = self.use_http_11 or is_arn(self.uri)
         return TransportVersion.HTTP_1_1 if is_old else TransportVersion.NEGOTIATED
 

@@ -113,8 +113,10 @@ class InvocationList:
         matching: Callable[[list[Any]], SelectedRow | None],
         limit: int,
     ) -> list[SelectedRow]:
-        """The first matches in the partition of a key. A leader that still builds its index reads
-        by key, and then all pages count.
+        """The first matching rows in the partition of a key.
+
+        A leader that still builds its index returns rows in key order, so then all pages must be
+        read and sorted.
         """
         found: list[SelectedRow] = []
         order = request.reading

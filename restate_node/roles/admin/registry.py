@@ -167,7 +167,7 @@ class SchemaRegistry:
         return await self.change(decide, dry_run=wanted.dry_run)
 
     def has(self, decide: Decide) -> bool:
-        """Whether this node already knows the result of a change."""
+        """Whether this node's registry already contains the result of a change."""
         return (
             isinstance(outcome := decide(self.schema), RegistrationResult)
             and outcome.schema is self.schema

@@ -193,7 +193,8 @@ class ScheduleControl(msgspec.Struct, frozen=True):
 
     async def _wait_for_arrival(self, invocation: RawInvocationId) -> None:
         """Wait until a run's invocation exists in its partition, since the caller may use its id at
-        once. The wait is short, because a run without retention may have come and gone.
+        once. It gives up soon, because an invocation without retention may have ended and been
+        deleted already.
         """
 
         def attach(partition: PartitionId) -> AttachInvocation:

@@ -273,10 +273,11 @@ class Ingress:
         return path
 
     async def _is_in_reach(self, request: IngressRequest, invocation: RawInvocationId) -> bool:
-        """Check the service of an invocation. Raises AccessDenied if the invocation belongs to a
-        service that the caller may not invoke. Its id is no secret, since many follow from keys.
-        False if it cannot be checked because there is no such invocation: one may begin at any
-        moment.
+        """Check that the caller may invoke the service of an invocation, or raise AccessDenied.
+
+        The check is needed because an id is no secret: many can be computed from keys. Returns
+        False if the invocation does not exist, since one of any service may begin under that id at
+        any moment.
         """
         auth = request.auth
         if auth is None or not auth.is_limited:

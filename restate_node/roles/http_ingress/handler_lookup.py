@@ -73,7 +73,10 @@ class HandlerLookup:
         return schema.expected_handler(path.service, path.handler, declared, defaults)
 
     def _declared(self, request: IngressRequest) -> Overrides | None:
-        """The options of an early send. None for any other request: only links give tickets."""
+        """The retentions that an early send declares in its header; None for any other request.
+
+        An early send needs a ticket, which only a worker's link can give.
+        """
         given = _RETENTIONS.fullmatch(request.headers.get(EARLY_HEADER.encode(), b""))
         if given is None or request.ticket is None or not self._client.has_early_sends:
             return None

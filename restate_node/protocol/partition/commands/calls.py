@@ -64,7 +64,7 @@ def call(
 
 
 def seed_of(callee: RawInvocationId, caller: RawInvocationId, number: int) -> int:
-    """The random seed of a call: different for each call, even with the same invocation id."""
+    """The random seed of a callee. It differs for each call, even with the same invocation id."""
     digest = textual_ids.digest_of(callee, caller, number.to_bytes(4, "big"))
     return digest & 0xFFFF_FFFF_FFFF_FFFF
 

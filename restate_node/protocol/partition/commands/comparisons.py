@@ -15,12 +15,15 @@ from restate_node.types.wal import CompareRows, RecordComparison
 
 
 def compare_rows(context: ApplyContext, _: CompareRows) -> None:
-    """Change nothing. The replica keeps a copy of its rows before it applies the next record."""
+    """Tell the replica to copy its rows for a comparison before the next record. No row changes."""
     context.effects.append(ComparisonReached())
 
 
 def note_comparison(context: ApplyContext, command: RecordComparison) -> None:
-    """Store the result. Records of former leaders are dropped, so it is the newest one."""
+    """Store the result of a comparison of the replicas.
+
+    It is the newest result, because records of former leaders are dropped.
+    """
     result = LastComparison(command.lsn, context.now_ms, command.is_equal)
     context.put(write_comparison(context.partition.id, result))
 

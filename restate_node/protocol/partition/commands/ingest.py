@@ -52,8 +52,10 @@ def ingest(context: ApplyContext, command: Ingest) -> None:
 
 
 def drain_backlog(context: ApplyContext, command: DrainBacklog) -> None:
-    """Start the oldest calls of a producer. Small chunks go together, or a backlog could not catch
-    up with a producer that sends single records.
+    """Start the oldest calls in a producer's backlog.
+
+    Several small chunks are started at once: otherwise the backlog of a producer that sends single
+    records would never shrink.
     """
     started = started_bytes = 0
     while started < CHUNK_CALLS_MAX // 2 and started_bytes < DRAIN_BYTES:

@@ -104,7 +104,11 @@ def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
 def _repetition(
     context: ApplyContext, command: ApplyBatchControl, record: InvocationRecord
 ) -> ControlStatus | None:
-    """DONE if this batch has changed the invocation, ALREADY if that is not needed, else None."""
+    """The status of a batch operation that need not be executed, or None if it must be.
+
+    DONE means that this batch has already changed the invocation, and ALREADY that something else
+    has.
+    """
     is_own = isinstance(record, ExtendedRecord) and record.batch == command.batch
     match command.request.control:
         case ControlAction.RESTART_AS_NEW:
@@ -143,7 +147,7 @@ def terminated(context: ApplyContext, command: Terminate) -> None:
 
 
 def end_cancelled_job(context: ApplyContext, command: EndCancelledJob) -> None:
-    """End the job as cancelled, if it is still as the leader has seen it."""
+    """End the job as cancelled, unless another run has begun since the leader decided that."""
     record = read_invocation(context.rows, command.invocation)
     if record is not None and (record.run, record.random_seed) == (
         command.run,
@@ -268,7 +272,7 @@ def _resume(
 def _with_former_wait(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
-    """Keep the time of a retry for an invocation that one release paused and another resumes."""
+    """When resuming an invocation that a replay check has paused, restore its retry's due time."""
     wait = wait_before_stranding(context.rows, invocation, record, context.now_ms)
     if wait is None or paused_by(record) not in CHECKS:
         return record

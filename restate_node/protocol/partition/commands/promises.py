@@ -88,7 +88,7 @@ def settle(context: ApplyContext, owner: StateOwner, name: str, completed: Promi
 
 
 def _entries_of_run(context: ApplyContext, owner: StateOwner, completing: InvocationRecord) -> int:
-    """The present length of the journal of the workflow's run."""
+    """The current length of the journal of the workflow's `run` handler."""
     if completing.target.kind.is_workflow_run:
         return completing.entries
     run = resolve(WorkflowTarget(owner.service, owner.key, owner.scope))

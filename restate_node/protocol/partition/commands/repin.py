@@ -43,7 +43,8 @@ def repin(context: ApplyContext, command: Repin) -> None:
 def is_as_checked(record: InvocationRecord, change: RepinTarget) -> bool:
     """Whether the journal is still the one that was checked.
 
-    Journals only grow, and the seed tells a later invocation with the same id apart.
+    The number of entries is enough to tell, because journals only grow. The random seed
+    distinguishes a later invocation with the same id.
     """
     return (record.random_seed, record.entries) == (change.random_seed, change.entries)
 

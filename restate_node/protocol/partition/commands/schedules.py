@@ -185,7 +185,7 @@ def _update(context: ApplyContext, before: ScheduleRecord, change: Update) -> _C
 
 
 def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
-    """Note the invocations of the runs that have started."""
+    """Store the invocation id in each run of the schedule that has started."""
 
     def known(run: Run | PreviousRun) -> Run | PreviousRun:
         return (

@@ -51,7 +51,7 @@ def _named_drafts(context: ApplyContext, command: AmendStream) -> dict[bytes, st
 
 
 def drop_drafts(context: ApplyContext, command: DiscardUncommitted) -> None:
-    """Take back what earlier attempts have left."""
+    """Delete the uncommitted stream text that earlier attempts have left."""
     if _is_current(context, command):
         invocation = command.invocation
         stream_commits.take_back(context, invocation, stream_table.drafts(context.rows, invocation))

@@ -68,7 +68,10 @@ from restate_node.types.wal import (
 def send_workflow(
     context: ApplyContext, request: Restart, key: str, record: InvocationRecord
 ) -> ControlStatus:
-    """Send what the workflow keeps to its new key. After ACCEPTED, the answer follows later."""
+    """Send the journal, promises and stream that a restarted workflow keeps to its new key.
+
+    If it returns ACCEPTED, the final answer follows when that key's partition has replied.
+    """
     if not record.target.kind.is_workflow_run or request.new_invocation is None:
         return ControlStatus.UNSUPPORTED
     kept = kept_journal(context, request, record)
@@ -93,7 +96,11 @@ def send_workflow(
 def _kept_promises(
     context: ApplyContext, request: Restart, record: InvocationRecord, kept: list[JournalRow]
 ) -> Iterator[KeptPromise]:
-    """The promises that were complete at the restart's entry, or whose outcome a kept entry has."""
+    """The promises that a restarted workflow keeps.
+
+    These were complete at the entry from which it restarts, or a kept entry refers to their
+    outcome.
+    """
     meanings = (context.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
     used = {one.name for one in meanings if isinstance(one, GetPromise | CompletePromise)}
     for name, promise in promises_of(context.rows, owner_of(request.invocation, record)):
@@ -104,7 +111,7 @@ def _kept_promises(
 
 
 def keep_part(context: ApplyContext, message: TransferWorkflowPart) -> None:
-    """Keep a part until the last message of its restart."""
+    """Store a part of a restarted workflow until the last message of the restart arrives."""
     context.put(write_part(message))
 
 
@@ -144,7 +151,11 @@ def _restore(context: ApplyContext, call: Invocation, parts: list[KeptPart]) -> 
 
 
 def workflow_continued(context: ApplyContext, answer: WorkflowContinued) -> None:
-    """Answer the operator. A request that was sent twice finds the key taken by its first copy."""
+    """Tell the operator the result of a workflow's restart.
+
+    A request that was sent twice finds the key taken by its own first copy, and still counts as
+    done.
+    """
     request, new = answer.request, answer.new_invocation
     if new is not None:
         note_operation(context, request.invocation, request.control, request.by)

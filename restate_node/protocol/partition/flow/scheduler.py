@@ -167,10 +167,11 @@ class Scheduler:
     # ------------------------------------------------------------ lines
 
     def _join(self, queue: Queue, ticket: QueueEntry, *, has_returned: bool) -> None:
-        """Put a ticket in line.
+        """Put an invocation's ticket in the line of its queue.
 
-        One that returns is older than those that have not begun, so it goes before them. Otherwise
-        all calls of a long queue would begin before the first one ends.
+        An invocation that has run before and now returns is older than those that have not begun,
+        so it goes before them. Otherwise all calls of a long queue would begin before the first one
+        ends.
         """
         self._tree.insert(queue, ticket, after=queue.last_returned if has_returned else queue.last)
         ticket.has_returned = has_returned
@@ -251,7 +252,10 @@ class Scheduler:
         return not counter.is_throttled and not counter.is_full(self._limits(counter))
 
     def _refill(self, counter: Counter) -> None:
-        """Bring the bucket up to date. Set a timer for the next token, or to drop a full bucket."""
+        """Bring a counter's token bucket up to date.
+
+        Set a timer for the next token, or to drop a full bucket.
+        """
         rate, bucket, now_ms = self._limits(counter).rate, counter.bucket, self._now_ms
         if rate is None or bucket is None or bucket.full_at_ms <= now_ms:
             counter.bucket, counter.is_throttled = None, False

@@ -44,7 +44,10 @@ class TokenBucket(msgspec.Struct, frozen=True, array_like=True):
         return _bucket(self.rate, from_ns + _interval_ns(self.rate))
 
     def with_rate(self, rate: Rate, now_ms: int) -> TokenBucket:
-        """The bucket under another rule. It lacks as many tokens as before, at most all."""
+        """The bucket after a change of its rate.
+
+        As many tokens are missing as before, up to its size.
+        """
         if rate == self.rate:
             return self
         now_ns, interval_ns = now_ms * _NS_PER_MS, _interval_ns(rate)

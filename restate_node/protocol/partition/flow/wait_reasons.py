@@ -77,7 +77,10 @@ def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
 
 
 def _ahead(tree: QueueTree, queue: Queue, ticket: QueueEntry) -> str:
-    """How many tickets are ahead, by their numbers. Only a bound if some have left the middle."""
+    """Say how many tickets are ahead of this one in the queue, judging by their numbers.
+
+    If tickets have left the middle of the line, this is only an upper bound.
+    """
     if ticket.has_returned:
         first, last, front, size = queue.first, queue.last_returned, 0, queue.returned.size
     else:

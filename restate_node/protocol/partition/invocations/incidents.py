@@ -156,7 +156,10 @@ def _incident(
 def _event_for(
     context: ApplyContext, report: AttemptProgress, record: InvocationRecord, incident: Incident
 ) -> Invocation | None:
-    """The event for the invocation's own hook. Without one, a failure takes that of a callee."""
+    """The event to send to the invocation's own hook.
+
+    If it has no hook and has failed, return the event that a failed callee has passed up to it.
+    """
     hook = report.hook if isinstance(report, AttemptProgressWithHook) else None
     if hook is None or not is_for_hook(record):
         is_failure = incident.status == "failed"
@@ -187,7 +190,7 @@ def _call_of(
 def is_event(invocation: RawInvocationId, record: InvocationRecord) -> bool:
     """Whether the invocation's input is an event for a hook.
 
-    The callees of a hook have its origin, but other seeds.
+    The callees of a hook also have the origin HOOK, so the random seed tells them apart.
     """
     return record.origin is Origin.HOOK and record.random_seed == _seed_of_event(invocation)
 
@@ -213,7 +216,10 @@ def _of_attempts(
     record: InvocationRecord,
     end: Paused | Failed | None,
 ) -> _Cause:
-    """The last failed attempt. Its event is the last one, or precedes that of the pause."""
+    """The last failed attempt, as the cause of an incident.
+
+    Its event is the last one, or precedes that of the pause.
+    """
     if isinstance(end, Paused):
         record = record.with_(events=max(0, record.events - 1))
     last: dict[str, Any] = last_transient_error(context.rows, invocation, record) or {}

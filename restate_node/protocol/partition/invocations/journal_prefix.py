@@ -218,7 +218,10 @@ def _commands(rows: TableReader, invocation: RawInvocationId) -> Iterator[Journa
 
 
 def _index_of_step(codec: JournalCodec, commands: Iterator[JournalRow], step: str) -> int | None:
-    """Commands are numbered from 0, as on the web UI."""
+    """The journal index of the last command with this name or number; None if there is none.
+
+    Commands are numbered from 0, as on the web UI.
+    """
     found = [
         row.index
         for number, row in enumerate(commands)
@@ -243,7 +246,10 @@ def _names(codec: JournalCodec, command: Entry) -> list[str]:
 def _later_steps(
     codec: JournalCodec, commands: Iterator[JournalRow], last_entry: int
 ) -> tuple[str, ...]:
-    """A handler that caught the failure may have undone the kept steps with these."""
+    """The names of the steps with side effects that follow the one at which the restart begins.
+
+    They matter because a handler that caught the failure may have used them to undo the kept steps.
+    """
     dropped = (row.entry for row in commands if row.index > last_entry)
     later = (entry for entry in islice(dropped, 1, None) if entry.kind in _WITH_EFFECTS)
     names = (next(iter(_names(codec, entry)), "(unnamed)") for entry in later)

@@ -219,8 +219,9 @@ def _stop(
 
 
 def _last_wait(context: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
-    """What the invocation has last waited for, if the cluster's format keeps that. A check of other
-    code needs the wait if the invocation's own code no longer answers.
+    """The await point to store as the invocation's last wait, if the cluster's format allows that.
+
+    A replay check against other code needs it if the invocation's own code no longer answers.
     """
     is_kept = record.awaiting is not None and context.has(Feature.LAST_WAITS)
     return record.awaiting if is_kept else None
@@ -271,8 +272,10 @@ def add_notification(
 def arrivals(
     rows: TableReader, codec: JournalCodec, invocation: RawInvocationId, entries_read: int
 ) -> Known:
-    """Looks up notifications in the journal. `entries_read` is the number of entries that the SDK
-    has read: repeatable signals among them count as consumed.
+    """Return a function that looks up the state of a notification in the journal.
+
+    `entries_read` is the number of entries that the SDK has read: repeatable signals among them
+    count as consumed.
     """
 
     def known(identity: NotificationId) -> NotificationState:
@@ -418,8 +421,10 @@ def expire(context: ApplyContext, invocation: RawInvocationId, record: Invocatio
 
 
 def forget(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
-    """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
-    done at its end: then a newer run may own them.
+    """Delete the invocation.
+
+    For a workflow, this also deletes state and promises. A hidden record is the exception: they
+    were deleted when it ended, and a newer run may own the present ones.
     """
     context.put(write_invocation(invocation, None))
     delete_journal(context, invocation, record)

@@ -73,7 +73,8 @@ def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
 def is_restarted(record: InvocationRecord) -> bool:
     """Whether the invocation was restarted.
 
-    Before format 4, a restart left only a note, on the former invocation and on the new one.
+    Before format 4, a restart only added an operation to both the former invocation and the new
+    one. So one such operation does not count for an invocation that a restart has created.
     """
     notes = sum(one.control is ControlAction.RESTART_AS_NEW for one in operations_of(record))
     return restarted_as(record) is not None or notes > (record.restarted_from is not None)

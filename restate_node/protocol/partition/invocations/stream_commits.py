@@ -68,7 +68,10 @@ def add(context: ApplyContext, invocation: RawInvocationId, write: StreamWrite) 
 def keep_whole_drafts(
     context: ApplyContext, invocation: RawInvocationId, result: Entry, entry: int
 ) -> None:
-    """Keep the complete drafts of a step that gets this result, at this index of the journal."""
+    """Commit the stream text that a step has written completely, now that the step has its result.
+
+    `entry` is the index of that result in the journal.
+    """
     drafts = table.whole_drafts(context.rows, invocation)
     has_numbers = any(draft.step_number is not None for draft in drafts.values())
     number = _number_of_step(context, invocation, result, entry) if has_numbers else None
@@ -78,7 +81,9 @@ def keep_whole_drafts(
 
 
 def keep_uncommitted_drafts(context: ApplyContext, invocation: RawInvocationId, entry: int) -> None:
-    """Keep the drafts of a session that changes its state, at this index of the journal."""
+    """Commit the stream text of a session, now that it changes its state at journal index
+    `entry`.
+    """
     for key, draft in table.uncommitted_drafts(context.rows, invocation).items():
         _keep(context, invocation, key, replace(draft, entry=entry))
 
@@ -101,7 +106,7 @@ def _keep(context: ApplyContext, invocation: RawInvocationId, key: bytes, draft:
 def mark_incomplete(context: ApplyContext, invocation: RawInvocationId) -> None:
     """Mark that text is missing from the stream.
 
-    This uses up the number of a row, so that it is news to readers.
+    This also uses up one row number, so that readers notice a change.
     """
     head = table.read_head(context.rows, invocation)
     _mark(context, invocation)
@@ -123,7 +128,10 @@ def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) ->
 def _number_of_step(
     context: ApplyContext, invocation: RawInvocationId, result: Entry, entries: int
 ) -> int | None:
-    """How many steps precede that of the result, in a journal with this many entries."""
+    """The number of the step to which a result belongs, counting the steps of the journal from 0.
+
+    `entries` is the length of the journal. None if no step has that result.
+    """
     head, codec = table.read_head(context.rows, invocation), context.codec
     steps = count_steps(context.rows, invocation, entries)
     context.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
@@ -145,7 +153,7 @@ def _steps(
 def take_back(
     context: ApplyContext, invocation: RawInvocationId, gone: dict[bytes, Passage]
 ) -> None:
-    """Delete these passages, and add a reset for each of their parts."""
+    """Delete these passages from the stream, and add a reset row for each part that had one."""
     if not gone:
         return
     rows, firsts = context.rows, {passage.first for passage in gone.values()}
@@ -185,7 +193,7 @@ def end_stream(
 def kept_text(
     rows: TableReader, invocation: RawInvocationId, journal: list[JournalRow]
 ) -> Iterator[KeptText]:
-    """The stream of a restart that keeps these entries."""
+    """The rows of the stream that a restart keeps along with these journal entries, in portions."""
     prefix_bytes, size_bytes = len(STREAM + invocation), 0
     portion: list[tuple[bytes, bytes]] = []
     for row in _kept_rows(rows, invocation, journal):
@@ -211,7 +219,11 @@ def restore_text(
 def _kept_rows(
     rows: TableReader, invocation: RawInvocationId, journal: list[JournalRow]
 ) -> Iterator[Mutation]:
-    """A passage belongs to the result that has kept it. Without a number, maybe to a later one."""
+    """Copy the stream rows whose steps have their results in the kept journal.
+
+    A passage belongs to the result that has committed it. If it has no step number, it may belong
+    to a later result, so any later result keeps it.
+    """
     results = [
         (row.index, new_index)
         for new_index, row in enumerate(journal)
@@ -237,9 +249,9 @@ def _kept_rows(
 
 
 def _mark(context: ApplyContext, invocation: RawInvocationId) -> None:
-    """Give the invocation an `ExtendedRecord`, without a new time of change.
+    """Convert the invocation's record to an `ExtendedRecord`, and keep its modification time.
 
-    SDKs limit retries by the time since the last change.
+    The time must not change, because SDKs limit retries by the time since then.
     """
     record = read_invocation(context.rows, invocation)
     assert record is not None, "only an invocation has a stream"

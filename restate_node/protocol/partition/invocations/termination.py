@@ -47,7 +47,7 @@ def stop_of(
 def marked(
     rows: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> ExtendedRecord:
-    """The same record in the form of format 5."""
+    """The same record as an `ExtendedRecord` (format 5), which also stores what has stopped it."""
     if isinstance(record, ExtendedRecord):
         return record
     return ExtendedRecord(*astuple(record), stop=stop_of(rows, invocation, record))
@@ -68,7 +68,11 @@ def ended_by(
 def with_final_stop(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> InvocationRecord:
-    """The record of an invocation that is about to fail. It also says that a 409 is no stop."""
+    """The record of an invocation that is about to fail, with whether a cancellation caused that.
+
+    A failure with code 409 but without a cancellation is recorded as such, so that nobody takes it
+    for one.
+    """
     if not context.has(Feature.STOPS):
         return record
     if isinstance(record, ExtendedRecord) and record.stop is not None:

@@ -112,7 +112,9 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
         return self.stage not in (Stage.SCHEDULED, Stage.INBOXED)
 
     def stands_for(self, random_seed: int) -> bool:
-        """Whether a submission with its id and that seed means this invocation, not a new one."""
+        """Whether a submission with the same id and this seed means this invocation, not a new
+        one.
+        """
         return random_seed == self.random_seed or not self.is_hidden
 
     @property

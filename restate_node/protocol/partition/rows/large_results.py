@@ -51,7 +51,7 @@ def is_split(key: bytes, row: bytes) -> bool:
 
 
 def without_result(key: bytes, row: bytes) -> bytes:
-    """A record that can be decoded, from a row as it is stored."""
+    """The stored row without its split mark, so that it can be decoded without its large result."""
     return row[len(SPLIT_MARK) :] if is_split(key, row) else row
 
 

@@ -32,7 +32,9 @@ _decoder = msgspec.msgpack.Decoder(ScheduleRecord)
 
 
 def address_of(name: str) -> RawInvocationId:
-    """Where the timers of a schedule, and the outcomes of its runs, are sent."""
+    """The pseudo invocation id to which a schedule's timers and the outcomes of its runs are
+    sent.
+    """
     digest = hashlib.blake2b(name.encode(), digest_size=16).digest()
     return raw_id(SCHEDULES_KEY, int.from_bytes(digest))
 

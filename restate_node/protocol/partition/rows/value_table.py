@@ -134,17 +134,24 @@ def without_value(reference: Reference, record: ValueRecord) -> list[Mutation]:
 
 
 def held_by_run(invocation: RawInvocationId, reference: Reference) -> Mutation:
-    """Hold a value until the run ends, or sends the next one."""
+    """Keep a large value from expiring until the invocation's run ends, or sends its next value."""
     return Mutation(RUNNING + invocation, reference)
 
 
 def held_by_sender(sender: PartitionId, reference: Reference | None) -> Mutation:
-    """Hold a value until the message of another partition has come. None releases it."""
+    """Keep a large value from expiring until the message of another partition has come.
+
+    None releases it.
+    """
     return Mutation(SENDER + _PARTITION.pack(sender), reference)
 
 
 def expiry(reference: Reference, record: ValueRecord) -> Timer:
-    """The timer of a value without holders. A reference has the size of an invocation's id."""
+    """The timer that deletes a large value without holders.
+
+    The value's reference fits into the timer's field for an invocation id, because both have the
+    same size.
+    """
     return Timer(record.expires_at_ms, TimerKind.FORGET_VALUE, RawInvocationId(reference))
 
 

@@ -119,7 +119,10 @@ class VersionDrainer:
         return [(self.rollout.served(one), self.rollout.handovers(name)) for name, one in versions]
 
     async def _search(self, application: Application, name: str, paused: _Counts) -> object:
-        """Resume what the workers of this version can continue."""
+        """Resume the paused invocations that the workers of this version can now continue.
+
+        Returns the state that was searched, so that the same search is not repeated.
+        """
         context, version = self._context, application.versions[name]
         served = self.rollout.served(version)
         homed = {service for service in served if application.homes.get(service) == name}

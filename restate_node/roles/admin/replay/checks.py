@@ -228,8 +228,10 @@ class ReplayChecker:
         return await _PageBuilder(self, scope, position.listing, pin, follower).move(position.batch)
 
     async def move_one(self, invocation: RawInvocationId, code: Deployment) -> bool:
-        """Move a paused invocation, and return whether it can continue on the code. One that its
-        own failures have paused needs no proof: a fix changes what follows its last entry.
+        """Move a paused invocation to this code, and return whether it can continue there.
+
+        If its own failures have paused it, it needs no proof that it fits: a fix is meant to change
+        what follows its last entry.
         """
         with suppress(JournalTooLarge):
             async with self.stored.journal(invocation) as journal:

@@ -116,8 +116,11 @@ class Replayer:
         return own.uri == code.uri and first == second
 
     async def proof(self, journal: Journal, code: Deployment, own: Deployment | None) -> Verdict:
-        """Whether the code fits the journal. It must have the handler. `own` is the deployment on
-        which the invocation runs now. It gets the journal if the partition knows too little.
+        """Replay the journal against the code, and return the mismatch, or None if it fits.
+
+        The code must have the handler. `own` is the deployment on which the invocation runs now. If
+        the partition knows too little for a verdict, the journal is also replayed there, to compare
+        the two.
         """
         is_replaced = own is not None and self.replaces(code, own)
         if not has_progress(journal):
@@ -155,7 +158,9 @@ class Replayer:
     async def _meets_hidden_header(
         self, journal: Journal, code: Deployment, found: Mismatch
     ) -> bool:
-        """Whether the code issues a call with a hidden header, or stops at an input that has
+        """Whether a mismatch may be caused by a header that the journal's export has hidden.
+
+        That is so if the code issues a call that had such a header, or stops at an input that has
         one.
         """
         given = journal.entries[0]
@@ -330,8 +335,10 @@ async def _first_answer(session: Session, exchange: Exchange) -> Answer:
 
 
 def _is_nonsense(failure: AttemptFailure, is_of_an_sdk: bool) -> bool:
-    """Whether the failure is no answer of an SDK. An SDK that reports a violation of the protocol
-    means the fence.
+    """Whether the failure shows that the service does not answer as an SDK does.
+
+    A violation of the protocol that an SDK itself reports does not count: that is its reaction to
+    the fence.
     """
     if failure.error_code is ErrorCode.PROTOCOL_VIOLATION:
         return not is_of_an_sdk

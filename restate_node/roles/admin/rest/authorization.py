@@ -63,7 +63,10 @@ def guarded(path: AdminRoute, authenticator: Authenticator) -> Handler:
 
 
 def closed(authenticator: Authenticator, scope: Scope) -> Response | None:
-    """The refusal of a request that no path serves. Only readers may learn that there is none."""
+    """The refusal of a request for an unknown path; None if the caller has the role `read`.
+
+    Only such callers may learn that a path does not exist.
+    """
     return _refusal(_auth(authenticator, scope), AccessRole.READ)
 
 
@@ -79,7 +82,10 @@ def auth_of(request: Request) -> AuthContext:
 
 
 def operator_of(request: Request) -> str:
-    """The name that an invocation keeps of a caller. Without a name, its address must do."""
+    """The caller's name for an invocation's list of operations.
+
+    A caller without a name is identified by its address.
+    """
     if (relayed := _relayed(request.scope)) is not None:
         return relayed.operator
     auth = auth_of(request)

@@ -320,7 +320,10 @@ class BatchExecutor:
     async def _held_back(
         self, draft: _PlanBuilder, restarts: RestartGraph, callees: list[ChainRow]
     ) -> set[str]:
-        """The callers that a restart leaves alone.
+        """The callers that a batch restart must leave alone.
+
+        One that has failed because its callee was cancelled or killed needs no repair, and only
+        gets a note. Any other still needs one, and is reported as refused.
 
         One that has failed because of a cancellation needs no repair. Any other does.
         """

@@ -104,7 +104,7 @@ def serves(
 
 
 def paths_of(handlers: object) -> list[AdminRoute]:
-    """The rows of the methods with `serves`, in their order."""
+    """The routes of all methods that are decorated with `serves`, in the order of definition."""
     return [
         method.row(getattr(handlers, name), (method.__doc__ or "").removesuffix("."), name=name)
         for name, method in vars(type(handlers)).items()

@@ -175,7 +175,9 @@ class TableScanner:
         return pa.Table.from_batches(found).slice(0, count).to_batches()
 
     def _one_of_each_key(self, restriction: Restriction) -> list[RecordBatch]:
-        """Read unfinished invocations first, so that one that ends meanwhile is not missed. Raises
+        """Read all unfinished invocations, and one completed invocation for each key.
+
+        The unfinished ones come first, so that one that ends meanwhile is not missed. Raises
         OnlyByKey.
         """
         statuses = restriction.statuses or STATUSES[self._table.name]
@@ -189,7 +191,10 @@ class TableScanner:
         return found
 
     def _counted_rows(self, restriction: Restriction) -> list[tuple[Any, int]]:
-        """Tables with one row each, and the number of rows that it stands for. Raises OnlyByKey."""
+        """Read groups of equal rows, each as a table of one row, with the size of the group.
+
+        Raises OnlyByKey.
+        """
         restriction = replace(restriction, reading=Reading.COUNTED)
         found: list[tuple[Any, int]] = []
         for rows in self._read(self._table, restriction):

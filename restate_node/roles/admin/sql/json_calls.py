@@ -183,7 +183,9 @@ class _Rewriter:
                 self._read_as(nodes, at, nodes[at + 2].word)
 
     def _read_as(self, nodes: list[SyntaxNode], at: int, kind: str) -> None:
-        """Read a value that is cast as that type: `5` as a float is 5.0, not null."""
+        """Make a `json_get` that is cast read its value as that type: `5` as a float is 5.0, not
+        null.
+        """
         call = _only_call(nodes[at : at + 1])
         if call is not None and kind in _CASTS:
             call.function = _CASTS[kind]

@@ -63,7 +63,10 @@ class PartitionRows:
         return open_scan(self.page, table, restriction, partitions, memory, self.bounds)
 
     async def bounds(self, reads: Sequence[ReadRows]) -> dict[PartitionId, int]:
-        """Ask each leader once. Partitions without an answer are left out."""
+        """Ask the leaders for the time bounds of these reads, with one request for each leader.
+
+        Partitions without an answer are left out.
+        """
         by_leader: dict[GenerationalNodeId, list[ReadRows]] = {}
         for read in reads:
             if (leader := self._leader(read.partition)) is not None:
@@ -121,10 +124,8 @@ class PartitionRows:
 
 
 def _is_back(request: ReadRows, page: Rows) -> bool:
-    """Whether a page goes back before the request's position.
+    """Whether a page ends before the position at which the request began.
 
-    Keys only rise; positions in the order of time do not compare.
-
-    Keys only rise; positions in the order of time do not compare.
+    Only pages in key order are checked: positions in the order of time cannot be compared.
     """
     return page.after is not None and page.reading is Reading.BY_KEY and page.after < request.after

@@ -216,8 +216,10 @@ class SortedScan:
         return key if self._key(rows[-1]) == key else None
 
     async def _fill(self, last_key: float) -> None:
-        """Read the partitions that hold up the merge, up to the bound of the next one. A series of
-        calls goes to one partition, so a round reads no more partitions than have supplied rows.
+        """Read the next pages of the partitions that hold up the merge, up to the next one's bound.
+
+        Consecutive calls tend to go to one partition, so a round reads only as many partitions as
+        have supplied rows so far.
         """
         suppliers = sum(part.has_supplied for part in self._parts)
         unread = (part for part in self._parts if part.read and not part.rows)

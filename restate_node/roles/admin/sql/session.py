@@ -121,7 +121,10 @@ def _narrow_scans(optimized: Any, datasets: Mapping[str, TableDataset]) -> None:
 
 
 def _counted(frame: Any, new_context: Callable[[], Any], read: ReadTable) -> list[Any] | None:
-    """The whole answer, if counted rows give it. It has at most as many rows as they."""
+    """Answer the whole query from counted groups of rows; None if that is not possible.
+
+    The answer has at most as many rows as there are groups, so it is collected at once.
+    """
     counted = counted_frame(frame.logical_plan(), new_context, read)
     if counted is None or counted.schema().types != frame.schema().types:
         return None

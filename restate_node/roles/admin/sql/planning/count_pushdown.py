@@ -57,8 +57,10 @@ class _RequiredColumns(NamedTuple):
 
 
 def counted_frame(plan: Any, new_context: Callable[[], Any], read: ReadTable) -> Any | None:
-    """Rebuild the query over counted rows, not yet optimised. None if it needs more than these
-    rows. Raises OnlyByKey if they are unavailable. A new context has no tables.
+    """Rebuild the query so that it runs over counted groups of rows instead of single rows.
+
+    The result is not optimised yet. None if the query needs more than the counts. `new_context`
+    returns a context without tables. Raises OnlyByKey if the counts are unavailable.
     """
     need = _need(plan)
     if need is None:

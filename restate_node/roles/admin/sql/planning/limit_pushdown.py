@@ -90,7 +90,7 @@ def _is_filtered(plan: Any) -> bool:
 
 
 def _ends_sorted(plan: Any) -> bool:
-    """Whether the answer has as many rows as the first of `_sorts`."""
+    """Whether the plan ends with a sort, so that the answer has as many rows as that sort."""
     while kind_of(plan) in ("Projection", "SubqueryAlias"):
         plan = plan.inputs()[0]
     return kind_of(plan) == "Sort"

@@ -64,7 +64,10 @@ def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> R
 
 
 def _key_prefix(expression: Expression, schema: Schema, guesses: Sequence[str]) -> str:
-    """A guess with which each key that passes begins, as in `>= 'ab' and < 'ac'`."""
+    """One of the `guesses` that is a prefix of every service key that passes the filter, or "".
+
+    An example is `ab` for `>= 'ab' and < 'ac'`.
+    """
     field, kind = pc.field("service_key"), schema.field("service_key").type
     for guess in filter(None, reversed(guesses[:VALUES_MAX])):
         with suppress(ValueError):  # Its last character has no successor.
@@ -100,7 +103,10 @@ def _of_invocations(table: SqlTable, schema: Schema, expression: Expression) -> 
 def _deployments(
     expression: Expression, schema: Schema, guesses: Sequence[str]
 ) -> frozenset[str] | None:
-    """The pinned deployments that can pass among ended invocations, which have no last attempt."""
+    """The pinned deployments for which a completed invocation can pass the filter; None for any.
+
+    It uses the fact that a completed invocation has no last attempt.
+    """
     if "pinned_deployment_id" not in str(expression):
         return None
     ended = pc.field("status") == "completed"
@@ -124,8 +130,8 @@ def _has_failed(expression: Expression, schema: Schema) -> bool | None:
 def _times(expression: Expression, schema: Schema, column: str) -> Times:
     """The range of times that can pass the filter.
 
-    It guesses the times in the filter, and proves that no row before the first or after the last
-    passes.
+    It takes the times that occur in the filter as candidates for the bounds, and keeps those for
+    which it can prove that no row beyond them passes.
     """
     text = str(expression)
     if column not in text:
@@ -148,8 +154,10 @@ def _times(expression: Expression, schema: Schema, column: str) -> Times:
 def _possible(
     expression: Expression, schema: Schema, column: str, values: frozenset[str]
 ) -> frozenset[str] | None:
-    """The values that can pass, of a column that has no others; None if all can. This also sees
-    what `!=` and `not in` leave over.
+    """Those of a column's `values` that can pass the filter; None if all can.
+
+    `values` must list every value that the column can have. Since each is tested, this also works
+    for `!=` and `not in`.
     """
     if column not in str(expression):
         return None
@@ -165,7 +173,10 @@ def _proved(
     guesses: Sequence[Any],
     known: Expression = None,
 ) -> frozenset[Any] | None:
-    """The guesses that can pass, if nothing else can; `known` is true of the rows in question."""
+    """The `guesses` for a column's value that can pass the filter; None if other values may, too.
+
+    `known` is a condition that holds for all rows in question.
+    """
     kind = schema.field(column).type
     fitting = [guess for guess in guesses if _fits(guess, kind)]
     if not 0 < len(fitting) <= VALUES_MAX:
@@ -187,7 +198,10 @@ def _proved(
 
 
 def _satisfiable(expression: Expression, schema: Schema, cases: Sequence[Any]) -> list[int]:
-    """The cases that the expression does not rule out. Arrow sees each case as a file."""
+    """The indexes of the `cases` (conditions on a row) that the filter does not rule out.
+
+    To get Arrow to decide that, each case is presented as the partition expression of a file.
+    """
     files = ds.FileSystemDataset.from_paths(
         [str(at) for at in range(len(cases))],
         schema=schema,

@@ -84,8 +84,10 @@ def _holders(
 
 
 def _reading(table: SqlTable, restriction: Restriction) -> Reading:
-    """Choose how to read. Probably few retained invocations are unfinished, have failed, or match
-    one handler or time. The leader checks that guess.
+    """Choose whether to read through an index or by key.
+
+    The index is chosen for filters that probably match few rows: unfinished or failed invocations,
+    or those of one handler or time. The leader checks that guess.
     """
     if table.name == STATE.name and (restriction.key_prefix or _only(restriction.services)):
         return Reading.SELECTED
