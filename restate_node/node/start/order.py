@@ -11,7 +11,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from restate_node.node.cluster_access import ClusterAccess, LogClient, (
+from restate_node.node.cluster_access import (
+    ClusterAccess,
+    LogClient,
     start_cluster_access,
     start_log_client,
 )
