@@ -217,7 +217,8 @@ class ReplicatedLoglet:
         """Choose the log server to poll for the tail.
 
         Usually that is this node's own. Sometimes it is a random one, because the own log server
-        may be cut off from the sequencer, or be the only one on which the loglet is sealed.
+        may be disconnected and hear of no new tail, or be the only one on which the loglet is
+        sealed.
         """
         order = self._nodes.reading_order(self._rng)
         if not order:

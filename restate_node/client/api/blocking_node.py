@@ -261,7 +261,9 @@ class StartedNode(BlockingNode):
         return super().thread()
 
     def wind_down(self) -> None:
-        """End the attempts because the program ends, unless a thread waits for a call."""
+        """Stop this process's attempts because the program ends, unless a thread waits for a
+        call.
+        """
         if not hasattr(sys, "ps1"):  # An interactive session outlives its uncaught exceptions.
             self._note_end(getattr(sys, "last_value", None))
         thread = self._threads.get(os.getpid())

@@ -31,7 +31,7 @@ SET_UP_RETRY_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ClientConfig:
-    """All that a process needs to join a node."""
+    """The settings with which a process connects to a node, and the handlers that it serves."""
 
     new_dialer: Callable[[], Dialer]
     application: object
@@ -51,7 +51,9 @@ class ClientConfig:
 
     @property
     def cluster(self) -> object:
-        """The destination without the name of the application, which a caller may leave out."""
+        """The destination without the application's name, to tell whether two nodes share a
+        cluster.
+        """
         to = self.destination
         return cast("tuple[object, ...]", to)[0] if isinstance(to, tuple) else to
 
@@ -118,9 +120,9 @@ class ClientConfig:
     ) -> None:
         """Leave the node, and wait for the steps that still run in threads.
 
-        The code after a block may close what its steps use, so this waits longer than a signal
-        allows. It does not wait longer if the program handles SIGTERM itself, and so may have got
-        that signal.
+        The code after the `with` block may close what the steps use, so this waits longer than the
+        stop timeout of a signal. It does not if the program handles SIGTERM itself, because that
+        signal may be why the block ends.
         """
         wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
         end_s = link.loop.time() + wait_s

@@ -117,9 +117,9 @@ class IngressClient:
 
 
 def _note_send(target: str, fields: Mapping[str, str], answer: bytes) -> None:
-    """Report a send without any key to `RequestLimit`.
+    """Tell `RequestLimit` that nothing waits for an invocation that was sent without any key.
 
-    No later call queues behind it, or joins it.
+    Without a key, no later call can queue behind it or join it.
     """
     if SEND_TO_SERVICE.fullmatch(target) and "idempotency-key" not in fields:
         RequestLimit.note_invocation(json.loads(answer)["invocationId"], is_awaited=False)

@@ -185,8 +185,8 @@ class DeclarationSync:
 def _changed_tasks(before: DeclarationsResponse, now: DeclarationsResponse) -> set[str]:
     """The tasks whose declarations have changed.
 
-    All count as changed if a version has come and gone in between, since its workers have stored
-    their own.
+    All tasks count as changed if a revision was missed, since the workers of that revision have
+    stored their own declarations.
     """
     names = before.tasks.keys() | now.tasks.keys()
     if now.revision - before.revision not in (0, 1):

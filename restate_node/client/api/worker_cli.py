@@ -162,8 +162,10 @@ async def _serve(block: Embedding, given: argparse.Namespace) -> None:
 
 
 def _stop_at_signals(timeout_s: float) -> None:
-    """Cancel the calling task. A step in a thread cannot be cancelled, so the process ends after
-    the timeouts in any case, and at a second signal. Ctrl-C gives jobs no longer than other steps.
+    """Install handlers for SIGINT and SIGTERM that cancel the calling task.
+
+    A step in a thread cannot be cancelled, so the process ends after the timeouts in any case, and
+    at once at a second signal. After Ctrl-C, jobs get no more time than other steps.
     """
     task, deadline = asyncio.current_task(), threading.Thread(target=_exit_after, args=[timeout_s])
     assert task is not None

@@ -144,9 +144,9 @@ class ClusterDialer:
         return self._random.sample(items, len(items))
 
     async def _any_finished(self, tasks: Collection[asyncio.Task[Result]]) -> asyncio.Task[Result]:
-        """Pick one of the fastest lookups at random.
+        """Wait briefly for the name lookups, and pick one of the finished ones at random.
 
-        The very first would lead all workers to one node.
+        Always taking the very first would lead all workers to the same node.
         """
         done, _ = await asyncio.wait(tasks, timeout=RESOLUTION_DELAY_S)
         if not done:

@@ -82,7 +82,7 @@ def _start_watchdog(settings: bytes, block: ExitStack) -> None:
 
 
 def _speak_for(new_dialer: Callable[[], Dialer], process: str, parent: int) -> None:
-    """Renew and end the worker's leases.
+    """Renew the worker's leases while its loop is blocked, and report when it has exited.
 
     Runs in the watchdog, from its first use to the worker's end.
     """

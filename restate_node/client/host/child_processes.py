@@ -59,7 +59,7 @@ def is_child_of_step(destination: object) -> bool:
 
 @cache
 def warn_of_no_handlers(_pid: int) -> None:
-    """Log once in each process that the child of a step has opened a node with an application."""
+    """Warn, once in each process, that this child process of a step runs no handlers."""
     logger.warning(
         "a step has started this process, so it only makes calls. To run handlers, start it with "
         "start_new_session=True, or use `restate-node worker`"
@@ -78,9 +78,10 @@ def is_fork_server() -> bool:
 
 
 def reset_in_forks(applies: Callable[[], bool], then: Callable[[], None] = lambda: None) -> None:
-    """Give each later fork the default handlers of SIGTERM and SIGINT, if `applies` holds then.
+    """Restore the default handlers of SIGTERM and SIGINT in each later fork, and call `then` there.
 
-    The parent's handlers would keep the child alive.
+    This happens only if `applies` returns True at the fork. The parent's handlers would keep the
+    child alive.
 
     The signals are blocked meanwhile: Python drops one that reaches a child before its first line.
     """

@@ -182,9 +182,12 @@ def _exit(code: int) -> NoReturn:
 
 
 def before_pools_close(action: Callable[[], None]) -> None:
-    """Run the action when the main thread has ended, unless other threads carry the program on.
+    """Run the action when the main thread has ended, before Python closes its thread pools.
 
-    Python runs these hooks in reverse order, and the import above has added the one for the pools.
+    It is skipped if other threads keep the program running.
+
+    Python runs exit hooks in reverse order, and this module's import has registered that of the
+    pools earlier.
     """
 
     def act() -> None:

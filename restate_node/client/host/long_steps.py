@@ -1,4 +1,4 @@
-"""Logs one warning when a long step conflicts with the program that hosts it."""
+"""Warns when a long step delays the end of its process, or is interrupted by that end."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Conflict(StrEnum):
 
 
 class LongSteps:
-    """Warns when a long step conflicts with the end of this process."""
+    """Logs the warning for a long step that delays this process's end, or is interrupted by it."""
 
     remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
     job_timeout_s: ClassVar[float] = 0.0

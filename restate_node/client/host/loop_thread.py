@@ -129,7 +129,10 @@ class LoopThread:
 
 
 async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) -> None:
-    """Give the running `def` steps to a link in a thread: the program may end its loop next."""
+    """Move the running `def` steps to a new link in its own thread.
+
+    The program may end its event loop next, and their results must still be stored.
+    """
     config = replace(config, handlers=former.successor(), is_lazy=False)
     adopted, opened = threading.Event(), Future[None]()
     opened.set_running_or_notify_cancel()

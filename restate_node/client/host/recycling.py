@@ -26,8 +26,8 @@ polling for the end of a job."""
 
 
 class RequestLimit(int):
-    """Takes the place of the number in `requests >= max_requests`, which all kinds of workers test.
-    They have no hook for that decision.
+    """Replaces the number in gunicorn's test `requests >= max_requests`, to delay a worker's
+    restart. All kinds of gunicorn workers make that test, and none has a hook for it.
     """
 
     is_reached: ClassVar[bool] = False
@@ -43,9 +43,10 @@ class RequestLimit(int):
 
     @classmethod
     def defers(cls, invocation: str, *, has_open_calls: bool) -> bool:
-        """Whether the invocation's steps are left to the next worker.
+        """Whether the invocation's steps are left to the gunicorn worker that replaces this one.
 
-        An open call may wait for any invocation that is not noted.
+        They are not if a request may wait for them. While a call is open, that is assumed for each
+        invocation of which nothing else is known.
         """
         is_awaited = cls._is_awaited.get(invocation, has_open_calls)
         return not is_awaited and time.monotonic() - cls._reached_s < LAST_REQUESTS_S

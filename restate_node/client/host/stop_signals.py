@@ -43,8 +43,8 @@ class StopSignals:
 
     @staticmethod
     def is_pending() -> bool:
-        """Whether Linux holds a signal for a main thread that still waits for a core. Ask this
-        before `has_come`.
+        """Whether a stop signal is pending in Linux, because the main thread has not yet run to
+        take it. Check this before `has_come`.
         """
         with suppress(OSError, IndexError, ValueError):
             mask = Path("/proc/self/status").read_bytes().partition(b"ShdPnd:")[2].split()[0]

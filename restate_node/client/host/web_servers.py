@@ -203,9 +203,10 @@ class GunicornNode(PreforkNode):
 
 
 def outlast_uvicorn() -> None:
-    """Let the program reach its end, if uvicorn handles SIGTERM already, as in its workers.
+    """Wrap uvicorn's SIGTERM handler, if there is one, so that the program can run to its end.
 
-    Only the main thread blocks the signal, so a second one from outside still acts.
+    After the first signal, the main thread blocks SIGTERM. The other threads do not, so a second
+    signal from outside still acts.
     """
     former = signal.getsignal(signal.SIGTERM)
     is_of_uvicorn = str(getattr(former, "__module__", "")).startswith("uvicorn.")

@@ -67,9 +67,9 @@ class Admission:
             self._start(execution.handler)
 
     def note_silence(self, execution: Execution) -> None:
-        """Stop reserving a thread for an old attempt.
+        """Stop reserving a thread for an attempt whose handler has not reported its start for long.
 
-        Its SDK may not report that the handler began.
+        Some SDKs never report that.
         """
         if execution.seed is None and execution in self._starting[execution.handler]:
             self._needs_no_thread(execution.handler, {execution})

@@ -226,7 +226,8 @@ class AttemptRunner:
     def has_time_for(self, handler: str) -> bool:
         """Whether a further step would end before the process does.
 
-        A step may be longer than any so far, so it gets at least half of the stop timeout.
+        It assumes the handler's longest step so far, but at least half of the stop timeout, because
+        the next step may be longer than any before.
         """
         needed_s = max(
             self._longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
@@ -236,7 +237,8 @@ class AttemptRunner:
     def leaves_steps_to_successor(self, execution: Execution) -> bool:
         """Whether the steps are left to the process that replaces this one under gunicorn.
 
-        They are not if the last requests may wait for these steps, or for their slot.
+        They are not if this worker's last HTTP requests may be waiting for these steps, or for the
+        slot that they hold.
         """
         if self.is_ending:
             return True
@@ -435,8 +437,10 @@ class AttemptRunner:
             (self._follow if self._limit else self._free_slot)(execution)
 
     async def _take_slot(self, attempt: Attempt) -> bool:
-        """Wait for a slot, and for earlier threads that no step could join, as those of a session.
-        False if the attempt has ended meanwhile.
+        """Wait for a free slot.
+
+        Also wait for threads of earlier attempts that belong to no step, such as those of a
+        session. Returns False if the attempt has ended meanwhile.
         """
         stream, execution = attempt.stream, attempt.execution
         if self._backpressure is not None and not self.is_ending:

@@ -141,7 +141,8 @@ class Execution:
     def begin(self, seed: int, codec: object, *, is_cancellable: bool) -> None:
         """Record that the handler has begun.
 
-        With another seed, the steps belong to a former invocation.
+        If the random seed has changed, the kept steps belong to a former invocation with the same
+        id, and are dropped.
         """
         if self.seed != seed:
             self.seed = seed
@@ -221,8 +222,8 @@ class Execution:
     def note_cancellation(self) -> None:
         """Stop the steps of a cancelled invocation.
 
-        The next attempt's handler may never see the cancellation: it may wait for a lock that the
-        former holds.
+        This cannot be left to the handler of the next attempt, which may never see the
+        cancellation: it may wait for a lock that the former attempt holds.
         """
         for step in self.running:
             if self.is_cancellable and not step.cancellations:

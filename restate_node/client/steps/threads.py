@@ -129,7 +129,7 @@ class StepThreadPool:
         job.result.add_done_callback(job.withdraw)
 
     def submit_for_thread(self, handler: str, job: Job) -> None:
-        """Run a job for which a running thread may wait. It never queues behind steps."""
+        """Run a job that another thread may be waiting for. It never queues behind steps."""
         job.result.add_done_callback(job.withdraw)
         self._for_threads.append((handler, job))
         self._start_for_threads()
@@ -146,7 +146,10 @@ class StepThreadPool:
         return free_threads(size, busy, self.busy[handler], handlers)
 
     def replace_thread(self, job: Job) -> None:
-        """Let another job run in place of this one, unless the program's executor has it."""
+        """Stop counting this job's thread, so that another job can start.
+
+        No effect if the job runs in the program's own executor.
+        """
         if job not in self._in_executor:
             self._ended(job)
 

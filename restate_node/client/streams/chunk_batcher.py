@@ -68,8 +68,10 @@ class ChunkBatcher:
         number: int | None,
         name: str | None = None,
     ) -> None:
-        """`step` and `number` are as `running_step` and `step_number` of `python_sdk` return.
-        `name` is that of a handler's passage, or of an earlier batcher, to amend it.
+        """`step` is the result of `python_sdk.running_step`, and `number` that of `step_number`.
+
+        `name` replaces the generated name of the block: for text written outside of steps, or to
+        amend the text of an earlier batcher.
         """
         self._transport = transport
         self._destination = destination
@@ -94,8 +96,10 @@ class ChunkBatcher:
         return not (self._sequence or self._gathered or self._sending)
 
     async def write(self, chunk: bytes) -> None:
-        """Add a chunk. This waits for the first one, while a full request cannot leave, and if
-        the writer has kept the loop from sending earlier ones.
+        """Add a chunk.
+
+        It waits in three cases: until the very first chunk is sent, while the buffer is full, and
+        if the writer has blocked the loop so long that earlier chunks are overdue.
         """
         if (latest := _latest.get(self._key)) is not self:
             if latest is not None:

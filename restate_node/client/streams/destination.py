@@ -35,7 +35,7 @@ class StreamDestination:
         self._warnings: set[str] = set()
 
     def name_block(self, part: str, step: str | None) -> str:
-        """Name a new block, for its field `step`.
+        """Name a new stream block. The name is sent as the field `step` of its writes.
 
         The name is stable across attempts if the step is known.
         """
@@ -46,7 +46,9 @@ class StreamDestination:
         return f"{step}.{count}" if count else step
 
     def name_passage(self, part: str, steps: int) -> str:
-        """Name a passage that the handler writes outside of steps, after `steps` steps."""
+        """Name the stream text that a handler writes between steps, after it has begun `steps` of
+        them. The name is the same in each attempt.
+        """
         return self.name_block(part, f"after {steps}")
 
     def warn_of_loss(self, reason: str) -> None:

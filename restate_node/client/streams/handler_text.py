@@ -16,7 +16,10 @@ from restate_node.client.streams.chunk_batcher import ChunkBatcher
 
 
 class HandlerText:
-    """The open passages of one attempt. It belongs to the loop of the handler."""
+    """Batches the stream text that one attempt writes outside of steps.
+
+    It belongs to the loop of the handler.
+    """
 
     def __init__(self) -> None:
         self._open: dict[str, tuple[int, ChunkBatcher]] = {}
@@ -39,7 +42,10 @@ class HandlerText:
                 await self._open[part][1].write(chunk)
 
     async def end(self, part: str, before_step: int | None = None) -> None:
-        """End the part's passage, unless it follows that step. Raises StreamError."""
+        """End the open text of this part, unless it was begun after `before_step`.
+
+        Raises StreamError.
+        """
         if part in self._open:
             async with self._changing:
                 if part in self._open and (

@@ -21,8 +21,9 @@ COARSE_CLOCK_S: Final = 2.0
 
 
 def first_import_s() -> float:
-    """A moment before any handler was loaded, also if a parent loaded it before a fork: the import
-    of `logging`, which the SDK needs.
+    """A time at which no handler was loaded yet, even by a parent process before a fork.
+
+    It is the time of the import of `logging`, which the SDK needs.
     """
     record = logging.LogRecord("", 0, "", 0, "", None, None)
     return record.created - record.relativeCreated / 1000 - COARSE_CLOCK_S
@@ -56,7 +57,7 @@ def code_digest(code: CodeType) -> str:
 
 
 def functions_behind(function: Any) -> Iterator[FunctionType]:
-    """The function, and those of its own namespace that it names, directly or not."""
+    """The function, and all functions of its module that it refers to, directly or indirectly."""
     waiting, seen = list(_functions([function], "")), set[FunctionType]()
     while waiting:
         if (found := waiting.pop()) not in seen:

@@ -147,8 +147,8 @@ class LinkServer:
 
     def check_installation(self) -> None:
         """Step down if this node's installation was deleted, as with the directory of an old
-        release. The node could no longer import a module, or start a query. But it stays until a
-        process has an installation that can start the next node.
+        release. The node could no longer import a module, or start a query. It still waits until a
+        connected process has an intact installation, from which the next node can start.
         """
         if not _exist(own := installation_paths()):
             others = {user.installation for user in self._users.values()} - {own}

@@ -168,8 +168,8 @@ class _EmbeddedServer:
     async def _serve(self, node: Node, hosting: ProcessHooks) -> None:
         """Serve the links. Only this user can open one, so its requests need no token.
 
-        A node that a mere caller has started does not suit an application, because it lacks the
-        application's environment variables.
+        If a process that only makes calls has started this node, no application may use it, because
+        the node lacks the application's environment variables.
         """
         given = self._given
         text = given and config_text(given)

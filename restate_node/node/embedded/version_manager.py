@@ -66,7 +66,7 @@ class _CodeFile(msgspec.Struct):
     """A digest of each service of each version."""
 
     def replace_digest(self, service: str, former: str, digest: str) -> None:
-        """Replace a digest of 0.10.0, which included the declarations.
+        """Replace a service's digest from release 0.10.0, which also covered the task declarations.
 
         If that release made several versions of one code, only the first of them gets the new
         digest.
@@ -293,7 +293,11 @@ class VersionManager:
         self._node.tasks.spawn(TaskKind.BACKGROUND, "choose code", later(self._choices))
 
     async def _watch_registry(self) -> None:
-        """Undo a registration that is stored after its timeout, when its process was refused."""
+        """Register the running code again whenever the registry has other code.
+
+        That happens if a registration is stored after its timeout, when its process was already
+        refused.
+        """
         schema = self._node.cache.schema
         while True:
             revision = schema.revision
@@ -324,8 +328,10 @@ class VersionManager:
         }
 
     def _state(self, version: str) -> WorkerState:
-        """CONNECTED if the version has processes and may run, otherwise LEFT. A version that lacks
-        served services may run only if it has a name, or a program that serves now.
+        """CONNECTED if the version has processes and may run, otherwise LEFT.
+
+        A version that lacks some of the services now served may run only if it was given a name, or
+        if one of its programs also serves in the current version.
         """
         new = self._usable(version)
         serving = self._usable(self._stored.history.current)

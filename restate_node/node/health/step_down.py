@@ -61,7 +61,8 @@ def _store_wait_s(running: NodeParts) -> float:
 async def step_down(running: NodeParts, server: MetadataServer | None) -> None:
     """Lead neither partitions nor the metadata store while demoted. Runs until cancelled.
 
-    A partition's leader that waited for its successor would take the log back from it.
+    A partition's leader steps down at once. If it waited for its successor's announcement, it would
+    take the log back from that successor.
     """
     membership = running.membership
     while True:

@@ -94,8 +94,9 @@ class LogServerRole(HostedRole):
     async def _open_store(self) -> StartMode:
         """Open the log store, and record the generation of the node's stores.
 
-        A log server that has lost its data records no generation before its repair: the node may
-        have been given the wrong disk, and the right one must still be current when it returns.
+        A log server that has lost its data records no generation before its repair. The node may
+        just have been given the wrong disk, and a new generation would make the right disk count as
+        outdated when it returns.
         """
         node = self._node
         clock, generations = node.ports.clock, node.generations

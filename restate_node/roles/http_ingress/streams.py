@@ -111,7 +111,9 @@ class StreamRoutes:
         receive: Receive,
         memory: Reservation,
     ) -> IngressResponse:
-        """Read at a signed address, or write at that of an attempt."""
+        """Serve a request for a signed stream address: GET reads the stream, and POST writes to
+        it.
+        """
         allow(request, "GET", "POST")
         self._check_format()
         if request.method == "GET":

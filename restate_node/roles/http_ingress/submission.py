@@ -264,8 +264,9 @@ class InvocationClient:
     async def _send_and_attach(self, invocation: Invocation, memory: Reservation) -> SubmitReply:
         """Submit an invocation without waiting, and then attach to it.
 
-        Each round of a waiting submission would send a large argument again. This way its memory is
-        free afterwards, if callers keep no reference to `invocation`.
+        A submission that waits is repeated in rounds, and each would send a large argument again.
+        This way the argument's memory is freed after the submission, if callers keep no reference
+        to `invocation`.
         """
         submitted = await self.send(invocation)
         number, seed, kind = invocation.id, invocation.random_seed, invocation.target.kind
@@ -349,7 +350,7 @@ class InvocationClient:
 def _of_ticket(
     target: Target, idempotency_key: str | None, ticket: bytes
 ) -> tuple[RawInvocationId, int]:
-    """The id and the random seed of a call with a ticket."""
+    """Derive the invocation id and the random seed of a call from its ticket."""
     series = int.from_bytes(ticket[:SERIES_BYTES]) % SERVICE_BUCKETS
     uuid, seed = divmod(int.from_bytes(ticket[SERIES_BYTES:]), 1 << _SEED_BITS)
     known = known_id(target, idempotency_key)

@@ -397,7 +397,10 @@ def _decode_run(key: bytes, value: bytes) -> DecodedRun:
 
 
 def _checksum(key: bytes, head: bytes, body: bytes) -> int:
-    """Compute the checksum of a body. The seed binds it to its place without a copy of the body."""
+    """Compute the checksum of a row's body.
+
+    Key and head go into the seed, so the checksum covers them without a copy of the body.
+    """
     return xxhash.xxh3_64_intdigest(body, seed=xxhash.xxh3_64_intdigest(key + head))
 
 

@@ -127,8 +127,9 @@ class RowRepair:
         return next((one for one in chain.replicated if one.params.loglet_id == loglet), None)
 
     def _lost(self, segment: ReplicatedSegment, key: bytes) -> OffsetRange | None:
-        """The offsets that the row may have had, and that readers need. None if they have no known
-        end.
+        """The offsets that a corrupted row may have held, without the trimmed ones.
+
+        None if the end of that range is unknown.
         """
         if not self._server.writer.settle():
             raise CorruptionRepairError(NO_WRITES)

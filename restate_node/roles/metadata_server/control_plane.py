@@ -230,8 +230,10 @@ class MetadataProxyHandlers:
         return proxy_pb2.GetVersionResponse(version=_version_to_pb(version))
 
     async def put(self, request: proxy_pb2.PutRequest) -> Empty:
-        """Write a value. With a precondition, a retry is safe. A tool that does not know the hold
-        cannot end it.
+        """Write a value.
+
+        With a precondition, a retry is safe. Fields that an older tool drops from the nodes
+        configuration are restored, so such a tool cannot end a hold by accident.
         """
         value, precondition = _value_of(request), _precondition_of(request)
         with _store_errors():

@@ -131,8 +131,10 @@ class Participant:
         meters: Meters | None = None,
         generations: StoreGenerations | None = None,
     ) -> None:
-        """`knows_cluster`: the node's own records say that its cluster was provisioned, so that a
-        lost database is not taken for a new node's.
+        """Set up the server, without opening its database.
+
+        `knows_cluster` says that the node's own records show a provisioned cluster. A lost database
+        is then not mistaken for that of a new node.
         """
         self.node_name = node_name
         self.address = address
@@ -241,8 +243,10 @@ class Participant:
             start_steps(self._tasks, "install metadata", self._install(kind, value.data))
 
     def _install(self, kind: MetadataKind, blob: bytes) -> Steps[None]:
-        """Update the cache. An operator may have stored an unreadable value: the store keeps it,
-        and the cache skips it. A replay applies many values at once, and only the last one counts.
+        """Install a stored value in the metadata cache.
+
+        An operator may have stored an unreadable value: the store keeps it, and the cache skips it.
+        A replay applies many values at once, and only the last one counts.
         """
         self._last_applied[kind] = blob
         try:
@@ -347,8 +351,8 @@ class Participant:
     # ------------------------------------------------------------ storages that must not serve
 
     def is_current(self, generation: int) -> bool:
-        """Whether this storage has seen that generation of its node, and all that were named
-        before. If not, the reconciler stops the replica.
+        """Whether this storage has seen this generation of its node's stores, and all earlier known
+        ones. If not, it is an older copy, and the reconciler stops the replica.
         """
         self._generations.learn(generation)
         if is_behind := self._generations.is_behind(DIRECTORY):
@@ -553,8 +557,10 @@ class Participant:
 
 
 def _undecided_generations(restored: RestoredState) -> dict[PlainNodeId, int]:
-    """The generations of stores in entries that are not known to be committed, as after a power
-    failure. They count, because a node proposes a generation only after its stores have it.
+    """The store generation of each node, including Raft entries not known to be committed.
+
+    Such entries remain after a power failure. They count, because a node proposes a generation only
+    after its stores have it.
     """
     if not restored.entries or restored.entries[-1].index <= restored.hard_state.commit:
         return {}

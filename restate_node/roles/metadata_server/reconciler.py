@@ -104,8 +104,9 @@ class VoterReconciler:
     # ------------------------------------------------------------ leader
 
     async def _leads_in_vain(self, replica: Replica) -> bool:
-        """Whether a recovery has replaced this group: its voters have started again, and have not
-        met the recovered one yet.
+        """Whether this replica leads a group that a recovery has replaced; if so, stop serving.
+
+        That happens if the former voters start again, and have not met the recovered group yet.
 
         Once a leader has confirmed its leadership, it has all writes of its group. So if this node
         saw a newer nodes configuration before, another group has written it.

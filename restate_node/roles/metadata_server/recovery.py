@@ -140,7 +140,10 @@ def _renumbered(
     voters: Voters,
     now_hlc: int,
 ) -> VersionedValue | None:
-    """The newer of both under a new version; None if the key is not one that nodes agree on."""
+    """The newer of a key's stored and cached value, under a new, higher version.
+
+    None if the key is not one of the cluster's own, or its value cannot be read.
+    """
     blobs = [blob for blob in (cached, None if stored is None else stored.data) if blob]
     try:
         newest = max(blobs, key=decode_version)

@@ -72,9 +72,9 @@ class BurstBudget:
 
 
 class BurstThrottle:
-    """Limits how much one or more surges may write at a time.
+    """Limits how much a surge of due timers or of a fan-out may write to the log at a time.
 
-    They `use` its room for what they write.
+    A surge waits for `room`, and calls `use` for what it writes.
     """
 
     def __init__(self, portions: BurstBudget) -> None:

@@ -62,9 +62,11 @@ class LoopBudget:
         return result
 
     def _wake(self) -> None:
-        """Wake the waiting tasks. The budget is renewed right before they run, so no other task can
-        spend it first. Those of earlier rounds go ahead. The first waiter has usually spent the
-        previous budget, so it is the last of its round.
+        """Renew the budget, and wake the waiting tasks.
+
+        The renewal comes right before they run, so no other task can spend it first. Tasks that
+        have waited since earlier rounds run first. The first waiter of a round has usually spent
+        the previous budget, so it runs last in its round.
         """
         asyncio.get_running_loop().call_soon(self._renew)
         (first, *others), self._line = self._line, []

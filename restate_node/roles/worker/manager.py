@@ -347,8 +347,9 @@ class PartitionManager:
         task.add_done_callback(lambda _: self._ended(partition.id))
 
     def _ended(self, number: PartitionId) -> None:
-        """Start a successor if an order stopped the processor. After the node's shutdown, there is
-        none."""
+        """Handle the end of a processor: if an order stopped it, start its successor if one is
+        wanted. After the node's shutdown, none is started.
+        """
         if self._running.pop(number).is_stopping:
             self._context.services.meters.counts[metrics.PROCESSOR_STOPS, "ordered"] += 1
             self._reconcile(number)

@@ -159,7 +159,11 @@ class ClusterArchive:
     # ------------------------------------------------------------ files
 
     async def write_file(self, folder: Folder, file: SnapshotFile, content: bytes) -> None:
-        """Write a file that `described` has named. A put never waits behind a full backup."""
+        """Write a file that `described` has named.
+
+        A small one is sent with a single put, which never waits behind the uploads of a full
+        backup.
+        """
         if len(content) <= SMALL_OBJECT_BYTES_MAX:
             await self._objects.put(self._key(folder, file.name), content, Unconditional())
             return

@@ -126,7 +126,11 @@ class BackupSvc:
             raise
 
     async def _note(self, found: VerificationReport) -> None:
-        """Record a verification. An intact backup of another cluster becomes a problem instead."""
+        """Record the result of a verification.
+
+        If another cluster has written the backup, add that to the result's problems instead, even
+        if the backup is intact.
+        """
         archive = self._context.archive
         owner = (await archive.claim()).claim
         if owner is None or owner.fingerprint == self._context.cache.fingerprint:

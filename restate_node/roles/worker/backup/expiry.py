@@ -82,7 +82,10 @@ async def _needless_of(
 async def _rules(
     history: ClusterArchive, kept: Sequence[FullBackup], unusable: Sequence[str]
 ) -> dict[Folder, Callable[[str], bool]]:
-    """For each folder, whether a name is needless. What is newer than the catalog always stays."""
+    """For each folder, a function that tells whether a file's name can be deleted.
+
+    Files that are newer than the catalog always stay.
+    """
     names = {*(full.name for full in kept), *unusable}
     oldest, newest = min(number_in("full", name) or 0 for name in names), kept[-1].first
     inherited: set[str] | None = None

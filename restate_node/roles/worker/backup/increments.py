@@ -224,9 +224,10 @@ class IncrementWriter:
             self._fall_short("the metadata cannot be read", error)
 
     async def _refresh_rules(self) -> None:
-        """Read the newest rule book.
+        """Read the newest rule book, so that the backup's copy is not older than the partitions'
+        rules.
 
-        After a restore, a partition with newer rules would take the older ones again.
+        Otherwise a restored partition with newer rules would go back to the older ones.
         """
         if self.shortfall is None:
             with suppress(MetadataError, CodecError):

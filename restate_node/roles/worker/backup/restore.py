@@ -227,8 +227,10 @@ class _RestoreAttempt:
     # ------------------------------------------------------------ schema and rules
 
     async def _choose_schema(self, window: CutBounds, named: set[str]) -> None:
-        """The schema of the restored time. The uploader learns of a version a moment after other
-        nodes, so a later one is taken if the records before the cut have used it already.
+        """Choose the schema for the restored time.
+
+        The uploader learns of a schema version a moment after other nodes. So a later version is
+        taken if records before the cut already name its deployments or services.
         """
         current, later = versions_from(window.schemas.values(), window.at_ms)
         missing = set(named)

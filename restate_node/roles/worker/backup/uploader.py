@@ -194,7 +194,10 @@ class Uploader:
                 return increment, round_.shortfall
 
     def _clock_step_ms(self) -> int:
-        """How far the clock was set since the last increment. The age does not depend on it."""
+        """How far the clock was stepped since the last increment.
+
+        It is used to keep such a step out of the backup's age.
+        """
         if (last := self._written) is None or last.increment != self.known.head:
             return 0
         elapsed_ms = int((self._context.worker.clock.monotonic() - last.at_s) * 1000)

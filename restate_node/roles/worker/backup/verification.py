@@ -137,7 +137,7 @@ class _Verifier:
         self._result.size_bytes += file.size_bytes
 
     async def _replay(self, catalog: Catalog) -> str | None:
-        """Do what a restore of the newest time does. Returns its first problem."""
+        """Replay the newest backup as a restore would. Returns the first problem, or None."""
         base, workspace, result = catalog.bases[-1], self._workspace, self._result
         history = self._archive.history(base.full.fingerprint)
         window = CutBounds(catalog, base, None, self._now_ms)

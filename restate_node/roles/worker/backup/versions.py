@@ -58,9 +58,10 @@ class MetadataHistory:
     async def upload(
         self, number: int, former: tuple[MetadataVersion, ...] | None, *, again: bool
     ) -> tuple[MetadataVersion, ...]:
-        """Upload what is newer than the versions of the former increment. Returns those of the one
-        with this number. A new series has no former one. `again` also uploads its last version, in
-        case that file was corrupted.
+        """Upload the versions of the metadata that are newer than those of the former increment.
+
+        Returns the versions for the increment `number`. `former` is None for a new series. `again`
+        also uploads the last former version, in case its file was corrupted.
         """
         self._note()
         noted = list(self._noted)[-1:] if former is None else list(self._noted)

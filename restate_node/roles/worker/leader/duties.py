@@ -156,7 +156,10 @@ class LeaderDuties:
         self._schedules.close(reason)
 
     def end_attempts(self) -> None:
-        """End the term if a run has begun. The next term drops the late reports of its attempts."""
+        """Stop all attempts by ending the term, if any run has begun.
+
+        The next term drops their late reports.
+        """
         if self.invoker.begun():
             self._term.over.set()
 

@@ -105,8 +105,8 @@ class PendingWorkCollector:
     def _read_paused(self, store: PartitionStore) -> Iterator[RawInvocationId]:
         """Group the paused invocations by handler and by who paused them.
 
-        The oldest of a group stands for the others. Beyond the first few, all count like the last
-        one that was read.
+        The oldest invocation of a group is its example. Only the first few are read; the rest are
+        counted in the group of the last one read.
         """
         for handler, groups in _groups(store, Stage.PAUSED)[:EXAMPLES_MAX]:
             firsts: dict[str, tuple[RawInvocationId, InvocationRecord]] = {}

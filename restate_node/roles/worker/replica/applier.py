@@ -241,8 +241,9 @@ class LogApplier:
 
         Raises StoreAheadOfLog.
 
-        The log grows during a long round of catching up, so another round follows. But only while
-        the rounds get shorter: under overload, a replica would never count as caught up.
+        The log grows during a long round of catching up, so another round follows. The rounds end
+        when they no longer get shorter: otherwise, under overload, a replica would never count as
+        caught up.
         """
         last_records = inf
         while not self.has_caught_up.is_set():
@@ -272,7 +273,10 @@ class LogApplier:
             return found.tail.lsn
 
     async def target_found(self) -> None:
-        """Wait for the first target, without a pause: the caller may just have created the log."""
+        """Wait until the first tail to catch up with is known.
+
+        This skips the pause between retries, because the caller may just have created the log.
+        """
         self._asked.touch()
         await self.target_tail.until(lambda tail: tail is not None)
 

@@ -112,7 +112,9 @@ class Bootstrap:
         self._defect = defect
 
     async def has_source(self, order: RebuildRequested) -> bool:
-        """Whether the order can be carried out, as far as that shows without a download."""
+        """Whether an order to rebuild the store has a source, as far as that shows without a
+        download.
+        """
         if await self._has_peers(INVALID_LSN, order.source):
             return True
         if order.source is not None:

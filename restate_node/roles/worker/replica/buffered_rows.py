@@ -135,7 +135,8 @@ class BufferedRows:
     def _may_be_stored(self, key: bytes) -> bool:
         """Whether the database may have this key.
 
-        Most locks, and most marks of running invocations, come and go between two writes.
+        Knowing that it does not saves a deletion: most locks, and most marks of running
+        invocations, are created and deleted between two writes.
         """
         if key.startswith(RUNNING):  # The mark exists only beside its invocation.
             key = INVOCATION + key[KIND_BYTES:]

@@ -48,7 +48,10 @@ class CachedPrefix:
         return [(key, self._rows[key]) for key in keys]
 
     def put(self, key: bytes, row: bytes | None) -> bool:
-        """Write a row, or delete it with None. True if there were rows, and still are."""
+        """Write a row, or delete it with None.
+
+        True if the prefix had rows before, and still has.
+        """
         former = self._rows.pop(key, None)
         if former is not None and row is not None:
             self.size_bytes += len(row) - len(former)

@@ -222,7 +222,9 @@ class PartitionProcessor:
 
     @property
     def has_failed_store(self) -> bool:
-        """Whether disk errors keep ending the processor's lives before they have caught up."""
+        """Whether disk errors keep restarting the processor before it has caught up with the
+        log.
+        """
         has_caught_up = self._life is not None and self._life.replay.has_caught_up.is_set()
         return self._is_disk_at_fault and self._problem is not None and not has_caught_up
 

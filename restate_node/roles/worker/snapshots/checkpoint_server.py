@@ -1,8 +1,7 @@
-"""Sends checkpoints of this node's partition stores to other replicas (`checkpoint_client` receives
-them).
+"""Sends checkpoints of this node's partition stores to the replicas that ask for them.
 
-The receiver asks for one piece at a time, and the sender reads one ahead: that bounds the memory,
-and the disk slows the reads down while this node is busy.
+The receiver (`checkpoint_client`) asks for one piece at a time, and the sender reads only one piece
+ahead. That bounds the memory. The `Disk` port slows these reads down while this node is busy.
 """
 
 from __future__ import annotations

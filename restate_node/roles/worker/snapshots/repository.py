@@ -201,7 +201,9 @@ class SnapshotRepository:
             self._incomplete[partition] = latest.newest
 
     def is_incomplete(self, latest: LatestSnapshot) -> bool:
-        """Whether `check_newest` has missed files of its newest snapshot."""
+        """Whether `check_newest` has found files of the newest snapshot in `latest` to be
+        missing.
+        """
         return latest.newest == self._incomplete.get(latest.owner.partition_id)
 
     async def publish(
@@ -312,7 +314,10 @@ class SnapshotRepository:
         return metadata.size_bytes
 
     async def _settle_doubt(self, partition: PartitionId) -> None:
-        """Announce the snapshot whose put got no answer, unless its manifest is gone."""
+        """Finish publishing a snapshot whose write of `latest.json` got no answer.
+
+        It is dropped if its manifest is gone.
+        """
         if (uploaded := self._in_doubt.get(partition)) is None:
             return
         if isinstance(await self._manifest(partition, uploaded.snapshot), SnapshotMetadata):

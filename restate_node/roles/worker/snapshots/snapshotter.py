@@ -186,8 +186,8 @@ class Snapshotter:
     async def _expect_what_the_log_needs(self) -> None:
         """Expect a snapshot that reaches the log's trim point.
 
-        This finds snapshots that have vanished while the node was down, and those that a trim has
-        passed while the repository failed.
+        The expectation reveals a snapshot that has vanished while the node was down, and one that
+        became too old because the log was trimmed while the repository failed.
         """
         if self._read_failure:
             return
