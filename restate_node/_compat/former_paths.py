@@ -33,8 +33,10 @@ def keep_former_paths(root: str) -> None:
 
 
 def omit_former_names() -> None:
-    """Add none to the modules that follow. For a process that runs no code of users: a module's
-    `__getattr__` slows each import from it.
+    """Stop adding the former names of classes and functions to modules that are imported later.
+
+    This is for a process that runs no code of users. Former names need a `__getattr__` in the
+    module, which slows each import from it.
     """
     for module in list(sys.modules.values()):
         if type(module) is _Package:
@@ -42,7 +44,10 @@ def omit_former_names() -> None:
 
 
 def current_path(module: str) -> str:
-    """The name that a module has today. Loggers have the names of their modules."""
+    """The current name of a module that may have moved.
+
+    Log filters need it, because loggers are named after their modules.
+    """
     if not module.startswith(PACKAGE):
         return module
     from restate_node._compat.moved_modules import MOVED

@@ -46,14 +46,16 @@ class ChainChangeTracker:
             watch.set(logs.chain(log))
 
     def since(self, version: int) -> bytes:
-        """The encoded object without the chains that a node with that version has."""
+        """Encode the logs object with only the chains that have changed since that version."""
         chains = self._logs.chains.items()
         changed = {log: chain for log, chain in chains if self._changed_in[log] > version}
         return encode_logs(replace(self._logs, chains=changed, origin=None))
 
     def completed(self, changes: bytes, whole_checksum: int) -> Logs | None:
-        """The sender's object, from the result of its `since`. Its `origin` has the sender's bytes.
-        None if the changes do not suffice. Raises CodecError.
+        """Rebuild the sender's whole logs object from the changes that its `since` returned.
+
+        The result's `origin` has the same bytes as the sender's. None if the changes do not
+        suffice. Raises CodecError.
         """
         changed = decode_logs(changes)
         logs = replace(changed, chains={**self._logs.chains, **changed.chains}, origin=None)

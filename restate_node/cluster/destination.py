@@ -113,7 +113,10 @@ class Destination:
         return RequestHead("POST", self._path, headers, key, dispatch)
 
     def adopt(self, head: RequestHead) -> RequestHead:
-        """A request for the same handler of another version, in this one's protocol version."""
+        """Convert a request that was built for another version of the handler to this destination.
+
+        It gets this destination's protocol version.
+        """
         return replace(head, headers=self._first_headers + head.headers[len(self._first_headers) :])
 
     def is_conversation(self, head: ResponseHead) -> bool:

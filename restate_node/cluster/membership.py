@@ -364,8 +364,10 @@ class Membership:
                     assert_never(effect)
 
     def _tell(self, peer: PlainNodeId, gossip: Gossip) -> None:
-        """Send gossip. A peer that may be unable to connect to this node is asked for its own: this
-        node needs it to learn whether it must demote itself.
+        """Send gossip to a peer.
+
+        If that peer may be unable to connect to this node, also ask for its gossip in the reply:
+        this node needs that to learn whether it must demote itself.
         """
         cannot_call = BrokenLink(peer, self._me.id, None) in self.links.value
         is_mute = cannot_call or self.state_of(peer) is NodeLiveness.DEAD

@@ -293,9 +293,10 @@ class _RetryState(msgspec.Struct, gc=False):
 
 
 def _round_lengths_s(mean_s: float) -> Iterator[float]:
-    """Varying lengths for the rounds of calls.
+    """Yield varying lengths for the rounds after which a waiting call is repeated.
 
-    Thousands may begin in the same moment, and must not hold the loop together a second time.
+    Thousands of calls may begin at the same moment. With equal lengths, they would all repeat
+    together and block the loop again.
     """
     return cycle(mean_s * (0.75 + step * 97 % 256 / 512) for step in range(256))
 

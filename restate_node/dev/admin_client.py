@@ -63,7 +63,8 @@ class AdminClient:
     async def _register(self, address: Json) -> Json:
         """Register the code.
 
-        Open invocations are pinned to the deployment, so it moves if the port has changed.
+        If the port has changed, the existing deployment is moved to the new address, because open
+        invocations are pinned to it.
         """
         for known in (await self.request("GET", "/deployments"))["deployments"]:
             if known.get("metadata") == OURS and known["uri"] != address["uri"]:

@@ -1,4 +1,4 @@
-"""A command for each handler that calls it, ready to paste."""
+"""Builds an example `curl` command for each handler, which a user can paste to call it."""
 
 from __future__ import annotations
 

@@ -187,7 +187,8 @@ class Fabric:
         """Allow relays without gossip. Until `reroute`, try a relay of any connected node when a
         direct connection fails.
 
-        A node that starts has no gossip yet, and must reach the leader of the metadata servers.
+        This is for a node that starts: it has no gossip yet, but must reach the leader of the
+        metadata servers.
         """
         self._pool.seeks_detours = True
 

@@ -300,7 +300,9 @@ class LanePool:
     def _share(
         self, destination: Destination, lane: Swimlane, link: _PooledLane, failure: RpcFailure
     ) -> None:
-        """Give another connection to a lane that could not open its own, and plan its retry."""
+        """Let a lane that could not open its own connection share another one, and plan its
+        retry.
+        """
         if self._is_unusable(destination, lane):
             return
         if link.through is None and not isinstance(destination, str):

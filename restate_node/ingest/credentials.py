@@ -84,8 +84,10 @@ async def until_changed(
     known: ClientSettings,
     check: Callable[[Mapping[str, str]], None] | None = None,
 ) -> ClientSettings:
-    """Wait for other settings. Two polls must agree, because a file may be half written. `check`
-    raises ValueError for properties that no client accepts.
+    """Wait until the settings differ from the `known` ones, and return them.
+
+    Two polls must agree, because a file may be half written. `check` raises ValueError for
+    properties that no client accepts.
     """
     seen, problem = known, None
     while True:

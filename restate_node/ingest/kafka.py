@@ -346,8 +346,10 @@ class _GroupConsumer:
         return True
 
     def _note_error(self, error: KafkaError) -> None:
-        """Remember that all brokers were down. A broker that restarts alone may come back with an
-        older log, and gives no sign of that.
+        """Remember an error that says that all brokers were down.
+
+        A broker that restarts alone may come back with an older log, and gives no other sign of
+        that.
         """
         if error.code() == _Code._ALL_BROKERS_DOWN and self._feeds:
             self._were_brokers_down = True

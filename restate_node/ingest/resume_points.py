@@ -155,9 +155,11 @@ class ResumePointResolver:
         offsets: Offsets,
         later: FetchedRecord | None,
     ) -> ResumePoint | None:
-        """Where a partition continues in the same series.
+        """The point at which a partition resumes in its present series; None if an operator must
+        decide.
 
-        `later` follows the last record, and was read only if the group's offset is ahead.
+        `later` is the record that follows the last delivered one. It was read only if the group's
+        offset is ahead.
         """
         name, group = str(partition), offsets.group
         if self._reset is OffsetReset.ERROR and not offsets.is_group_valid:
@@ -193,7 +195,10 @@ class ResumePointResolver:
         return ResumePoint(ProducerEpoch(number, first), start, start < first, former_first)
 
     async def _delivered(self, partitions: Sequence[Partition]) -> dict[Partition, LastDelivered]:
-        """The last record of the last series. A series follows only one that has a record."""
+        """The last record that the cluster has from each partition, in its newest series.
+
+        The search ends at the first series without a record, since none can follow that one.
+        """
         delivered: dict[Partition, LastDelivered] = {}
         series = ProducerEpoch()
         while partitions:

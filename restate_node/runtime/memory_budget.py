@@ -73,8 +73,9 @@ class MemoryBudget:
         self._serve()
 
     def lend(self, wanted_bytes: int) -> int:
-        """Lend what is spare for a window of HTTP/2, and return its size. Waiting shares come
-        first, and each loan leaves as much for the next one.
+        """Lend spare memory for an HTTP/2 receive window, and return the size of the loan.
+
+        Nothing is lent while reservations wait, and a loan takes at most half of what is spare.
         """
         free_bytes = 0 if self._waiting else self._bytes_max - self._taken_bytes
         spare_bytes = min(free_bytes, self._bytes_max // LENT_PART - self._lent_bytes)

@@ -217,7 +217,7 @@ class KeyValueStore(Protocol):
     def lost_writes(self) -> bool:
         """Whether the disk has lost writes that were synced before this opening.
 
-        The next opening says so again, until the owner has written and synced.
+        Each later opening reports it again, until the owner has written and synced.
         """
         ...
 

@@ -69,8 +69,10 @@ def is_codec_defined() -> bool:
 
 
 def _references(value: object) -> list[object]:
-    """The objects that a value refers to. Of a module, only the names that a function uses count,
-    and of a class only `__call__`.
+    """The objects that a value refers to.
+
+    To keep the search small, a function refers only to the globals and module attributes that it
+    names, and a class only to its `__call__`.
     """
     if type(value) is FunctionType:
         names = value.__code__.co_names

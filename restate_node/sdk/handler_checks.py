@@ -59,7 +59,8 @@ def _fault_of(name: str, handler: Any) -> str | None:
 def _returns_only_plain_values(function: FunctionType) -> bool:
     """Whether the bytecode returns only values that cannot be awaited.
 
-    The instruction before a return makes its value, unless a jump leads to the return.
+    It judges each return by the instruction before it, which produces the returned value. That does
+    not hold if a jump leads to the return, so such a function gives False.
     """
     if function.__code__.co_flags & inspect.CO_ITERABLE_COROUTINE:
         return False

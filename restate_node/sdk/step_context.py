@@ -73,10 +73,10 @@ class HookedAttempt:
             self.host.cancel_step(self.steps[handle][0])
 
     def note_wait_during_poll(self, file: str, line: int) -> None:
-        """Warn if a coroutine begins to wait during another's poll, so that a replay may reorder
-        them. A new task that meets the handler's first poll is harmless.
+        """Warn if a coroutine begins to wait while another polls, since a replay may reorder the
+        two.
 
-        That is harmless for a new task that meets the handler's first poll.
+        There is no warning for a new task that meets the handler's first poll, which is harmless.
         """
         if self.has_ordered_polls:
             is_unordered = bool(self.waits)

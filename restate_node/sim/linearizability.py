@@ -274,7 +274,10 @@ def step(state: Value, operation: Operation) -> StateAfter | None:
 
 
 def observes(operation: Operation, before: StateAfter) -> bool:
-    """Whether an operation needs the effect just tried: its result is wrong without."""
+    """Whether this operation depends on the one tried just before it.
+
+    It does if its result would be wrong in the earlier state.
+    """
     if isinstance(operation.request, Write):
         return False
     return operation.returned_at is None or step(before.state, operation) is None

@@ -151,7 +151,8 @@ def choose(rng: Random) -> Scenario:
 def with_replacement_delay(scenario: Scenario, rng: Random) -> Scenario:
     """Choose the replacement delay.
 
-    A run that loses a host gets a short one, since it would end before the default delay does.
+    A run that loses a host gets a short delay, since the run would end before the default one has
+    passed.
     """
     may_reboot = scenario.losses is DataLossKind.NONE and not scenario.quiet_seconds
     if may_reboot and rng.random() < REBOOT_PROBABILITY:

@@ -253,8 +253,9 @@ class World:
         self.machines[host].clock.offset_ms += by_ms
 
     def rot(self, host: str) -> None:
-        """Corrupt a copy that other log servers have, too. No log survives corruption of the
-        only copy, even if its record was not acknowledged.
+        """Corrupt a record on this host of which another log server has a copy.
+
+        No log survives corruption of the only copy, even if its record was not acknowledged.
         """
         others = [self.volume(name) for name in self.machines if name != host]
         records = [

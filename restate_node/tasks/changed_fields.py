@@ -40,8 +40,10 @@ class DataclassInstance(Protocol):
 def encode_changes(
     arguments: Mapping[str, object], rebuild: Callable[[str], object], task: str, bytes_max: int
 ) -> str | None:
-    """The header for these arguments, if they need one. `rebuild` returns an argument as the worker
-    would build it, and may raise TypeError. Raises ValueError if the header is too large.
+    """Build the header with the dataclass fields that a worker would rebuild differently, or None.
+
+    `rebuild` returns an argument as the worker would build it, and may raise TypeError. Raises
+    ValueError if the header is too large.
     """
     changes: Changes = {}
     comparer = _Comparer()
@@ -171,7 +173,7 @@ def _json_of(record: object, field: str) -> object:
 
 @cache
 def _may_change(kind: Any) -> bool:
-    """Whether the class does more than to store the arguments of a generated `__init__`."""
+    """Whether the dataclass's constructor may do more than store its arguments unchanged."""
     fields, code = dataclasses.fields(kind), getattr(kind.__init__, "__code__", None)
     setters = (getattr_static(kind, one.name, None) for one in fields)
     return (

@@ -66,7 +66,8 @@ class TaskFunction:
     async def why_unfit(self, attempt: JobAttempt) -> str | None:
         """Why the job needs another release of the function. None if this one may try it.
 
-        Only a job whose caller had other parameters waits. For any other, no deploy would help.
+        A job waits for another release only if its caller had a different signature. If the
+        signatures are equal, no deploy would help.
         """
         arguments = attempt.arguments
         try:
@@ -96,10 +97,11 @@ class TaskFunction:
             return self._encoded(attempt, await work)
 
     def _encoded(self, attempt: JobAttempt, result: object) -> str:
-        """Encode a result.
+        """Encode the result of a job.
 
-        The work is done, so a result that does not fit fails only `Job.result`. But a caller other
-        than `delay` or a schedule, such as a handler, would take the stored note for a value.
+        If it does not fit its annotation, the job still succeeds, since the work is done: a note is
+        stored, and only `Job.result` raises. But a caller other than `delay` or a schedule, such as
+        a handler, would take that note for a value, so its call fails.
         """
         try:
             return self.signature.encode_result(result)

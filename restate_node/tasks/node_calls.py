@@ -154,8 +154,9 @@ async def id_of_key(task: TaskName, key: str, node: EmbeddedNode) -> str:
 async def record_start(recorder: TaskName, unique_id: str, node: EmbeddedNode) -> None:
     """Record that a job has started. Raises TerminalError if it has started before.
 
-    The record is a call of an empty handler, with the job's unique id as its key. A step before the
-    job's own would also mark the jobs that still wait for a thread.
+    The record is a call of an empty handler, with the job's unique id as its idempotency key. An
+    extra step before the job's own would not do: it would also mark jobs that still wait for a
+    thread.
     """
     if await status(await id_of_key(recorder, unique_id, node), node) is not None:
         raise restate.TerminalError("the job was interrupted, and has rerun_after_crash=False")

@@ -66,8 +66,10 @@ def _masks(models: Iterable[BaseModel]) -> tuple[list[str], list[int]]:
 
 
 def _models_by_path(arguments: Mapping[str, object]) -> dict[str, list[BaseModel]]:
-    """The models within the arguments, in order. A path has the names of the parameter and of the
-    fields that lead to a model, so a field that only one release has shifts no other model.
+    """The Pydantic models within the arguments, in order, grouped by path.
+
+    A path consists of the names of the parameter and of the fields that lead to a model. So a field
+    that only one release has does not change the position of other models.
     """
     found: dict[str, list[BaseModel]] = {}
 

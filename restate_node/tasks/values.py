@@ -289,8 +289,8 @@ class Signature:
     def _decoders(self) -> dict[str, Converter]:
         """The converters from JSON.
 
-        That of the result ignores unknown fields: a result may come from a worker with newer code,
-        and no job could wait for a caller.
+        The result's converter ignores unknown fields. A result may come from a worker with newer
+        code, and unlike a job, it cannot wait until the other side is upgraded.
         """
         return {
             name: converter(hint, Mode.DECODE_KNOWN_FIELDS if name == _RESULT else Mode.DECODE)

@@ -387,7 +387,10 @@ class Cluster(Client):
     # ------------------------------------------------------------ inside
 
     def _is_timed(self, failing: InvocationStatus) -> bool:
-        """Whether the timeout of `watch_failures` holds: no count will end its failures soon."""
+        """Whether `watch_failures` applies its timeout to this failing invocation.
+
+        It does unless a limit on failures or attempts will end them soon.
+        """
         node = next((machine.node for machine in self._machines.ready), None)
         if failing.status == "paused" or node is None:
             return True

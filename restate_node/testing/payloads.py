@@ -91,8 +91,9 @@ class PayloadCodec:
     ) -> tuple[bytes, PayloadCodec]:
         """Encode an argument for a custom serde.
 
-        A JSON value is taken to have the form in which a round trip through the serde keeps it
-        unchanged. Raises NotPossible if that does not decide.
+        It is not known whether the test means the wire form or the typed form of a JSON value. The
+        form that survives a round trip through the serde unchanged is taken. Raises NotPossible if
+        both or neither do.
         """
         written = _written(serdes, argument, Exception)
         if written is None or json_or_bytes(written) == json.loads(plain):

@@ -134,7 +134,8 @@ class VirtualTime:
     def _give_up(self) -> int:
         """The failure count of a run that should end the test now, or 0.
 
-        A test that advances the time, or has a timer, may still remove their cause.
+        It is 0 while the test advances the time or has a timer, because the test may still remove
+        the cause of the failures.
         """
         hopeless = [] if self._advancing else self._waits.hopeless()
         if not hopeless or self._loop.first_timer_of(self._users) is not None:

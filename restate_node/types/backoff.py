@@ -38,6 +38,6 @@ def jittered(seconds: float, rng: Random) -> float:
 def pause_after_lost_race_s(lost: int, attempt_s: float, rng: Random) -> float:
     """A random pause that spreads the attempts of writers of which only one wins at a time.
 
-    Each lost race is a sign of more writers, and makes room for four times as many.
+    Each lost race is a sign of more writers, so it makes the range of the pause four times as long.
     """
     return rng.random() * min(attempt_s * 4 ** min(lost, 4), RACE_PAUSE_MAX_S)

@@ -139,7 +139,10 @@ def format_of(binary_version: str | None) -> int:
 
 
 def release_of(binary_version: str | None) -> str:
-    """The release of a node, for people. Nodes of 0.2.0 call themselves 0.1.0."""
+    """The release of a node, for people.
+
+    Nodes of 0.2.0 report 0.1.0, and are recognized by their format.
+    """
     release = (binary_version or "0.1.0").partition("+")[0]
     return "0.2.0" if (release, format_of(binary_version)) == ("0.1.0", 2) else release
 

@@ -202,7 +202,7 @@ class AnnounceTimeout(StrictStruct, frozen=True, tag="announce-timeout"):
 class WriteStream(StrictStruct, frozen=True, tag="write-stream"):
     """Add a run's write to its stream.
 
-    With `replaces`, its step first loses what it had in that part.
+    With `replaces`, the earlier text of the same step in that part is deleted first.
     """
 
     since = Feature.STREAMS.since
@@ -295,8 +295,10 @@ class Terminate(StrictStruct, frozen=True, tag="terminate"):
 
 
 class EndCancelledJob(StrictStruct, frozen=True, tag="end-cancelled-job"):
-    """End a cancelled invocation that waits for a slot, unless it has got one since. It has nothing
-    to undo: it is a job, or has never run. Only the leader can tell that.
+    """End a cancelled invocation that waits for a slot, unless it has got one since.
+
+    The leader decides this, since only it can tell that there is nothing to undo: the invocation is
+    a job, or has never run.
     """
 
     since = Feature.CANCELLED_JOBS.since

@@ -144,8 +144,10 @@ def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
 
 
 def with_dropped_fields(edited: bytes, stored: bytes) -> bytes:
-    """Add the fields that a tool has dropped because it does not know them, as the `restatectl` of
-    Restate and that of release 0.1.0 do. Raises CodecError.
+    """Restore the fields of the nodes configuration that a tool has dropped while editing it.
+
+    The `restatectl` of Restate and that of release 0.1.0 drop fields that they do not know. Raises
+    CodecError.
     """
     new, old = (decode_shape(blob, _NodesConfiguration) for blob in (edited, stored))
     before = encode_shape(new)

@@ -44,7 +44,12 @@ def failed_step(completion: int) -> Entry:
 
 
 def unreadable_step() -> Entry:
-    """A Run command whose name is a number. The SDK for Python rejects it, but we do not."""
+    """A malformed Run command, whose name is encoded as a number instead of a text.
+
+    A replay check appends it after the fence, to detect handlers with explicit recovery without
+    running them. For those, the Python SDK reads all steps first, and closes the stream at this
+    one. For others it never reads that far. This server's own decoder accepts the command.
+    """
     return Entry(MessageType.RUN_COMMAND, bytes([pb.RunCommandMessage.NAME_FIELD_NUMBER << 3, 0]))
 
 

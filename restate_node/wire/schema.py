@@ -302,7 +302,7 @@ def encode_schema_in_steps(schema: Schema, cache: ServiceCache) -> Steps[bytes]:
 
 
 def _is_own(data: bytes, cache: ServiceCache) -> Steps[bool]:
-    """Whether this release would write exactly these bytes."""
+    """Whether encoding the decoded schema gives exactly these bytes, so no field is unknown."""
     if not is_json(data):
         return False
     outline = decode_shape(data, _RawSchema)

@@ -130,21 +130,22 @@ def command_name(entry: Entry) -> str:
 
 
 def state_name(entry: Entry) -> str:
-    """The name that an eager or a lazy read of state has; raises MalformedMessage."""
+    """The state key that an eager or a lazy read of state asks for. Raises MalformedMessage."""
     if entry.kind == MessageType.GET_LAZY_STATE_COMMAND:
         return _get_state(entry.payload).name
     return _state_name(parse(pb.GetEagerStateCommandMessage, entry.payload).key)
 
 
 def state_value(entry: Entry) -> bytes | None:
-    """What an eager read of state has found; raises MalformedMessage."""
+    """The value that an eager read of state has found, or None. Raises MalformedMessage."""
     message = parse(pb.GetEagerStateCommandMessage, entry.payload)
     return message.value.content if message.HasField("value") else None
 
 
 def state_names(entry: Entry) -> list[str]:
-    """The names in an eager read of names, or in the completion of a lazy one; raises
-    MalformedMessage.
+    """The state keys listed in an eager read of all keys, or in the completion of a lazy one.
+
+    Raises MalformedMessage.
     """
     if entry.kind == MessageType.GET_EAGER_STATE_KEYS_COMMAND:
         names = parse(pb.GetEagerStateKeysCommandMessage, entry.payload).value

@@ -58,8 +58,10 @@ class SizedField(NamedTuple):
 
 
 def sized_fields(beginning: bytes, position: int = 0) -> Iterator[SizedField]:
-    """The sized fields in the beginning of a message, up to the first of a type that the protocol
-    does not use. The last may be incomplete.
+    """Yield the length-delimited fields in the first bytes of a protobuf message.
+
+    It stops at the first field of a wire type that the protocol does not use. The last field may be
+    incomplete.
     """
     while position < len(beginning):
         start = position
@@ -73,7 +75,9 @@ def sized_fields(beginning: bytes, position: int = 0) -> Iterator[SizedField]:
 
 
 def whole_fields(beginning: bytes) -> bytes:
-    """The fields that are complete in the beginning of a message: numbers, texts and messages."""
+    """Cut the first bytes of a protobuf message after their last complete field, so that they
+    parse. It also stops at a field that is neither a varint nor length-delimited.
+    """
     position = 0
     while position < len(beginning):
         key, end = _read_varint(beginning, position)

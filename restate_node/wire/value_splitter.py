@@ -92,8 +92,9 @@ class ValueSplitter:
         return bytes(self._pending) if self._cutting is None else self._cutting.head[:HEADER_BYTES]
 
     def is_needless_for(self, data: bytes) -> bool:
-        """Whether the next bytes begin a frame, and are too few for a large value. Then `receive`
-        needs only an incomplete frame at their end.
+        """Whether these bytes can bypass the splitter: they begin a frame, and hold no large value.
+
+        `receive` then needs only the incomplete frame at their end, if there is one.
         """
         is_within = self._pending or self._passing_bytes or self._cutting
         return not is_within and len(data) <= INLINE_BYTES_MAX

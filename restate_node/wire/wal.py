@@ -87,7 +87,10 @@ def _parts(envelope: Envelope, known: int) -> tuple[bytes, bytes]:
 
 
 def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
-    """The features that change what the command does. A record uses those that all nodes know."""
+    """The features that change how replicas apply this command.
+
+    The record gets the format of those that all nodes know.
+    """
     if not isinstance(command, AttemptProgress):
         if type(command) is Invoke:
             is_short = 0 < command.invocation.retention.outcome_ms < ANSWER_KEPT_MS

@@ -67,8 +67,9 @@ class HolderFile:
     async def until_written(
         self, node: PlainNodeId, process: str, has_copies: Callable[[], bool]
     ) -> None:
-        """Write now, and wait until the file has the worker. If `has_copies` says that another
-        host knows it, wait only for `WRITE_TIMEOUT_S`.
+        """Write the file now, and wait until it contains the worker.
+
+        If `has_copies` says that another host knows the worker, wait at most `WRITE_TIMEOUT_S`.
         """
         self._write()
         wanted = self._added.get((node, process), self._revision)

@@ -120,7 +120,10 @@ class LocalWorkers:
             worker.process.end_attempts(lambda head: self.is_fenced(head.dispatch))
 
     def is_fenced(self, leader: DispatchInfo | None) -> bool:
-        """Whether a later leader is known. Otherwise this one fences the earlier ones."""
+        """Whether a later leader of the partition is known.
+
+        If not, remember this leader's epoch.
+        """
         if leader is None:
             return False
         if leader.epoch > self._epochs.get(leader.partition, 0):
@@ -245,9 +248,8 @@ class LocalWorkers:
 def _has_lease(worker: Worker, invocation: str) -> bool:
     """Whether the worker has a lease on the invocation.
 
-    An attempt that is still open first becomes one: its leader has lost its relay.
-
-    An open attempt counts: its leader has lost its relay.
+    If an attempt of the invocation is still open, it is first turned into a lease: its leader has
+    lost its relay to it.
     """
     assert worker.process is not None
     if invocation not in worker.process.leases:

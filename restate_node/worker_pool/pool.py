@@ -124,9 +124,9 @@ class WorkerPool:
         return self._others.open(address, head)
 
     async def close(self) -> None:
-        """Fail all requests and exchanges. The owners of the workers close their connections.
+        """Fail all requests and exchanges.
 
-        The owners of the workers close their connections.
+        The connections of the workers stay open: their owners close them.
         """
         self._is_closed = True
         for queue in self._queues.values():

@@ -79,8 +79,10 @@ class VersionStates:
         return previous and previous.uri
 
     async def until_routed(self, uri: str) -> None:
-        """Wait briefly if new calls are about to return to this version. Until then, its own
-        process would get 404 for a handler that the older version lacks.
+        """Wait briefly if new calls are about to be routed back to this version.
+
+        Before that, the version's own process would get 404 for a handler that only its version
+        has.
         """
 
         def is_routed(schema: Schema) -> bool:

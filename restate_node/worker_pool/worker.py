@@ -189,8 +189,8 @@ class Worker:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the worker is stalled, or attempts that this node no longer has hold all its
-        slots.
+        """Whether the worker is stalled, or all its slots are held by attempts that have ended
+        here.
         """
         return self.is_stalled or (self.slots is not None and self.slots <= 0)
 

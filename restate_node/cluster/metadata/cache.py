@@ -175,8 +175,9 @@ class MetadataCache:
         return self._new_addresses.get(entry.current_generation, entry.pinned_address)
 
     def note_address(self, name: str, address: str) -> None:
-        """Use this address of a node until it joins again, or its registered generation turns out
-        to be alive.
+        """Use this address for a node instead of its registered one.
+
+        That lasts until the node joins again, or its registered generation turns out to be alive.
         """
         if (entry := self.nodes.value.by_name(name)) and self.address_of(entry.id) != address:
             with self._changing_addresses():
@@ -259,9 +260,10 @@ class MetadataCache:
                 listener()
 
     def _unreadable(self, blob: bytes, error: CodecError) -> Schema:
-        """Keep the known schema, under the new version. Another server may have registered
-        something that is not supported here. With the new version, this node forwards the blob and
-        does not fetch it again and again.
+        """The schema to use when a new one cannot be decoded: the known one, under the new version.
+
+        Another server may have registered something that is not supported here. By taking the new
+        version, this node forwards the blob and does not fetch it again and again.
         """
         return replace(self.schema.value, version=decode_version(blob), problem=str(error))
 

@@ -214,7 +214,10 @@ class ClusterClient:
         return node_client
 
     def client_for(self, node: Node) -> NodeClient:
-        """The connection to a node: one that is known to lead there, or its address."""
+        """The connection to a node.
+
+        It reuses one that is known to lead there, or dials its address.
+        """
         known = self._client_of_node.get(node.id)
         return known or self.node_client(parse_address(node.address).at(node.ip))
 
@@ -565,5 +568,9 @@ def version_of(ident: IdentResponse, kind: MetadataKind) -> int:
 
 
 def _is_final(method: object, failure: CallFailed) -> bool:
-    """Whether to ask no other node. Each worker has its own options for a snapshot repository."""
+    """Whether a failure means that no other node should be asked.
+
+    Requests about snapshots are never final, because each worker node has its own options for the
+    repository.
+    """
     return failure.final and method not in (OperatorSvc.ListSnapshots, OperatorSvc.VerifySnapshot)

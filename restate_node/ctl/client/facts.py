@@ -60,7 +60,7 @@ def _node_clients(cluster: ClusterClient, nodes: Iterable[Node]) -> dict[str, No
 
 
 def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFacts:
-    """Drop `direct` if an advertised address has led to another cluster."""
+    """Return `direct`, unless an advertised address has led to another cluster; then `first`."""
     is_other = direct.layout and first.layout and direct.layout.identity != first.layout.identity
     return first if is_other else direct
 

@@ -216,7 +216,9 @@ class NodeClient:
             self._connected = True
 
     async def _try_tunnel(self) -> None:
-        """Replace the channel, if it has only failed because of gRPC's checks of certificates."""
+        """Retry through a `TlsTunnel`, in case only gRPC's own check of the certificate has
+        failed.
+        """
         if self._tunnel is None or self._is_tunnelled:
             return
         if (target := await self._tunnel.open()) is not None:

@@ -109,7 +109,8 @@ async def restore(
 async def _founder(session: Session) -> NodeClient:
     """The node to ask for the restore.
 
-    It is any node if there is a cluster already, and otherwise the same each time.
+    A node that already belongs to a cluster comes first, and then one with the roles to found a
+    cluster. Ties go by the order of the addresses, so a repeated command asks the same node.
     """
     answers, failures = await session.cluster.first_answers(lambda _: True)
     if not answers:

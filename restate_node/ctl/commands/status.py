@@ -137,7 +137,7 @@ def _differing_partitions(state: ClusterState) -> list[int]:
 
 
 def _broken_links(state: AliveNode) -> dict[str, str | None]:
-    """The third node for each node that does not answer this one directly."""
+    """The targets of broken links, each with the node through which it is reached, or None."""
     return {
         f"N{link.target}": f"N{link.through}" if link.HasField("through") else None
         for link in state.broken_links

@@ -102,7 +102,9 @@ def _changed_meanwhile(
 async def _check_again(
     cluster: ClusterClient, before: ClusterConfiguration, after: ClusterConfiguration
 ) -> None:
-    """Raise CtlError if nodes were drained beside the write, and too few of them are left."""
+    """Raise CtlError if nodes were drained during the write, and too few are left for the
+    change.
+    """
     nodes, problem = await cluster.nodes_configuration(), None
     of_logs = after.bifrost_provider.replication_property
     if of_logs != before.bifrost_provider.replication_property and of_logs.replication_property:

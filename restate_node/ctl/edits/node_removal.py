@@ -84,10 +84,11 @@ async def check_unused(session: Session, removed: Sequence[Node]) -> None:
 
 
 async def removed_among(cluster: ClusterClient, nodes: Sequence[PlainNodeId]) -> list[PlainNodeId]:
-    """After a write that takes these nodes into use: those that have been removed.
+    """Which of these nodes have been removed. Call it after a write that takes them into use.
 
-    If a removal of one may have passed its check, this increases the version of the nodes
-    configuration. That removal's compare-and-swap then fails, and its next check sees the write.
+    A concurrent removal of one of them may have passed its check already. So this increases the
+    version of the nodes configuration: that removal's compare-and-swap then fails, and its next
+    check sees the write.
     """
     removed: list[PlainNodeId] = []
 

@@ -36,8 +36,10 @@ _ANY_WORKER: Final = ReplicationProperty.of_nodes(1)
 async def log_shortage(
     cluster: ClusterClient, checked: NodesConfiguration, replication: ReplicationProperty | None
 ) -> str | None:
-    """Why the stored log replication cannot be met. None if it can, or if the first check still
-    holds: it has accepted `replication` for the nodes of `checked`.
+    """Why the stored log replication cannot be met after a write, or None if it can.
+
+    It is also None if nothing has changed since the check before the write, which has accepted
+    `replication` for the nodes of `checked`.
     """
     with unless_unreadable():
         nodes, logs = await read(cluster, NODES), await read(cluster, LOGS)

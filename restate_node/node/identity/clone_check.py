@@ -43,7 +43,8 @@ async def _has_other_hosts(node: NodeContext) -> bool:
 async def _is_other_host(node: NodeContext, address: str) -> bool:
     """Whether the address leads to another host.
 
-    Behind NAT, as with a container's published port, a remote address can lead to this node.
+    This is tested by connecting, because behind NAT, as with a container's published port, a remote
+    address can lead to this node.
     """
     if not await node.reachability.remote_routes([address]):
         return False

@@ -136,7 +136,11 @@ class ReachabilityChecker:
         return await self._ask(address_check(configuration, self._name, self.own.pinned()))
 
     async def changed_address_problem(self) -> str | None:
-        """The check of `obstacle` without the metadata store, for a node that has joined before."""
+        """Why the cluster cannot reach this node at its new address, or None.
+
+        It is the check of `obstacle`, but from the cached nodes configuration, for a node that has
+        joined before.
+        """
         known = self._cache.nodes.value
         if known.by_name(self._name) is None:
             return None
@@ -202,8 +206,10 @@ class ReachabilityChecker:
                 await asyncio.sleep(RETRY_S)
 
     async def _move(self, host: str | None) -> bool:
-        """Register another automatic address, if this node reaches itself there: its certificate
-        may not name that host. Returns whether it has that address now.
+        """Switch the automatically advertised address to this host, and register it.
+
+        This is done only if the node reaches itself there, since its certificate may not name that
+        host. Returns whether it has that address now.
         """
         async with self._moving:
             address = self.own.fabric_at(host)

@@ -74,8 +74,10 @@ class MemberRetirement:
         return action
 
     async def empty(self) -> None:
-        """Move everything off the running member. No step is taken while it counts as dead, because
-        a retirement would then give up its copies.
+        """Move all logs and partitions off the running member.
+
+        No step is taken while it counts as dead, because a retirement would then give up its
+        copies.
         """
         logged = None
         while True:

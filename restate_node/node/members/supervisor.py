@@ -191,9 +191,11 @@ class MemberSupervisor:
         await wait_at_most(START_S_MAX, self._starting.until(lambda numbers: not numbers))
 
     def choose(self, own_connections: int | None) -> int | None:
-        """The member that gets a connection, or None if the first keeps it. New connections, which
-        have no count, go to all in turn. An open one moves only to a member that has fewer.
-        A demoted member gets no connection while another member can take it.
+        """Choose the member that gets a connection; None if the first member keeps it.
+
+        `own_connections` is the first member's count, or None for a new connection. New connections
+        go to all members in turn, and an open one moves only to a member that has fewer. A demoted
+        member gets no connection while another member can take it.
         """
         loads = {n: load for n, load in self.loads().items() if not self._is_demoted(n)}
         if self._is_demoted(1):

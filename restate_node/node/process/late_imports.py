@@ -26,8 +26,10 @@ LATE_MODULES: Final = (
 
 
 async def import_late_parts(node: Node, *, has_ports: bool = True) -> None:
-    """Import what the start has left out, so that its first use does not wait for that. The first
-    calls go ahead, because the thread would compete with them for the interpreter.
+    """Import the modules that the start has left out, so that their first use need not wait.
+
+    It begins after a delay, because its thread would compete with the first calls for the
+    interpreter.
     """
     await asyncio.sleep(LATE_IMPORTS_AFTER_S)
     modules = [*LATE_MODULES]

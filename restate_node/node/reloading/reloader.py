@@ -214,8 +214,10 @@ class Reloader:
 
 
 def _settings(options: NodeOptions, known: Settings, rejected: list[str]) -> Settings:
-    """Read the files of changed options, and add to `rejected` why a last good version stays.
-    Raises ConfigError and CertificateError.
+    """Build the settings for these options, and read the files that they name.
+
+    If a file is bad, its last good content stays, and the reason is added to `rejected`. Raises
+    ConfigError and CertificateError.
     """
     if options.tls != known.options.tls and options.has_tls:
         CertificateStore(options.tls)

@@ -120,8 +120,10 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
 
 
 def admin_relay(node: Node) -> AdminProxy:
-    """The admin API for `restatectl`. A caller that has proved nothing to the port for nodes gets
-    the role operate, and any other one the role admin.
+    """The admin API as `restatectl` reaches it, through the port for nodes.
+
+    A caller that has not authenticated there gets the role `operate`, and any other one the role
+    `admin`.
     """
 
     def caller() -> dict[str, Any]:

@@ -21,7 +21,10 @@ _RESPONSES: Final = ("completed", "invocation_error", "request_error", "ingress_
 
 
 def initial_series(roles: Collection[Role], schema: Schema) -> Readings:
-    """The zeros for these roles, and for the first `NAMES_MAX` registered handlers."""
+    """The metric series that start at zero before their first event.
+
+    They cover these roles, and the first `NAMES_MAX` registered handlers.
+    """
     handlers = list(islice(_handlers(schema), NAMES_MAX))
     services = dict.fromkeys(service for service, _ in handlers)
     if Role.WORKER in roles:

@@ -65,7 +65,10 @@ def registry_of(node: Node, watchdog: LoopWatchdog) -> CollectorRegistry:
 
 
 class _MemberProcess(Collector):
-    """The first member reports these series beside its own, which have no label."""
+    """Collects a further member's process metrics, with its name as a label.
+
+    The first member reports them beside its own, which have no label.
+    """
 
     def __init__(self, name: str) -> None:
         self._process = ProcessCollector(registry=None)

@@ -173,7 +173,8 @@ class Restorer:
     def _obstacle(self) -> str | None:
         """Why a peer keeps this node from provisioning a cluster, or None.
 
-        New nodes tell each other of such a peer, so one restart after another does not help.
+        New nodes tell each other of such a peer, so restarting them one after another does not make
+        them forget it.
         """
         node = self._node
         if (peer := node.forming.node_with_cluster) is None or node.belongs_to_cluster():
@@ -284,7 +285,7 @@ class Restorer:
         return [(key, blob) for key, blob in objects.items() if blob is not None]
 
     async def _former_summary(self, order: RestoreSpec) -> RestoreSummary:
-        """The summary of an earlier restore.
+        """The summary of an earlier restore, for a command that is repeated.
 
         The same order succeeds again until its cluster is released.
         """

@@ -178,7 +178,8 @@ class LinkHandler:
     async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
         """Answer when the application is idle.
 
-        Two polls in a row cover a call that is on its way between partitions.
+        It needs two idle polls in a row, because one could miss a call that is on its way between
+        partitions.
         """
         if self.worker is None and self._port.apis.refuses(scope, stream, AccessRole.READ):
             return

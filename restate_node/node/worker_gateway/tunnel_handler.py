@@ -201,6 +201,10 @@ class TunnelHandler:
 
 
 def _verdict(refusal: AdmissionError) -> str:
-    """A final verdict, or the reason in the characters that a header can have."""
+    """The text that tells a worker why its tunnel is refused.
+
+    It is a fixed verdict if the refusal is final, and otherwise the reason, reduced to the
+    characters that a header allows.
+    """
     line = "".join(character if " " <= character <= "~" else "?" for character in str(refusal))
     return _FINAL_VERDICTS.get(refusal.status, line[:VERDICT_CHARACTERS_MAX].strip())

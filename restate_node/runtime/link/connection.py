@@ -92,8 +92,10 @@ class LinkConnection(asyncio.Protocol):
         return stream
 
     def count_silence(self) -> int:
-        """How many calls in a row, with this one, have found that nothing has arrived. A caller
-        whose own loop was blocked has not called, so it does not accuse the other side.
+        """Count one check for silence, and return how many in a row have found nothing received.
+
+        Silence is counted in checks instead of time, so a caller whose own loop was blocked does
+        not blame the other side.
         """
         if not self._silences:
             self.heard_s = self._loop.time()

@@ -178,7 +178,10 @@ def open_session(profile: str | None) -> Session:
 
 
 def client_config(**options: Any) -> Any:
-    """An `AioConfig` whose clients trust the CAs of `AWS_CA_BUNDLE` as all others do."""
+    """Create an `AioConfig` whose clients verify certificates by the rules of `trust_store`.
+
+    So a CA in `AWS_CA_BUNDLE` is trusted in the same way as on this node's other TLS connections.
+    """
     from aiobotocore.config import AioConfig  # pyright: ignore[reportMissingTypeStubs]
     from aiobotocore.httpsession import AIOHTTPSession  # pyright: ignore[reportMissingTypeStubs]
 

@@ -155,8 +155,9 @@ class LoopWatchdog:
             self._timer.cancel()
 
     def paused_share(self) -> float:
-        """The part of the span before the last pause in which the loop was stopped. 0 if that pause
-        was a span ago, or one of few.
+        """The share of the `PAUSES_SPAN_S` before the last pause in which the loop was stopped.
+
+        It is 0 if that pause is older than this span, or if there were only a few pauses.
         """
         pauses = self._pauses
         if len(pauses) < PAUSES_MIN or pauses[-1][0] < time.monotonic() - PAUSES_SPAN_S:

@@ -196,8 +196,10 @@ def _interpreter(
     *,
     is_detached: bool = False,
 ) -> subprocess.Popen[bytes]:
-    """Start an interpreter with this one's modules. Ctrl-C does not reach a detached one. SIGHUP is
-    for the first member: the child inherits it blocked, so it cannot end a child that starts.
+    """Start a Python process with this one's module path.
+
+    Ctrl-C does not reach a detached one. It starts with SIGHUP blocked: that signal is meant for
+    the first member, and would end a child that has no handler for it yet.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     try:

@@ -146,8 +146,11 @@ def close_if_outdated(
     connection: Connection,
     close: Callable[[Connection], None],
 ) -> None:
-    """If `found` was only the last answer, call `close` as soon as the name servers give one that
-    lacks any of `ips`. `close` MUST NOT refer to the connection, which is held weakly.
+    """Close a connection later if it was opened to addresses that turn out to be outdated.
+
+    This applies only if `found` was a cached answer. `close` is then called as soon as the name
+    servers give one that lacks any of `ips`. `close` MUST NOT refer to the connection, which is
+    held weakly.
     """
     if isinstance(found, _LastAnswer):
         key = asyncio.get_running_loop(), found.query

@@ -75,8 +75,8 @@ def _behind(
 ) -> Iterator[str]:
     """Find healthy reports while a replica was behind.
 
-    One without `later` observations, or with a gap between them, had been removed: the partition
-    had moved away from it.
+    A replica does not count if it has no `later` observations, or a gap between its observations:
+    the partition had moved away from it.
     """
     stayed = {(seen.partition, seen.node) for seen in later}
     owed: dict[int, int] = {}

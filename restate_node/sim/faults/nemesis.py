@@ -263,8 +263,9 @@ def _long_fault(
 
 
 def _companion(rng: Random, loss: StoreLoss, hosts: Sequence[str], budget: FaultBudget) -> Fault:
-    """Another host is down, with all that it has stored, from before the loss until after it is
-    detected: the remaining log server must not decide alone which records were lost.
+    """Plan a crash of a second host, from just before a store is lost until after that is detected.
+
+    It tests that the one remaining log server does not decide alone which records were lost.
     """
     other = rng.choice([host for host in hosts if host != loss.host])
     at = max(0.0, loss.at - rng.uniform(0.01, 0.2))

@@ -72,8 +72,10 @@ def plan_timing_faults(
 def plan_only_timing_faults(
     rng: Random, hosts: Sequence[str], seconds: float
 ) -> tuple[TimingFault, ...]:
-    """All CPUs are slow, as in a flood of requests, and a clock is wrong. Only in some runs
-    are all disks slow, too: they delay a wrong move of leaders until the run is over.
+    """Plan slow CPUs on all hosts, as in a flood of requests, and one wrong clock.
+
+    All disks are slow in only some runs, because slow disks delay a wrong move of leaders until the
+    run is over, and so hide it.
     """
     clock = _wrong_clock(rng, hosts, seconds)
     processors = [_slow_processor(rng, host, seconds) for host in hosts]

@@ -11,7 +11,10 @@ from restate_node.types.wal import Repin
 
 
 def move_probe(recorder: Recorder) -> RecordProbe:
-    """A probe that records each move to another deployment that has changed its invocation."""
+    """Create a probe that records each time an invocation is moved to another deployment.
+
+    A move that the partition refuses, or that changes nothing, is not recorded.
+    """
 
     def probe(record: AppliedRecord) -> None:
         command = record.envelope.command

@@ -69,8 +69,8 @@ class ShopProcess:
     def _check_slots(self, running: int, retried: set[str]) -> None:
         """Check K1: the worker neither runs nor receives more attempts than it has slots.
 
-        The process would let a surplus attempt wait, so the attempts on the links are counted, too.
-        Those that a lease may have brought need no free slot.
+        The process would make a surplus attempt wait, which hides it. So the attempts on its links
+        are counted, too, except retried ones: these may come for a lease, and need no free slot.
         """
         sent = max((len(_attempts_on(link) - retried) for link in self._dialer.pipes), default=0)
         if (slots := self._offer.slots) is not None and max(running, sent) > slots:

@@ -85,9 +85,8 @@ async def _write(life: NodeIncarnation) -> tuple[int, ...]:
 def _duties(life: NodeIncarnation, witness: NodeIncarnation) -> Iterator[str]:
     """Describe the leader roles that the node still has.
 
-    Its own metadata may be old, so the logs come from the witness.
-
-    Its own metadata may be old, so the logs come from the witness.
+    The log chains are read from the `witness`, another node, because this node's metadata may be
+    old.
     """
     node, server = life.node, life.node.metadata_server
     if node.partitions:

@@ -87,9 +87,10 @@ class Caller:
             self._follow(self._call(planned))
 
     def wonder(self) -> None:
-        """Check that an acknowledged call of any client is known. This does not count towards the
-        limit of open calls: all of these may be waiting, for example when the node is disconnected
-        together with a former leader.
+        """Sometimes check that the cluster knows an acknowledged call of any client.
+
+        The check is outside the limit of open calls, because all of those may be waiting, for
+        example when the node is disconnected together with a former leader.
         """
         promised = [call for call in self._tracker.open.values() if call.is_acknowledged]
         is_free = self._wondering < WONDERING_MAX

@@ -51,8 +51,9 @@ class QueueFunction(TaskFunction):
 def checked_arguments(task: DjangoTask, call: TaskCall, text: str) -> EncodedArguments:
     """Encode a call, and note how much of it fits the caller's code: all, its keywords, or nothing.
 
-    Django accepts any arguments, and a decorator may add some. A worker repeats only the check that
-    has passed here, so that a call which fits no release fails, and does not wait.
+    Django accepts any arguments, and a decorator may add some. So a worker repeats only the check
+    that has passed here. A call that fits no release then fails, instead of waiting for a release
+    that fits.
     """
     if _why_not_bound(task, call, only_keywords=False) is None:
         return EncodedArguments(text, len(call.args), _digest(task.func))

@@ -190,8 +190,9 @@ def parse_scoped_roles(names: Iterable[str]) -> tuple[Grant, ...]:
 
 
 def parse_moment(written: object) -> int:
-    """Unix milliseconds of a date or time of TOML, or of its text. The default zone is UTC. Raises
-    ValueError.
+    """Parse a TOML date or datetime, or its ISO 8601 text, into Unix milliseconds.
+
+    Without a zone, it is in UTC. Raises ValueError.
     """
     try:
         moment = datetime.fromisoformat(written) if isinstance(written, str) else written

@@ -212,8 +212,10 @@ def _is_stopped(cluster_format: int, row: SelectedRow) -> bool:
 
 
 def stopped_sql(cluster_format: int) -> str:
-    """Selects what was killed, or has answered a cancellation with 409. Any other error after a
-    cancellation is a failure. Leaders before format 5 provide only the words of the error.
+    """The SQL condition for invocations that were killed, or ended a cancellation with code 409.
+
+    Any other error after a cancellation is a failure. Leaders before format 5 do not store the
+    reason, so there it compares the error's text.
     """
     if cluster_format < Feature.STOPS.since:
         return f"completion_failure in {literals(_STOP_FAILURES)}"

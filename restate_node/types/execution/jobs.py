@@ -73,7 +73,7 @@ def rule_of(service: str, handler: str, limits: Mapping[str, Any]) -> dict[str, 
 
 
 def rule_description(service: str, handler: str) -> str:
-    """Marks a rule as that of a task. Workers disable no other rule."""
+    """The description that marks a rule as declared by a task. Workers disable no other rule."""
     return f"Declared by the task {service}/{handler}."
 
 

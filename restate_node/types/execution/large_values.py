@@ -63,14 +63,19 @@ class Piece(NamedTuple):
 
 
 def new_reference(rng: Random, now_s: float) -> Reference:
-    """A random reference. It also depends on the exact time, as users see other output of `rng`."""
+    """Create a random reference for a large value.
+
+    The exact time is mixed in, so that users who see other output of `rng` cannot predict it.
+    """
     source = rng.randbytes(REFERENCE_BYTES) + repr(now_s).encode()
     return Reference(MARK + blake2b(source, digest_size=REFERENCE_BYTES - len(MARK)).digest())
 
 
 def has_mark(data: bytes) -> bool:
-    """Whether the bytes contain `MARK`. No text has its first byte, and the search for one byte is
-    many times faster.
+    """Whether the bytes contain `MARK`.
+
+    It first searches for the mark's first byte, which is many times faster, and which no UTF-8 text
+    contains.
     """
     return _FIRST_OF_MARK in data and MARK in data
 

@@ -127,7 +127,7 @@ class CheckReport:
     def page(self, following: str | None = None) -> CheckPage:
         """The whole report as one page.
 
-        Completed invocations come last, else the largest groups first.
+        The largest groups of mismatches come first, and those of completed invocations last.
         """
         misfits = sorted(self._misfits.values(), key=lambda g: (g.subject == "completed", -g.count))
         skipped = [self._skipped[handler] for handler in sorted(self._skipped)]

@@ -114,8 +114,10 @@ class Mismatch(msgspec.Struct, frozen=True):
 
     @property
     def needs_pause(self) -> bool:
-        """Whether the invocation must not continue unasked on code that has replaced its own. An
-        input that cannot be read would fail it for good.
+        """Whether the invocation must be paused when this code replaces its own.
+
+        That includes an input that the code may be unable to read, which would fail the invocation
+        permanently.
         """
         return self.cause.is_certain or self.doubt == InconclusiveReason.FIELD
 

@@ -58,7 +58,7 @@ class Timing(_StrictStruct, frozen=True):
     catch_up: CatchUp = "last"
 
     def has_moments_of(self, other: Timing) -> bool:
-        """Whether the two differ at most in how they run their moments."""
+        """Whether both timings fire at the same times; their jitter and catch-up may differ."""
         return other == replace(self, jitter_ms=other.jitter_ms, catch_up=other.catch_up)
 
 

@@ -379,8 +379,10 @@ class Schema:
         return self._latest.get(service)
 
     def home_of(self, service: str, handler: str) -> Deployment | None:
-        """The deployment for accepted calls that are not pinned. That is the latest one, unless a
-        release of workers has dropped the handler: then it is the last version that has it.
+        """The deployment that runs accepted calls of this handler that are not pinned.
+
+        That is the latest one, unless a release of workers has dropped the handler: then it is the
+        last version that has it.
         """
         latest = self._latest.get(service)
         if (

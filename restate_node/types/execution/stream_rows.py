@@ -39,7 +39,10 @@ class StreamWrite(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Chunks(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """The row of a write. `passage` is the number of the first row of its writer."""
+    """A stream row with the chunks of one write.
+
+    `passage` identifies the writer, by the number of its first row.
+    """
 
     part: str
     passage: int
@@ -47,7 +50,10 @@ class Chunks(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The part has lost a passage. If it has others, they begin at the row `rest`."""
+    """A stream row that says that some text of the part was deleted.
+
+    If other text remains, it begins at the row `rest`.
+    """
 
     part: str
     rest: int | None
@@ -57,7 +63,7 @@ StreamRow: TypeAlias = Chunks | Reset
 
 
 def size_of(chunks: tuple[bytes, ...]) -> int:
-    """The bytes that a write counts as."""
+    """The size that a write counts as against the stream's limits, with its overhead."""
     if not chunks:
         return 0
     return ROW_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(chunks) + sum(map(len, chunks))

@@ -24,7 +24,7 @@ class VerificationResult(msgspec.Struct, frozen=True):
 
 
 class BackupCorruption(msgspec.Struct, frozen=True):
-    """A restore of the newest time from this full backup meets a corrupted file."""
+    """A corrupted file that a restore to the newest time would need from this full backup."""
 
     full_backup: str
     reason: str
@@ -53,7 +53,7 @@ class GetBackupStatus(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RestoreEstimate(msgspec.Struct, frozen=True):
-    """The estimate for a restore of the newest time."""
+    """An estimate of how long a restore to the newest point in time takes."""
 
     total_ms: int
     replay_ms: int

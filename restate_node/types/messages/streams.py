@@ -56,8 +56,10 @@ class InvocationActivity(IntEnum):
 
 
 class ReadStream(Message, frozen=True):
-    """Return rows from the number `start` on. With `wait`, an answer without news may take a while.
-    `mark` is that of an earlier page.
+    """Return a stream's rows from the number `start` on.
+
+    With `wait`, the answer may be delayed until there is news. `mark` identifies the invocation,
+    and is copied from an earlier page.
     """
 
     partition: PartitionId

@@ -6,9 +6,10 @@ import msgspec
 
 
 class ListedWorker(msgspec.Struct, frozen=True):
-    """One connection. `slots` is null without a limit. The processes of an embedded node have no
-    `application` and no `version`. A worker that `is_stalled` has blocked its loop, or ended
-    attempts hold all its slots.
+    """One connected worker process. `slots` is how many attempts it takes at a time, or null
+    without a limit. `application` and `version` are null for the processes of an embedded node.
+    `is_stalled` means that it takes no attempts: either its event loop is blocked, or all its slots
+    are still held by attempts that have already ended.
     """
 
     node: str

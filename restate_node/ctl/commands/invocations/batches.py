@@ -63,7 +63,8 @@ class _BatchTotals:
     def add(self, results: PartResults, *, is_repeated: bool) -> None:
         """Add the results of a part.
 
-        If it was repeated, its first copy has deleted what is gone.
+        If the request was repeated, invocations that are gone count as done: its first copy has
+        deleted them.
         """
         self.done += results.done + (results.gone if is_repeated else 0)
         self.changed += results.changed + (0 if is_repeated else results.gone)

@@ -218,7 +218,7 @@ async def _runs(
 
 
 def _silence(infos: Infos) -> tuple[str, ...]:
-    """A problem if no log server answers; some may be down."""
+    """A problem line if no log server answers at all. That only some are down is no problem."""
     if not infos or successes(infos):
         return ()
     return ("no log server of the nodeset answers: see `restatectl nodes list --extra`",)

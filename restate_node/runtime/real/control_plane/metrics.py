@@ -36,7 +36,11 @@ async def joined_metrics(page: HttpReply, further: Sequence[bytes]) -> HttpReply
 
 
 def _lines(family: Metric) -> Iterator[str]:
-    """The library's writer adds `_total` to the name of every counter. Two of Restate's lack it."""
+    """Format a metric family for Prometheus.
+
+    The library's own writer is not used, because it adds `_total` to the name of every counter, and
+    two of Restate's counters lack that.
+    """
     name = family.samples[0].name if family.type == "counter" and family.samples else family.name
     yield f"# HELP {name} {_escaped(family.documentation)}\n# TYPE {name} {family.type}\n"
     for sample in family.samples:

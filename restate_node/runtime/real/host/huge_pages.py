@@ -65,7 +65,10 @@ def blocks_of(maps: bytes) -> Iterator[int]:
 
 
 def collapse() -> None:
-    """Move the resident blocks. The kernel refuses one that was freed meanwhile. Raises OSError."""
+    """Move the resident blocks of memory into huge pages.
+
+    The kernel refuses one that was freed meanwhile. Raises OSError.
+    """
     advise = ctypes.CDLL(None).madvise
     maps = Path("/proc/self/maps").read_bytes()
     with open("/proc/self/pagemap", "rb", buffering=0) as pagemap:

@@ -43,9 +43,9 @@ def reuse_large_blocks(kept_bytes: int) -> None:
 
 
 async def return_unused(resident_bytes_max: int) -> None:
-    """Return free blocks to the system regularly, while the process uses more than this. glibc does
-    not return them, because they lie between used blocks. The processes of queries need this
-    memory.
+    """Return free heap memory to the system regularly, while the process uses more than this. glibc
+    does not do that by itself if the free blocks lie between used ones. The processes that run SQL
+    queries need this memory.
     """
     while True:
         await asyncio.sleep(POLL_S)

@@ -237,7 +237,8 @@ class Http2ServerConnection(asyncio.Protocol):
     def _follow_settings(self) -> None:
         """Limit what `h2` takes from the client's settings.
 
-        It would use any table that a client offers, and keep settings of unknown names.
+        Otherwise it would use an HPACK table of any size that a client offers, and keep any number
+        of unknown settings.
         """
         if len(self.h2.remote_settings) > SETTINGS_MAX:
             self.hang_up(ErrorCode.ENHANCE_YOUR_CALM)

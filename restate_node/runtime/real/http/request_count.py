@@ -23,8 +23,10 @@ def create_slots(count: int) -> int:
 
 
 def unnamed_file() -> int:
-    """Create an empty file in memory, which needs no writable directory. Builds of Python for an
-    old C library, such as those of conda-forge, lack that call.
+    """Create an empty file in memory, which needs no writable directory.
+
+    Where Python lacks `memfd_create`, as on macOS and in the builds of conda-forge, it is a
+    temporary file instead.
     """
     if sys.platform != "darwin" and hasattr(os, "memfd_create"):
         return os.memfd_create("shared by members")

@@ -91,8 +91,9 @@ class HttpServerOptions:
 
 
 def options_within(files_max: int, options: HttpServerOptions) -> HttpServerOptions:
-    """Limits for a process that may open this many files. Clients without requests must not use up
-    the files.
+    """Lower the limits of connections to fit a process that may open this many files.
+
+    Otherwise idle clients could use up all file descriptors.
     """
     return replace(
         options,

@@ -149,7 +149,10 @@ class ProbingObjectStore:
                     raise ObjectStoreDenied(f"the service does not list {self._probe}")
 
     async def _try_if_match(self, etag: str) -> None:
-        """Replace the object in the form that the service takes. Then the etag must be refused."""
+        """Check that If-Match works: the current etag replaces the object, and is then refused.
+
+        It also finds out whether the service wants etags without quotes.
+        """
         if not await self._takes(b"second", IfMatches(etag)):
             self._wants_bare_etags = True
             if not await self._takes(b"second", IfMatches(etag)):

@@ -106,7 +106,10 @@ def open_cloud(
 
 
 def _client_options(scheme: str) -> dict[str, object]:
-    """The client's options from the environment. Given any, the library reads none there."""
+    """Read the client's options from the environment.
+
+    The library would do that itself, but not once it is given any option.
+    """
     options: dict[str, object] = {}
     prefix = "GOOGLE" if scheme == "gs" else "AZURE"
     for name in CLIENT_VARIABLES:
@@ -192,7 +195,7 @@ class CloudObjectStore:
     async def list_objects(self, prefix: str) -> AsyncGenerator[ListedObject]:
         """The objects whose keys have this prefix.
 
-        The library itself takes only whole segments as one.
+        The library accepts only whole path segments as a prefix, so the rest is filtered here.
         """
         above = prefix.rpartition("/")[0] or None
         with self._mapped("list", prefix):

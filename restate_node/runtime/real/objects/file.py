@@ -100,7 +100,7 @@ class _OpenFile:
         self._descriptor = descriptor
 
     def hand_on(self, write: Write) -> bool:
-        """Read the content of the next turn. False at the end."""
+        """Read the next few pieces of the file, and pass them to `write`. False at the end."""
         assert self._descriptor is not None
         buffer = self._buffer
         for _ in range(PIECES_PER_TURN):
@@ -112,7 +112,7 @@ class _OpenFile:
         return True
 
     def take_over(self, pieces: Pieces) -> bool:
-        """Write the pieces of the next turn. False at their end."""
+        """Write the next few pieces to the file. False at their end."""
         assert self._descriptor is not None
         for _ in range(PIECES_PER_TURN):
             piece = next(pieces, None)

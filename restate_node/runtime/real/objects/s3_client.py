@@ -110,9 +110,10 @@ class S3Client:
         return await self._resources.enter_async_context(creation)
 
     async def _resolve_without_tls(self, host: Any, port: Any, **hints: int) -> list[AddressInfo]:
-        """Resolve a host for plain HTTP, with more patience.
+        """Resolve a host for plain HTTP, and wait longer for slow name servers.
 
-        Another store may have taken over the last known address, and accept the same keys.
+        Falling back to the last known address is risky without TLS: another store may have taken it
+        over, and accept the same keys.
         """
         found = await getaddrinfo(host, port, patience_s=PATIENCE_S, **hints)
         close_if_outdated(found, ips_of(found), self, S3Client._disconnect)

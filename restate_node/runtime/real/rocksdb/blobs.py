@@ -88,16 +88,18 @@ class BlobUsage(NamedTuple):
 
     @property
     def step_files(self) -> int:
-        """How many files one step moves.
+        """How many blob files one step of a collection rewrites.
 
-        It writes all sorted files, too, so it takes at least as much.
+        Each step also rewrites all sorted files, so it takes blob files of at least their size.
         """
         step_bytes = max(STEP_BYTES, self.sorted_bytes)
         return max(1, min(self.files, self.files * step_bytes // max(1, self.blob_bytes)))
 
     def fitting_files(self, sizes: Sequence[int], free_bytes: int) -> int:
-        """The files of one step, which leaves half of the free space to other writes. If the oldest
-        file is too large for that, it is a step alone, provided that its rows probably fit.
+        """How many of the oldest blob files one step can rewrite within half of the free space.
+
+        If even the oldest file is too large for that, it is rewritten alone, provided that its live
+        rows probably fit.
         """
         files = sum(total <= free_bytes // 2 for total in accumulate(sizes[: self.step_files]))
         live_share = 1 - self.deleted_bytes / max(1, self.blob_bytes)
@@ -118,7 +120,7 @@ class BlobCollector:
         return self._thread is not None and self._thread.is_alive()
 
     def poll(self, columns: Iterable[Rdict]) -> None:
-        """Begin a collection if one pays."""
+        """Begin to collect blob files if their waste exceeds their live data."""
         for rows in columns:
             if not self.is_running and BlobUsage.of(rows).waste_share > 1:
                 self._start(partial(self._collect, rows))

@@ -74,7 +74,10 @@ class ColumnFamilyScanner:
         return rows
 
     def sweep(self) -> None:
-        """Note the empty range that ends with the last deleted row, if it is worth it."""
+        """Record the empty range that ends with the last deleted row, so that scans can skip it.
+
+        If the range has to be searched, it is recorded only if that search was slow.
+        """
         self.deletions = 0
         end = self.last_deleted + b"\x00"
         start = self.empty.start_before(end)

@@ -32,7 +32,9 @@ class Prefetcher:
         self._trips_left = 0
 
     def pays(self) -> bool:
-        """Whether the loop or a former trip has lately read from the disk. Call it on the loop."""
+        """Whether a prefetch is worthwhile, because the loop or a prefetch has lately read the
+        disk. Call it on the loop.
+        """
         if (blocks := _blocks_read()) != self._loop_blocks:
             self._loop_blocks, self._trips_left = blocks, TRIPS_PER_DISK_READ
         self._trips_left = max(-1, self._trips_left - 1)

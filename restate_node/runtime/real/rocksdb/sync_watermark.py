@@ -65,9 +65,10 @@ class SyncWatermark:
         return self._number
 
     def promise(self, number: int) -> None:
-        """Write the number to the file, once its row is durable.
+        """Write the sync counter to the file, once its row is durable.
 
-        Blocks for an fsync; a failure is only logged: then the file promises less than it could.
+        Blocks for an fsync. A failure is only logged: the file then keeps a lower number, which is
+        safe.
         """
         with self._lock:
             if number <= self._promised:

@@ -30,8 +30,10 @@ class ValidityPeriod(NamedTuple):
 
 
 def validities(file: str, chain: bytes, authorities: Mapping[str, bytes]) -> list[ValidityPeriod]:
-    """The certificate in the node's file that expires first, and then the last of its issuers in
-    the other files. A file of CAs may also have former ones.
+    """The validity of the node's certificate that expires first, and of its issuer.
+
+    If the files of CAs have several matching issuers, the one that expires last is taken, because
+    the others may be former ones.
     """
     own = _certificates(chain)
     if not own:
