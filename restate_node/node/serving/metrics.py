@@ -3,16 +3,18 @@
     events ─▶ `Meters` ────────────┬▶ series, by metric ─▶ families of prometheus_client
     state of the components, now ──┘
 
-The state is read within one turn of the loop. The page may give the loop a turn after each family.
+The state is read within one turn of the loop. After that, the page may give the loop a turn after
+each part of a family.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import TypeAlias
+from itertools import islice
+from typing import Final, TypeAlias
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import Metric as Family
@@ -33,8 +35,13 @@ from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.monitoring import metrics
 from restate_node.types.monitoring.metric import QUANTILES, Metric, MetricKind
 
-_Rows: TypeAlias = dict[tuple[str | int, ...], float | Distribution | Summary]
-"""The series of a metric, by the values of their labels."""
+SERIES_PER_PART_MAX: Final = 20
+"""A metric with labels for handlers has thousands of series: too many for one turn of the loop."""
+
+_Labels: TypeAlias = tuple[str | int, ...]
+_Value: TypeAlias = float | Distribution | Summary
+_Row: TypeAlias = tuple[_Labels, _Value]
+"""One series of a metric: the values of its labels, and its own value."""
 
 
 def page_of(node: Node, watchdog: LoopWatchdog) -> PageHandler:
@@ -89,18 +96,22 @@ class _NodeCollector(Collector):
         self._labels = {"cluster_name": options.cluster_name, "node_name": str(options.node_name)}
 
     def collect(self) -> Iterator[Family]:
-        meters, rows = self._node.ports.meters, defaultdict[Metric, _Rows](dict)
+        """Yield each family in parts of at most `SERIES_PER_PART_MAX` series."""
+        readings = self._readings_by_metric()
+        initial = initial_series(self._node.options.roles, self._node.cache.schema.value)
+        for metric in (one for topic in metrics.TOPICS for one in topic.metrics):
+            rows = iter(_rows(metric, initial.get(metric, ()), readings[metric]).items())
+            while part := list(islice(rows, SERIES_PER_PART_MAX)):
+                yield self._family(metric, part)
+
+    def _readings_by_metric(self) -> defaultdict[Metric, list[_Row]]:
+        meters, found = self._node.ports.meters, defaultdict[Metric, list[_Row]](list)
         for series, value in (*self._read(), *meters.counts.items(), *meters.summaries.items()):
             key = (series,) if isinstance(series, Metric) else series
-            known = rows[key[0]].get(key[1:])
-            if isinstance(known, int | float) and isinstance(value, int | float):
-                value += known  # Several components may each report a part.
-            rows[key[0]][key[1:]] = value
-        for topic in metrics.TOPICS:
-            yield from (self._family(one, rows[one]) for one in topic.metrics if one in rows)
+            found[key[0]].append((key[1:], value))
+        return found
 
     def _read(self) -> Readings:
-        yield from initial_series(self._node.options.roles, self._node.cache.schema.value)
         yield metrics.UPTIME, self._node.uptime_s
         yield from _disk(self._node.ports.disk)
         yield from _cluster(self._node)
@@ -109,11 +120,11 @@ class _NodeCollector(Collector):
         for read in self._node.ports.meters.readers:
             yield from read()
 
-    def _family(self, metric: Metric, rows: _Rows) -> Family:
+    def _family(self, metric: Metric, rows: Iterable[_Row]) -> Family:
         name, is_counter = metric.name, metric.kind is MetricKind.COUNTER
         stem = name.removesuffix("_total") if is_counter else name
         family = Family(stem, metric.meaning, metric.kind.value)
-        for values, source in rows.items():
+        for values, source in rows:
             named = zip(metric.labels, map(str, values), strict=False)
             labels = self._labels | {label: text for label, text in named if text}
             value = source.read() if isinstance(source, Summary) else source
@@ -125,6 +136,20 @@ class _NodeCollector(Collector):
             family.add_sample(f"{name}_sum", labels, value.total)
             family.add_sample(f"{name}_count", labels, value.events)
         return family
+
+
+def _rows(
+    metric: Metric, initial: Iterable[_Labels], readings: Iterable[_Row]
+) -> dict[_Labels, _Value]:
+    """The value of each series. An initial series without a reading is 0."""
+    zero = Distribution(0, 0.0) if metric.kind is MetricKind.SUMMARY else 0
+    rows: dict[_Labels, _Value] = dict.fromkeys(initial, zero)
+    for labels, value in readings:
+        known = rows.get(labels)
+        if known and isinstance(known, int | float) and isinstance(value, int | float):
+            value += known  # Several components may each report a part.
+        rows[labels] = value
+    return rows
 
 
 def _disk(disk: Disk) -> Readings:

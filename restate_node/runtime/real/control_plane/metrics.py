@@ -15,11 +15,18 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 def metrics_page(registry: CollectorRegistry) -> PageHandler:
-    """A page that reads the registry anew for each request."""
+    """A page that reads the registry anew for each request.
+
+    A collector may yield a large family in consecutive parts. Other tasks can run between them.
+    """
 
     async def render() -> HttpReply:
-        lines = [line async for family in in_turns(registry.collect()) for line in _lines(family)]
-        return HttpReply(200, CONTENT_TYPE, "".join(lines).encode())
+        texts, last_header = list[str](), ""
+        async for family in in_turns(registry.collect()):
+            if (header := _header(family)) != last_header:
+                texts.append(last_header := header)
+            texts.extend(_lines(family))
+        return HttpReply(200, CONTENT_TYPE, "".join(texts).encode())
 
     return render
 
@@ -35,14 +42,17 @@ async def joined_metrics(page: HttpReply, further: Sequence[bytes]) -> HttpReply
     return HttpReply(page.status, page.content_type, b"\n".join([*lines, b""]))
 
 
-def _lines(family: Metric) -> Iterator[str]:
-    """Format a metric family for Prometheus.
+def _header(family: Metric) -> str:
+    """Format the header of a metric family for Prometheus.
 
     The library's own writer is not used, because it adds `_total` to the name of every counter, and
     two of Restate's counters lack that.
     """
     name = family.samples[0].name if family.type == "counter" and family.samples else family.name
-    yield f"# HELP {name} {_escaped(family.documentation)}\n# TYPE {name} {family.type}\n"
+    return f"# HELP {name} {_escaped(family.documentation)}\n# TYPE {name} {family.type}\n"
+
+
+def _lines(family: Metric) -> Iterator[str]:
     for sample in family.samples:
         labels = ",".join(f"{key}={_quoted(text)}" for key, text in sorted(sample.labels.items()))
         series = f"{sample.name}{{{labels}}}" if labels else sample.name
