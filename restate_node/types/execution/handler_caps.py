@@ -10,7 +10,7 @@ Used by `types.execution.schema`, and by the views of the admin API.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from restate_node.types.execution.handler_durations import NAMES, Durations
@@ -23,6 +23,13 @@ class HandlerCaps(Durations[int | None]):
     """An operator's upper bounds for the options of handlers. None means no cap."""
 
     attempts_max: int | None = None
+    _caps_ms: Mapping[str, int] = field(init=False, repr=False, compare=False)
+    """The caps that are set, by the name of the duration. The others cost nothing."""
+
+    def __post_init__(self) -> None:
+        caps_ms = {name: getattr(self, f"{name}_ms") for name in NAMES}
+        present = {name: cap_ms for name, cap_ms in caps_ms.items() if cap_ms is not None}
+        object.__setattr__(self, "_caps_ms", present)
 
     @staticmethod
     def of(options: NodeOptions) -> HandlerCaps:
@@ -36,17 +43,16 @@ class HandlerCaps(Durations[int | None]):
 
     def exceeded_by(self, durations: Mapping[str, Any]) -> tuple[str, ...]:
         """The names of the durations above their cap. `durations` are arguments for `Durations`."""
+        if not self._caps_ms:
+            return ()
+        caps_ms = self._caps_ms.items()
+        return tuple(name for name, cap in caps_ms if (durations.get(f"{name}_ms") or 0) > cap)
 
-        def is_exceeded(field: str) -> bool:
-            cap_ms = getattr(self, field)
-            return cap_ms is not None and (durations.get(field) or 0) > cap_ms
-
-        return tuple(name for name in NAMES if is_exceeded(f"{name}_ms"))
-
-    def capped_durations(self, durations: Mapping[str, Any]) -> dict[str, Any]:
+    def capped_durations(self, durations: Mapping[str, Any]) -> Mapping[str, Any]:
         """The given arguments for `Durations`, each lowered to its cap."""
-        fields = (f"{name}_ms" for name in self.exceeded_by(durations))
-        return {**durations, **{field: getattr(self, field) for field in fields}}
+        if not (exceeded := self.exceeded_by(durations)):
+            return durations
+        return {**durations, **{f"{name}_ms": self._caps_ms[name] for name in exceeded}}
 
     def capped_attempts(self, attempts: int | None) -> int | None:
         """The number of attempts in effect. None means unlimited."""

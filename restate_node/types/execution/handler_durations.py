@@ -34,7 +34,8 @@ class Durations(Generic[_Ms]):
     abort_timeout_ms: _Ms = _UNSET
 
 
-NAMES: Final = tuple(field.name.removesuffix("_ms") for field in fields(Durations))
+_FIELDS: Final = tuple(field.name for field in fields(Durations))
+NAMES: Final = tuple(field.removesuffix("_ms") for field in _FIELDS)
 COMMON_NAMES: Final = tuple(name for name in NAMES if name != "workflow_completion_retention")
 """The names of the durations that each handler has."""
 
@@ -69,9 +70,9 @@ def written_durations(
 
 def first_durations(*levels: Durations[Any]) -> dict[str, Any]:
     """The arguments for `Durations`, each from the first level that sets it."""
-
-    def first_ms(name: str) -> int | None:
-        found = (getattr(level, f"{name}_ms") for level in levels)
-        return next((value for value in found if value is not None), None)
-
-    return read_durations(first_ms)
+    found: dict[str, Any] = dict.fromkeys(_FIELDS)
+    for level in reversed(levels):
+        for field in _FIELDS:
+            if (duration_ms := getattr(level, field)) is not None:
+                found[field] = duration_ms
+    return found

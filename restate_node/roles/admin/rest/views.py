@@ -30,12 +30,7 @@ from restate_node.roles.admin.rest.view_types import (
 )
 from restate_node.types.cooperative import Steps, mapped
 from restate_node.types.execution.handler_caps import HandlerCaps
-from restate_node.types.execution.handler_durations import (
-    COMMON_NAMES,
-    Durations,
-    first_durations,
-    written_durations,
-)
+from restate_node.types.execution.handler_durations import COMMON_NAMES, first_durations
 from restate_node.types.execution.schema import (
     Body,
     ContentPattern,
@@ -61,6 +56,7 @@ _HANDLER_TYPES = {
     TargetKind.WORKFLOW_RUN: "Workflow",
     TargetKind.WORKFLOW_SHARED: "Shared",
 }
+_COMMON_FIELDS: Final = tuple((name, f"{name}_ms") for name in COMMON_NAMES)
 _WORKFLOW_RETENTION: Final = "workflow_completion_retention_ms"
 
 
@@ -108,7 +104,7 @@ def service_view(
     own, caps = service.overrides, defaults.caps
     asked = applied_durations(deployment, own, defaults)
     asked[_WORKFLOW_RETENTION] = _workflow_retention(service, asked[_WORKFLOW_RETENTION])
-    applied: Durations[int | None] = Durations(**caps.capped_durations(asked))
+    applied = caps.capped_durations(asked)
     notes = _not_applied(deployment, own, "service") + _capped(caps, asked, own.retry)
     return ServiceView(
         name=service.name,
@@ -119,8 +115,8 @@ def service_view(
         deployment_id=deployment.id,
         revision=service.revision,
         public=service.public,
-        **written_durations(applied, shown_duration_text, COMMON_NAMES),
-        workflow_completion_retention=_text(applied.workflow_completion_retention_ms),
+        **_common_durations(applied),
+        workflow_completion_retention=_text(applied[_WORKFLOW_RETENTION]),
         enable_lazy_state=bool(own.enable_lazy_state),
         state_preload_policy=_preload(own),
         retry_policy=_retry(caps.capped_policy(own.retry.apply(defaults.retry))),
@@ -138,17 +134,17 @@ def handler_view(
 ) -> HandlerView:
     """One handler."""
     own = handler.overrides
-    asked = first_durations(own) | {_WORKFLOW_RETENTION: None}  # The service's view shows it.
+    asked = first_durations(own)
+    asked[_WORKFLOW_RETENTION] = None  # The service's view shows it.
     if deployment.mode is not ProtocolMode.BIDIRECTIONAL:
         asked["inactivity_timeout_ms"] = None
-    shown: Durations[int | None] = Durations(**caps.capped_durations(asked))
     notes = _not_applied(deployment, own, "handler") + _capped(caps, asked, own.retry)
     return HandlerView(
         name=handler.name,
         ty=_HANDLER_TYPES.get(handler.kind),
         documentation=handler.documentation,
         metadata=dict(handler.metadata) or None,
-        **written_durations(shown, _text, COMMON_NAMES),
+        **_common_durations(caps.capped_durations(asked)),
         enable_lazy_state=own.enable_lazy_state,
         state_preload_policy=_preload(own) if own.tells_preload else None,
         public=service.public and handler.public is not False,
@@ -194,6 +190,11 @@ def _address(deployment: Deployment) -> dict[str, Any]:
         "assume_role_arn": deployment.assume_role_arn,
         "compression": None if compression is None else compression.value,
     }
+
+
+def _common_durations(durations: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments for a view, from those for `Durations`."""
+    return {name: _text(durations[field]) for name, field in _COMMON_FIELDS}
 
 
 def _workflow_retention(service: Service, of_service_ms: int) -> int | None:
