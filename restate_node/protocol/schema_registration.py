@@ -33,6 +33,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import TypeAlias
 
+from restate_node.types.cooperative import Steps, at_once, mapped
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from restate_node.types.execution.handler_durations import Durations, first_durations
 from restate_node.types.execution.schema import Deployment, ProtocolMode, Schema, Service
@@ -112,16 +113,21 @@ def register(
     registered at this address stays unchanged. With `force` it is replaced and keeps its id, unless
     its workers have registered it.
     """
+    return at_once(
+        register_in_steps(schema, discovered, force=force, breaking=breaking, route=route)
+    )
+
+
+def register_in_steps(
+    schema: Schema, discovered: Deployment, *, force: bool, breaking: bool, route: Route = ()
+) -> Steps[Decision]:
+    """Like `register`."""
     known = deployment_at(schema, discovered.uri, route)
     if known is not None and (known.is_connected or not force):
         return RegistrationResult(schema, known, is_new=False)
     if (refusal := objection(schema, discovered, is_breaking=force or breaking)) is not None:
         return refusal
-    revised = {
-        name: replace(service, revision=_next_revision(schema, name))
-        for name, service in discovered.services.items()
-    }
-    placed = replace(discovered, services=revised)
+    placed = replace(discovered, services=(yield from _revised(schema, discovered, kept={})))
     if known is not None:
         placed = replace(placed, id=known.id)
     return RegistrationResult(with_deployment(schema, placed), placed, is_new=known is None)
@@ -134,6 +140,13 @@ def update(schema: Schema, deployment: str, discovered: Deployment, *, overwrite
     Another deployment may have the same address. So invocations of broken code can continue with
     fixed code that was registered first.
     """
+    return at_once(update_in_steps(schema, deployment, discovered, overwrite=overwrite))
+
+
+def update_in_steps(
+    schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool
+) -> Steps[Decision]:
+    """Like `update`."""
     known = schema.deployments.get(deployment)
     if known is None:
         return _no_deployment(deployment)
@@ -142,7 +155,9 @@ def update(schema: Schema, deployment: str, discovered: Deployment, *, overwrite
         refusal = _check_still_there(known, discovered)
     if refusal is not None:
         return refusal
-    services = _overwritten(schema, known, discovered) if overwrite else known.services
+    services = known.services
+    if overwrite:  # Existing services keep their revision, so new calls go where they went before.
+        services = yield from _revised(schema, discovered, kept=known.services)
     placed = replace(
         discovered,
         id=known.id,
@@ -209,22 +224,16 @@ def _next_revision(schema: Schema, service: str) -> int:
     return 1 if known is None else known.revision + 1
 
 
-def _overwritten(
-    schema: Schema, known: Deployment, discovered: Deployment
-) -> Mapping[str, Service]:
-    """The services after an overwrite.
+def _revised(
+    schema: Schema, discovered: Deployment, *, kept: Mapping[str, Service]
+) -> Steps[Mapping[str, Service]]:
+    """The discovered services, each with its revision in `kept`, or else with its next one."""
 
-    Existing ones keep their revision, so new calls go to the same deployment as before.
-    """
-    return {
-        name: replace(
-            service,
-            revision=known.services[name].revision
-            if name in known.services
-            else _next_revision(schema, name),
-        )
-        for name, service in discovered.services.items()
-    }
+    def revised(name: str) -> tuple[str, Service]:
+        revision = kept[name].revision if name in kept else _next_revision(schema, name)
+        return name, replace(discovered.services[name], revision=revision)
+
+    return dict((yield from mapped(revised, discovered.services)))
 
 
 def _modified(service: Service, change: ServiceChange) -> Service:

@@ -13,9 +13,10 @@ Result = TypeVar("Result")
 Steps: TypeAlias = Generator[None, None, Result]
 """A computation as a generator: it yields between its steps, and returns the result."""
 
-WEIGHT_PER_STEP: Final = 128
+WEIGHT_PER_STEP: Final = 40
 """The weight of the items in one step. A unit of weight is the work for one small object, such as a
-handler."""
+handler. On a slow host that takes up to 0.1 ms, and one turn may run steps of several computations.
+"""
 BYTES_PER_STEP: Final = 256 * 1024
 
 
@@ -40,6 +41,16 @@ def pause_if_large(data: bytes) -> Steps[None]:
     """End the step if the data is large. The next pass over it then gets its own step."""
     if len(data) > BYTES_PER_STEP:
         yield
+
+
+def in_one_step(function: Callable[[Item], Result]) -> Callable[[Item], Steps[Result]]:
+    """Adapt a short function to a caller that expects steps."""
+
+    def steps(item: Item) -> Steps[Result]:
+        yield from ()
+        return function(item)
+
+    return steps
 
 
 def at_once(steps: Steps[Result]) -> Result:

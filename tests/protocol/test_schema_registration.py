@@ -13,9 +13,12 @@ from restate_node.protocol.schema_registration import (
     ServiceChange,
     modify,
     register,
+    register_in_steps,
     remove,
     update,
+    update_in_steps,
 )
+from restate_node.types.cooperative import WEIGHT_PER_STEP
 from restate_node.types.execution.schema import (
     HIDDEN_NAMES_KEY,
     Deployment,
@@ -249,3 +252,19 @@ def test_options_that_are_refused() -> None:
     refused(modify(schema, "X", ServiceChange(public=True)), RejectionKind.NOT_FOUND)
     change = ServiceChange(workflow_completion_retention_ms=1)
     assert "Service" in refused(modify(schema, "S", change), RejectionKind.INVALID)
+
+
+def test_many_services_get_their_revisions_in_steps() -> None:
+    """Goal: a large deployment does not hold the loop. How: count the pauses of both changes."""
+    found = deployment(1, *(service(f"S{number}") for number in range(3 * WEIGHT_PER_STEP)))
+    assert len(list(register_in_steps(EMPTY, found, force=False, breaking=False))) == 3
+    schema = registered(EMPTY, found).schema
+    assert len(list(update_in_steps(schema, found.id, found, overwrite=True))) == 3
+
+
+def test_a_derived_value_is_computed_once_for_each_schema() -> None:
+    """Goal: leaders share a pass over all handlers, and none gets the value of an older schema."""
+    first = registered(EMPTY, deployment(1, service("A"))).schema
+    assert first.derived(Schema.service_names) is first.derived(Schema.service_names)
+    second = registered(first, deployment(2, service("B"))).schema
+    assert second.derived(Schema.service_names) == ("A", "B")

@@ -13,10 +13,11 @@ from restate_node.protocol.partition.rows.tables import (
     rows_of,
 )
 from restate_node.protocol.partition.rows.timer_table import TIMER, read_timer
-from restate_node.types.cooperative import WEIGHT_PER_STEP, Steps
+from restate_node.types.cooperative import Steps
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.backups import PendingWork
 
+ROWS_PER_STEP: Final = 128
 _RUN_HANDLERS: Final = (TimerKind.START, TimerKind.SLEEP, TimerKind.SCHEDULE, TimerKind.RETRY)
 
 
@@ -32,9 +33,9 @@ def add_pending_work(outlook: PendingWork, rows: TableReader, now_ms: int) -> St
     for count, (key, _) in enumerate(rows_between(rows, TIMER, TIMER + now_ms.to_bytes(8))):
         timer = read_timer(rows, key[KIND_BYTES:])
         outlook.overdue_timers += timer is not None and timer.kind in _RUN_HANDLERS
-        if count % WEIGHT_PER_STEP == 0:
+        if count % ROWS_PER_STEP == 0:
             yield
     for _ in rows_of(rows, OUTBOX):
         outlook.messages += 1
-        if outlook.messages % WEIGHT_PER_STEP == 0:
+        if outlook.messages % ROWS_PER_STEP == 0:
             yield

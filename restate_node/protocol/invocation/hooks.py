@@ -79,7 +79,8 @@ def hook_problems(
     named = {defaults.on_failure: "default-on-failure"}
     for service in services:
         for part in (service, *service.handlers.values()):
-            named.setdefault(part.metadata.get(ON_FAILURE, ""), service.name)
+            if ON_FAILURE in part.metadata:
+                named.setdefault(part.metadata[ON_FAILURE], service.name)
     for name, where in named.items():
         try:
             if name:

@@ -45,8 +45,11 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):
 def declarations_of(service: Service | None) -> dict[str, Declaration]:
     """The declarations of a service, by task name. Empty if its workers declare nothing."""
     handlers = service.handlers.items() if service else ()
-    texts = ((name, handler.metadata.get(DECLARATION_KEY)) for name, handler in handlers)
-    return {name: found for name, text in texts if text and (found := _decoded(text))}
+    return {
+        name: found
+        for name, handler in handlers
+        if (text := handler.metadata.get(DECLARATION_KEY)) and (found := _decoded(text))
+    }
 
 
 def without_declarations(service: Service) -> Service:
@@ -78,7 +81,11 @@ def redeclare(schema: Schema, uri: str, found: Mapping[str, Service]) -> Decisio
 
 
 def declared_limits(schema: Schema) -> dict[str, Limits]:
-    """The limits in the current code of all tasks, by their scopes."""
+    """The limits in the current code of all tasks, by their scopes. All leaders share the value."""
+    return schema.derived(_declared_limits)
+
+
+def _declared_limits(schema: Schema) -> dict[str, Limits]:
     return {
         scope_of(service, task): declared.limits
         for service in schema.service_names()

@@ -41,6 +41,7 @@ from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import VALUE_BYTES_MAX
+from restate_node.types.cooperative import Steps, in_one_step
 from restate_node.types.execution.schema import (
     CONNECTED,
     Deployment,
@@ -62,6 +63,7 @@ UPDATE_TRIES_MAX: Final = 3
 _ULID_RANDOM_BITS: Final = 80
 
 Decide = Callable[[Schema], Decision]
+_Edited = Schema | RegistrationRejection
 
 
 class RegistryError(Exception):
@@ -159,12 +161,12 @@ class SchemaRegistry:
         found = replace(self.identified(found), metadata=wanted.metadata)
         route = route_of(found.additional_headers, self._routing_headers)
 
-        def decide(schema: Schema) -> Decision:
-            return registration.register(
+        def decide(schema: Schema) -> Steps[Decision]:
+            return registration.register_in_steps(
                 schema, found, force=wanted.force, breaking=wanted.breaking, route=route
             )
 
-        return await self.change(decide, dry_run=wanted.dry_run)
+        return await self._change_in_steps(decide, dry_run=wanted.dry_run)
 
     def has(self, decide: Decide) -> bool:
         """Whether this node's registry already contains the result of a change."""
@@ -227,13 +229,15 @@ class SchemaRegistry:
         """
         found = await discover(self._transport, address)
 
-        def decide(schema: Schema) -> Decision:
+        def decide(schema: Schema) -> Steps[Decision]:
             stored = schema.deployments.get(deployment)
             if stored is not None and (now := _address_after(stored, change)) != address:
                 raise _AddressChanged(now)
-            return registration.update(schema, deployment, found, overwrite=change.overwrite)
+            return registration.update_in_steps(
+                schema, deployment, found, overwrite=change.overwrite
+            )
 
-        return await self.change(decide, dry_run=change.dry_run)
+        return await self._change_in_steps(decide, dry_run=change.dry_run)
 
     async def remove(self, deployment: str) -> None:
         """Remove a deployment. Raises RegistryError, MetadataError, CodecError."""
@@ -282,11 +286,16 @@ class SchemaRegistry:
 
     async def change(self, decide: Decide, *, dry_run: bool = False) -> RegistrationResult:
         """Store what the decision returns. Raises RegistryError, MetadataError, CodecError."""
+        return await self._change_in_steps(in_one_step(decide), dry_run=dry_run)
+
+    async def _change_in_steps(
+        self, decide: Callable[[Schema], Steps[Decision]], *, dry_run: bool
+    ) -> RegistrationResult:
         outcome: RegistrationResult | None = None
 
-        def edit(schema: Schema) -> Schema | RegistrationRejection:
+        def edit(schema: Schema) -> Steps[_Edited]:
             nonlocal outcome
-            decided = decide(schema)
+            decided = yield from decide(schema)
             if isinstance(decided, RegistrationRejection):
                 return decided
             if decided.schema is not schema and (problem := self._hook_problem(decided)):
@@ -294,7 +303,7 @@ class SchemaRegistry:
             outcome = decided
             return schema if dry_run else decided.schema
 
-        await self._edit(edit)
+        await self._edit_in_steps(edit)
         assert outcome is not None, "an edit that is not refused has an outcome"
         if not dry_run:
             deployment = outcome.deployment
@@ -313,12 +322,14 @@ class SchemaRegistry:
         services = registered.deployment.services.values()
         return next(hook_problems(registered.schema, HandlerDefaults(), formats, services), None)
 
-    async def _edit(self, decide: Callable[[Schema], Schema | RegistrationRejection]) -> Schema:
+    async def _edit(self, decide: Callable[[Schema], _Edited]) -> Schema:
         """Apply the decision, and return the stored registry."""
+        return await self._edit_in_steps(in_one_step(decide))
 
+    async def _edit_in_steps(self, decide: Callable[[Schema], Steps[_Edited]]) -> Schema:
         async def edit(blob: bytes | None) -> bytes | None:
             schema = Schema(Version(0)) if blob is None else await self._decoded(blob)
-            decided = decide(schema)
+            decided = await run_steps(decide(schema))
             if isinstance(decided, RegistrationRejection):
                 raise RegistryError(decided)
             if decided is schema:

@@ -16,10 +16,10 @@ service. The latest revision of a service is the highest.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.execution.handler_caps import HandlerCaps
@@ -329,6 +329,7 @@ _DEFAULTS: Final = HandlerDefaults()
 _NO_DEPLOYMENT: Final = Deployment(
     id="", uri="", mode=ProtocolMode.BIDIRECTIONAL, http_version=HttpVersion.HTTP_2
 )
+_Result = TypeVar("_Result")
 _Found: TypeAlias = tuple[HandlerDefaults, ResolvedHandler]
 
 
@@ -352,6 +353,9 @@ class Schema:
         init=False, repr=False, compare=False, default_factory=dict[Any, _Found]
     )
     """Results of `handler`, cached because every call needs them. Values never change."""
+    _derived: dict[object, Any] = field(
+        init=False, repr=False, compare=False, default_factory=dict[object, Any]
+    )
 
     def __post_init__(self) -> None:
         latest: dict[str, Deployment] = {}
@@ -361,6 +365,16 @@ class Schema:
                 if known is None or known.services[name].revision < service.revision:
                     latest[name] = deployment
         object.__setattr__(self, "_latest", latest)
+
+    def derived(self, compute: Callable[[Schema], _Result]) -> _Result:
+        """Return `compute(self)`, which runs only once for this schema.
+
+        It is for passes over all handlers, which each leader of a node would otherwise repeat.
+        `compute` MUST be pure and defined in a module, and callers MUST NOT change its result.
+        """
+        if compute not in self._derived:
+            self._derived[compute] = compute(self)
+        return self._derived[compute]
 
     def service_names(self) -> tuple[str, ...]:
         """All service names, sorted."""
