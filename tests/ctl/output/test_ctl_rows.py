@@ -116,7 +116,7 @@ def test_nodes_list_is_that_of_the_page() -> None:
         f"N2    4    node-2  http://127.0.0.1:6122/  admin | {core}",
         f"N3    6    node-3  http://127.0.0.1:7122/  {core}",
         "",
-        "Offline: N2",
+        "Down: N2",
     ]
 
 
