@@ -8,6 +8,8 @@ import re
 from tests.tidy.sources import everything, functions, of_package
 
 FILE_LINES_MAX = 600
+LONG_FILES: dict[str, str] = {}
+"""The files with one job that may exceed `FILE_LINES_MAX`: for each path, the reason."""
 FUNCTION_LINES_MAX = 70
 LINE_CHARACTERS_MAX = 100
 NESTING_MAX = 4
@@ -28,10 +30,28 @@ def depth(node: ast.AST) -> int:
     return deepest + isinstance(node, COMPOUND)
 
 
+def length_problems(lengths: dict[str, int], reasons: dict[str, str]) -> list[str]:
+    """One line for each long file without a reason, and for each reason without a long file."""
+    long = [path for path, lines in lengths.items() if lines > FILE_LINES_MAX]
+    return [
+        f"{path}: {lengths[path]} lines; split it by its jobs, or add a reason to LONG_FILES"
+        for path in long
+        if not reasons.get(path, "").strip()
+    ] + [f"{path}: not long; remove it from LONG_FILES" for path in reasons if path not in long]
+
+
 def test_files_are_short() -> None:
-    """Goal: a file has one noun. How: count lines."""
-    long = [f"{s.path}: {len(s.lines)}" for s in everything() if len(s.lines) > FILE_LINES_MAX]
-    assert long == []
+    """Goal: a file has one job, and a long one says why it is not split. How: count lines."""
+    assert length_problems({str(s.path): len(s.lines) for s in everything()}, LONG_FILES) == []
+
+
+def test_only_long_files_with_a_reason_are_exempt() -> None:
+    """Goal: the list of long files cannot become outdated. How: one file for each case."""
+    long = FILE_LINES_MAX + 1
+    lengths = {"listed": long, "unlisted": long, "silent": long, "shrunk": FILE_LINES_MAX}
+    reasons = {"listed": "one job", "silent": " ", "shrunk": "one job", "gone": "one job"}
+    named = [problem.partition(":")[0] for problem in length_problems(lengths, reasons)]
+    assert named == ["unlisted", "silent", "shrunk", "gone"]
 
 
 def test_functions_are_short() -> None:
