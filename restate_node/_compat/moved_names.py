@@ -30,6 +30,7 @@ SPLIT: Final = {
     "node.process": "node.process",
     "roles.admin.controller": "roles.admin.controller",
     "roles.worker.leader": "roles.worker.leader",
+    "roles.worker.leader.requests": "roles.worker.leader.requests",
     "roles.worker.snapshots": "roles.worker.snapshots",
     "roles.worker.snapshots.snapshotter": "roles.worker.snapshots.exports",
     "sdk.python_sdk": "sdk.step_function",

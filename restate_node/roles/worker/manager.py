@@ -2,7 +2,7 @@
 
     controller ─ ControlProcessors ─▶ orders ─┐
     partition table ──────────────────────────┴─▶ reconcile ─▶ a processor per partition
-    ingress, admin ─ `leader.requests.HANDLERS` ─▶ the partition's leader
+    ingress, admin ─ `leader.requests.handlers` ─▶ the partition's leader
     admin ─ CreateSnapshot ─▶ the partition's processor
     another replica ─ OpenCheckpoint ─▶ a copy of the store (`snapshots.checkpoint_server`)
     a leader ─ HashRows ─▶ a copy of the rows (`comparison.checkpoints`)
@@ -33,7 +33,7 @@ from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import BackupGuard, WorkerContext
 from restate_node.roles.worker.facts import WorkerFacts
 from restate_node.roles.worker.leader.log_trimmer import LeaderPartition, LogTrimmer
-from restate_node.roles.worker.leader.requests import HANDLERS
+from restate_node.roles.worker.leader.requests.handlers import HANDLERS
 from restate_node.roles.worker.leader.rule_sync import poll
 from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.queries.introspection import (

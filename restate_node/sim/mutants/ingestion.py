@@ -5,7 +5,7 @@ from __future__ import annotations
 from restate_node.protocol.dedup import Number
 from restate_node.protocol.partition.commands import ingest
 from restate_node.protocol.partition.rows.backlog_table import Backlog
-from restate_node.roles.worker.leader import requests
+from restate_node.roles.worker.leader.requests import ingestion as ingestion_requests
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.ingestion import IngestReply
@@ -23,7 +23,7 @@ def batch_overtakes_backlog(*_: object) -> Backlog:
     return Backlog()
 
 
-@mutant(requests, "IngestReply")
+@mutant(ingestion_requests, "IngestReply")
 def full_backlog_acknowledges(*_: object, **__: bool) -> IngestReply:
     """A leader confirms a batch that it has rejected, so the records are lost (I1)."""
     return IngestReply()

@@ -25,7 +25,7 @@ from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.leader import duties, outbox
 from restate_node.roles.worker.leader.outbox import Outbox
-from restate_node.roles.worker.leader.requests import LeaderRequests
+from restate_node.roles.worker.leader.requests.context import LeaderRequests
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.leader.timers import TimerService
 from restate_node.roles.worker.replica import applier
@@ -167,7 +167,7 @@ def reference_without_value(*_: object) -> list[bytes]:
     return []
 
 
-@mutant(LeaderRequests, "_take")
+@mutant(LeaderRequests, "take")
 def start_before_durable(
     inner: Original, requests: Any, key: int, command: wal.Command, committed: object
 ) -> None:
@@ -175,7 +175,7 @@ def start_before_durable(
     inner(requests, key, command, committed)
     if not isinstance(command, wal.Invoke):
         return
-    call, context = command.invocation, requests._invoker._context
+    call, context = command.invocation, requests.invoker._context
     if not (call.target.kind.is_keyed or call.target.scope or MARK in call.argument):
         context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, "early start", _start(call, context))
 

@@ -51,7 +51,7 @@ from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.leader.ingestion import BacklogDrainer
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.roles.worker.leader.outbox import Outbox
-from restate_node.roles.worker.leader.requests import LeaderRequests
+from restate_node.roles.worker.leader.requests.context import LeaderRequests
 from restate_node.roles.worker.leader.rule_sync import RuleSync
 from restate_node.roles.worker.leader.schedules import ScheduleRunner
 from restate_node.roles.worker.leader.term import Term
@@ -64,15 +64,10 @@ from restate_node.runtime.task_center import TaskKind
 from restate_node.types import wal
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import Incident
-from restate_node.types.execution.invocations import (
-    partition_key_of_id,
-)
+from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.schedules import ScheduleChanged
-from restate_node.types.messages.invocations import (
-    ReadRows,
-    Rows,
-)
+from restate_node.types.messages.invocations import ReadRows, Rows
 from restate_node.types.partitions import KeyRange, Partition
 
 UNAPPLIED_RECORDS_MAX: Final = 64

@@ -1,0 +1,177 @@
+"""The state that the requests to one leader share: the waiting callers, and the way into the log.
+
+When the term ends, callers that still wait get an error, and repeat their requests at the next
+leader. `leader.duties` creates this state, and passes it the effects of applied records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.bifrost.errors import AppendFailed
+from restate_node.fabric.router import Reply
+from restate_node.protocol.log.record_limit import RecordTooLarge
+from restate_node.protocol.partition.effects import (
+    ArgumentMissing,
+    InvocationAccepted,
+    InvocationEnded,
+    OperationApplied,
+)
+from restate_node.protocol.partition.rows.value_table import large_value_in
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.leader.ingestion import BacklogDrainer
+from restate_node.roles.worker.leader.schedules import ScheduleRunner
+from restate_node.roles.worker.leader.stream_readers import StreamReaders
+from restate_node.roles.worker.leader.submissions import SubmissionTracker
+from restate_node.roles.worker.leader.term import OnCommitted, Term
+from restate_node.roles.worker.leader.unknown_invocations import DeferredLookups
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.types import wal
+from restate_node.types.execution.invocations import Outcome, Success
+from restate_node.types.execution.large_values import LargeValue
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.processors import ProposeReply
+from restate_node.types.partitions import Partition
+
+TICKET_BYTES: Final = 16
+_ARGUMENT_MISSING: Final = RpcFailure(RpcCode.FORBIDDEN, "its argument is no longer kept")
+
+
+class LeaderRequests:
+    """The requests of one term. Each function in `handlers.HANDLERS` gets this object."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        term: Term,
+        context: WorkerContext,
+        invoker: Invoker,
+        backlogs: BacklogDrainer,
+        schedules: ScheduleRunner,
+    ) -> None:
+        self.partition = partition
+        self.store = store
+        self.term = term
+        self.context = context
+        self.invoker = invoker
+        self.backlogs = backlogs
+        self.schedules = schedules
+        self.loop = asyncio.get_running_loop()
+        self.submissions = SubmissionTracker()
+        self.unknown = DeferredLookups(store)
+        self.readers = StreamReaders(store, invoker)
+        self.patches_waiting = 0
+
+    async def sweep(self) -> None:
+        """End the waits that have taken too long, until cancelled."""
+        while True:
+            pause_s = self.submissions.sweep(self.loop.time())
+            await asyncio.sleep(pause_s)
+
+    def close(self, reason: str) -> None:
+        """Fail all requests that wait."""
+        self.submissions.close(reason)
+        self.unknown.close(reason)
+        self.readers.close(reason)
+
+    # ------------------------------------------------------------ effects that answer requests
+
+    def accepted(self, effect: InvocationAccepted) -> None:
+        self.submissions.accepted(effect, self.loop.time())
+
+    def ended(self, effect: InvocationEnded) -> None:
+        self.submissions.ended(effect, self.large_value(effect.outcome))
+        if self.readers.waiting:
+            self.readers.wake(effect.invocation, effect.record)
+
+    def operated(self, effect: OperationApplied) -> None:
+        self.submissions.operated(effect)
+
+    def argument_missing(self, effect: ArgumentMissing) -> None:
+        self.submissions.failed(effect.invocation, effect.random_seed, _ARGUMENT_MISSING)
+
+    # ------------------------------------------------------------ steps of the handlers
+
+    def admit(self, partition_key: int) -> None:
+        """Raise RpcFailure if the partition does not own the key, or the leader is overloaded."""
+        if partition_key not in self.partition.key_range:
+            text = f"partition {self.partition.id} does not own the key {partition_key}"
+            raise RpcFailure(RpcCode.FORBIDDEN, text)
+        if self.term.is_full:
+            raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
+        self.check_questions()
+
+    def check_questions(self) -> None:
+        """Raise RpcFailure if no further caller may wait for an answer."""
+        if self.submissions.is_full:
+            raise RpcFailure(RpcCode.OVERLOADED, "too many callers wait for answers; retry")
+
+    def check_patches(self) -> None:
+        """Raise RpcFailure if no further state patch may wait for the log."""
+        if self.patches_waiting >= self.context.options.internal_queue_length:
+            raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
+
+    def take(self, key: int, command: wal.Command, committed: OnCommitted) -> None:
+        """Append a command to the log. Raises RpcFailure if it is too large."""
+        self.context.services.portions.note_request(self.loop.time())
+        try:
+            self.term.take(key, command, committed)
+        except RecordTooLarge as error:
+            raise RpcFailure(RpcCode.FORBIDDEN, f"too large for the log: {error}") from None
+
+    def write(self, key: int, command: wal.Command, reply: Reply) -> None:
+        """Append a command, and reply when it is in the log. Raises RpcFailure."""
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            failed = isinstance(result, AppendFailed)
+            reply(failure_of(result) if failed else ProposeReply(result))
+
+        self.take(key, command, committed)
+
+    def ticket(self, reply: Reply) -> tuple[bytes, OnCommitted]:
+        """Create the ticket for a command whose reply waits until it is applied."""
+        ticket = self.context.rng.randbytes(TICKET_BYTES)
+        self.submissions.operate(ticket, reply)
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            if isinstance(result, AppendFailed):
+                self.submissions.operation_failed(ticket, failure_of(result))
+
+        return ticket, committed
+
+    def ask_the_log(self, key: int, answer: Callable[[], None], reply: Reply) -> None:
+        """Append an empty record, and call `answer` when it is applied. Raises RpcFailure."""
+        self.admit(key)
+        if self.unknown.is_full:
+            text = "too many callers ask for unknown invocations; retry"
+            raise RpcFailure(RpcCode.OVERLOADED, text)
+        self.take(key, wal.NOTHING, self.unknown.ask(answer, reply))
+
+    async def confirm(self) -> None:
+        """Append an empty record, and return when it is applied. That proves that this node still
+        leads, so its tables lack nothing that another node has applied. Raises RpcFailure.
+        """
+        done: asyncio.Future[object] = self.loop.create_future()
+
+        def resolve(failure: object = None) -> None:
+            if not done.done():
+                done.set_result(failure)
+
+        self.ask_the_log(self.partition.key_range.start, resolve, resolve)
+        if isinstance(failure := await done, RpcFailure):
+            raise failure
+
+    def large_value(self, outcome: Outcome | None) -> LargeValue | None:
+        """The large value to which an outcome refers, if there is one."""
+        return large_value_in(self.store, outcome.value) if isinstance(outcome, Success) else None
+
+
+def failure_of(error: AppendFailed) -> RpcFailure:
+    """The error for the caller of a failed append. Its code says whether the record may exist."""
+    code = RpcCode.CONNECTION_LOST if error.maybe_written else RpcCode.NOT_READY
+    return RpcFailure(code, str(error))

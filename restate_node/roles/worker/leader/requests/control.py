@@ -1,0 +1,155 @@
+"""Answers the requests by which operators and the reconciler inspect and control invocations,
+queues and state.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from restate_node.fabric.router import Reply
+from restate_node.protocol.partition.invocations.journal_prefix import preview
+from restate_node.protocol.partition.rows.invocation_table import find_invocation
+from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.tables import StateOwner
+from restate_node.roles.worker.invoker.hooks import hook_of
+from restate_node.roles.worker.leader.journal_pages import read_part
+from restate_node.roles.worker.leader.requests.context import LeaderRequests
+from restate_node.types import wal
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.incidents import RECONCILER
+from restate_node.types.execution.invocations import RawInvocationId, id_text, partition_key_of_id
+from restate_node.types.execution.rules import PauseQueue
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.invocations import (
+    ControlAction,
+    ControlInBatch,
+    ControlInvocation,
+    ControlInvocationAs,
+    ControlReply,
+    ControlStatus,
+    PreviewRestart,
+    RestartInvocation,
+)
+from restate_node.types.messages.journals import (
+    MoveInvocation,
+    PauseStrandedInvocation,
+    ReadJournal,
+)
+from restate_node.types.messages.processors import PatchState
+from restate_node.types.partition_keys import partition_key_of_key
+
+
+def control(leader: LeaderRequests, request: ControlInvocation, reply: Reply) -> None:
+    """Write an operation on an invocation; reply when it is applied. Raises RpcFailure."""
+    key = partition_key_of_id(request.invocation)
+    leader.admit(key)
+    if request.control is ControlAction.PAUSE:
+        leader.invoker.prepare_pause(request.invocation)
+    ticket, committed = leader.ticket(reply)
+    fields = (
+        ticket,
+        request.invocation,
+        request.control,
+        request.deployment,
+        request.new_invocation,
+        request.copy_entries,
+        request.protocol_version,
+    )
+    if not isinstance(request, ControlInvocationAs):
+        leader.take(key, wal.ApplyControl(*fields), committed)
+        return
+    command = wal.ApplyControlAs(*fields, request.by)
+    if isinstance(request, RestartInvocation) and request.control is ControlAction.RESTART_AS_NEW:
+        command = wal.Restart(*fields, request.by, request.key)
+    if isinstance(request, ControlInBatch):
+        command = wal.ApplyBatchControl(command, request.batch)
+    leader.take(key, command, committed)
+
+
+def preview_restart(leader: LeaderRequests, request: PreviewRestart, reply: Reply) -> None:
+    """Make the checks of a restart."""
+    reply(preview(leader.store, leader.context.services.journal, request))
+
+
+def read_journal(leader: LeaderRequests, request: ReadJournal, reply: Reply) -> None:
+    """Read a part of a journal."""
+    reply(read_part(leader.store, request, leader.invoker.find(request.invocation)))
+
+
+def move(leader: LeaderRequests, request: MoveInvocation, reply: Reply) -> None:
+    """Write a change of the deployment; reply when it is applied. Raises RpcFailure.
+
+    The change ends a running attempt, and the next one would repeat its step. So an invocation
+    stays where it is while its handler works.
+    """
+    change = request.change
+    key = partition_key_of_id(change.invocation)
+    leader.admit(key)
+    run = leader.invoker.find(change.invocation)
+    attempt = run.attempt if run is not None and run.is_in_flight else None
+    is_working = attempt is not None and not attempt.machine.is_idle
+    has_moved = run is not None and run.deployment == change.deployment
+    if (is_working or leader.invoker.may_run_step(change.invocation)) and not has_moved:
+        reply(ControlReply(ControlStatus.PIN_FIXED))
+        return
+    ticket, committed = leader.ticket(reply)
+    leader.take(key, wal.Repin(ticket, change), committed)
+
+
+def strand(leader: LeaderRequests, request: PauseStrandedInvocation, reply: Reply) -> None:
+    """Write the pause, with the hook; reply when it is applied. Raises RpcFailure."""
+    invocation, context = request.change.invocation, leader.context
+    key = partition_key_of_id(invocation)
+    leader.admit(key)
+    run, record = leader.invoker.find(invocation), find_invocation(leader.store, invocation)
+    is_working = (run is not None and run.is_in_flight) or leader.invoker.may_run_step(invocation)
+    if is_working and request.by == RECONCILER:
+        reply(ControlReply(ControlStatus.PIN_FIXED))
+        return
+    hook = None if record is None else hook_of(record.target, context.services, context.rng)
+    ticket, committed = leader.ticket(reply)
+    fields = ticket, request.change, run and run.machine.last_wait, hook
+    is_named = request.by != RECONCILER
+    command = wal.PauseIncompatible(*fields, request.by) if is_named else wal.PauseStranded(*fields)
+    leader.take(key, command, committed)
+
+
+def pause_queue(leader: LeaderRequests, request: PauseQueue, reply: Reply) -> None:
+    """Pause or resume a queue; reply when that is in the log. Raises RpcFailure."""
+    key = partition_key_of_id(RawInvocationId(request.queue))
+    leader.admit(key)
+    leader.write(key, wal.PauseQueue(request.queue, request.is_paused), reply)
+
+
+def patch_state(leader: LeaderRequests, request: PatchState, reply: Reply) -> None:
+    """Write a state patch; reply when it is in the log. Raises RpcFailure."""
+    key = partition_key_of_key(request.key, request.scope)
+    leader.admit(key)
+    leader.check_patches()
+
+    def answer(result: msgspec.Struct | RpcFailure | None) -> None:
+        leader.patches_waiting -= 1
+        reply(result)
+
+    leader.write(key, _patch_of(leader, request), answer)
+    leader.patches_waiting += 1
+
+
+def _patch_of(leader: LeaderRequests, request: PatchState) -> wal.PatchState:
+    """The record, in a form that all nodes understand; raises RpcFailure.
+
+    The old form changes state at once, so it is for free keys only. An invocation that is in
+    the log but not applied yet may still take the key: this gap ends with the upgrade.
+    """
+    fields = (request.service, request.key, request.new_state, request.expected_version)
+    if request.scope is not None or leader.context.cluster_format.has(Feature.QUEUED_PATCHES):
+        return wal.EnqueueStatePatch(*fields, request.scope)
+    owner = StateOwner(partition_key_of_key(request.key), request.service, request.key)
+    holder = read_lock(leader.store, owner)
+    if holder is not None:
+        text = (
+            f"{request.service}/{request.key} is in use by {id_text(holder)}, and the change "
+            "cannot wait for it before all nodes of the cluster are upgraded"
+        )
+        raise RpcFailure(RpcCode.NOT_READY, text)
+    return wal.PatchState(*fields)
