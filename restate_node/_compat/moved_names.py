@@ -29,6 +29,7 @@ SPLIT: Final = {
     "node.serving.metrics": "node.process.setup",
     "node.process": "node.process",
     "roles.admin.controller": "roles.admin.controller",
+    "roles.admin.controller.driver": "roles.admin.controller",
     "roles.worker.leader": "roles.worker.leader",
     "roles.worker.leader.requests": "roles.worker.leader.requests",
     "roles.worker.snapshots": "roles.worker.snapshots",

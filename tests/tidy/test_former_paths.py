@@ -255,6 +255,14 @@ def test_a_log_filter_may_name_a_former_path(former: str, logger: str) -> None:
     assert not selected.admits(PACKAGE + "bifrost.log", logging.DEBUG)
 
 
+@pytest.mark.parametrize("module", ["reports", "decision_recorder"])
+def test_a_log_filter_selects_the_parts_of_the_controllers_driver(module: str) -> None:
+    """Goal: lines that the driver once logged itself keep its name. How: ask for their logger."""
+    package = f"{PACKAGE}roles.admin.controller"
+    logger = import_module(f"{package}.{module}").logger
+    assert logger._logger_factory_args == (f"{package}.driver",)
+
+
 def test_the_project_uses_no_former_path() -> None:
     """Goal: former paths are for other programs only. How: read all imports."""
     used = [

@@ -12,8 +12,9 @@ from restate_node.node.health.disk_monitor import DiskMonitor
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.disk_health import DiskFailureDetector
 from restate_node.protocol.gossip.peer import PeerRecord
-from restate_node.roles.admin.controller import driver
+from restate_node.roles.admin.controller import reports
 from restate_node.roles.admin.controller.driver import Controller
+from restate_node.roles.admin.controller.reports import WorkerReports
 from restate_node.runtime.simulated.patching import Original, around, patched, replaced
 from restate_node.sim.incidents.comparison import Mechanism
 from restate_node.sim.mutant import mutant
@@ -29,11 +30,11 @@ def nobody_dies(inner: Original, *arguments: object, **_: bool) -> bool:
     return inner(*arguments, may_accuse=False)
 
 
-@mutant(Controller, "_hear_reports")
-def reports_never_expire(inner: Original, controller: Controller) -> None:
+@mutant(WorkerReports, "hear")
+def reports_never_expire(inner: Original, kept: WorkerReports, now: float) -> bool:
     """A living node keeps its leaders, however long it does not answer the controller."""
-    with patched([replaced(driver, "REPORT_AGE_MAX_S", inf)]):
-        inner(controller)
+    with patched([replaced(reports, "REPORT_AGE_MAX_S", inf)]):
+        return inner(kept, now)
 
 
 @mutant(isolation_monitor, "is_cut_off")

@@ -13,14 +13,14 @@ from restate_node.protocol.controller import leaders
 from restate_node.protocol.controller.absences import Absences
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.log.durability import TrimQueue
-from restate_node.roles.admin.controller import driver as controller
+from restate_node.roles.admin.controller import assignments
 from restate_node.roles.admin.controller.cluster_state import (
     AliveNode,
     ClusterStateCollector,
     DeadNode,
     NodeEntry,
 )
-from restate_node.roles.admin.controller.driver import Controller
+from restate_node.roles.admin.controller.reports import WorkerReports
 from restate_node.runtime.simulated.patching import Original, around, replaced
 from restate_node.sim.mutant import Mutant, mutant
 from restate_node.types.ids import PartitionId, PlainNodeId
@@ -104,7 +104,7 @@ def _never(*_: object) -> bool:
     return False
 
 
-@mutant(Controller, "_is_unheard", replaced(controller, "_is_doubtful", _never))
+@mutant(WorkerReports, "is_unheard", replaced(assignments, "_is_doubtful", _never))
 def hasty_controller(*_: object) -> bool:
     """A controller decides before all workers have reported, and does not correct a worker that
     got a wrong order (C5).

@@ -21,10 +21,13 @@ import msgspec
 import structlog
 
 from restate_node.fabric.fabric import Fabric
+from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
+from restate_node.roles.admin.controller.epochs import EpochCache
 from restate_node.runtime.ports import Clock
-from restate_node.types.ids import GenerationalNodeId, PartitionId
+from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processors import Assignment, ControlProcessors
+from restate_node.types.nodes import Role
 
 logger = structlog.get_logger(__name__)
 
@@ -59,6 +62,24 @@ class AssignmentSender:
     def keep_only(self, alive: Collection[GenerationalNodeId]) -> None:
         """Forget processes that have ended."""
         self._workers = {node: worker for node, worker in self._workers.items() if node in alive}
+
+    def instruct_all(
+        self, view: ClusterView, assignments: Mapping[PartitionId, Assignment]
+    ) -> bool:
+        """Send every living worker node its new assignments. False if a worker node has not
+        confirmed or does not follow them yet.
+        """
+        concerned = view.partitions_by_node()
+        settled = True
+        for worker in view.nodes.with_role(Role.WORKER):
+            life = worker.current_generation
+            if life not in view.alive:
+                continue
+            wanted = {p: assignments[p] for p in concerned.get(life.id, ()) if p in assignments}
+            doubted = {p for p, a in wanted.items() if _is_doubtful(view, life, a)}
+            is_instructed = self.instruct(life, wanted, doubted)
+            settled = settled and is_instructed and not doubted
+        return settled
 
     def instruct(
         self,
@@ -100,3 +121,34 @@ class AssignmentSender:
             self._on_answer()
 
         self._fabric.submit(node, ControlProcessors(due), answered, timeout_s=INSTRUCT_TIMEOUT_S)
+
+
+def assignments_of(
+    view: ClusterView, epochs: EpochCache, leaders: Mapping[PartitionId, GenerationalNodeId]
+) -> dict[PartitionId, Assignment]:
+    """The assignment of each partition that has epoch metadata."""
+    made: dict[PartitionId, Assignment] = {}
+    for partition in view.partitions():
+        known = epochs.known(partition)
+        if known is not None and known.metadata is not None:
+            made[partition] = Assignment(partition, known.blob, leaders.get(partition))
+    return made
+
+
+def _leads(view: ClusterView, node: PlainNodeId, partition: PartitionId) -> bool:
+    status = view.status(node, partition)
+    return status is not None and status.mode is not ProcessorMode.FOLLOWER
+
+
+def _is_doubtful(view: ClusterView, life: GenerationalNodeId, assignment: Assignment) -> bool:
+    """The worker node's report differs from its assignment. Another node may have sent it other
+    orders, while it knew no other admin node and acted as controller.
+    """
+    partition = assignment.partition
+    status = view.status(life.id, partition)
+    if (status is not None) != (life.id in view.epochs[partition].replicas):
+        return True
+    should_lead = assignment.target_leader == life
+    if status is not None and status.is_wanted != should_lead:
+        return True
+    return should_lead and not _leads(view, life.id, partition)
