@@ -166,9 +166,8 @@ def _client_ports(node: Node, hosting: ProcessHooks, has_keys: asyncio.Event) ->
         await has_keys.wait()
 
     admin, ingress = listener("admin"), listener("ingress")
-    return ClientPorts(
-        admin, lazy_admin_api(node), ingress, hosting.further, prepare, asyncio.Event()
-    )
+    admin_api = partial(lazy_admin_api, node)
+    return ClientPorts(admin, admin_api, ingress, hosting.further, prepare, asyncio.Event())
 
 
 async def _finish_start(node: Node, hosting: ProcessHooks, opened: asyncio.Event) -> None:

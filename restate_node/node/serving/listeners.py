@@ -33,7 +33,8 @@ class ClientPorts:
     """What a process gives its node to serve clients. A port without a listener stays closed."""
 
     admin: Listener | None
-    admin_api: AsgiApplication
+    admin_api: Callable[[], AsgiApplication]
+    """Called when the node is ready: it builds the API at once if its module is imported."""
     ingress: Listener | None
     further_members: RealProcesses | None
     prepare: Callable[[], Awaitable[None]]

@@ -109,7 +109,7 @@ async def _start_http_ingress_and_admin_port(
     await clients.prepare()
     admin_server = None
     if admin is not None and clients.admin is not None:
-        admin_server = admin.open_port(clients.admin, clients.admin_api)
+        admin_server = admin.open_port(clients.admin, clients.admin_api())
     if clients.ingress is not None:
         await HttpIngressRole(node, clients.ingress, clients.further_members).start()
     if admin_server is not None:
