@@ -48,7 +48,8 @@ async def test_no_job_is_lost_or_doubled(directory: Path, tmp_path: Path) -> Non
             await until(lambda n=started: len(lines("pids")) > n)
             number = signal.SIGKILL if fault.startswith("kill") else signal.SIGTERM
             if fault.endswith("node"):
-                os.kill(node.pid, number)
+                with suppress(ProcessLookupError):  # An earlier SIGTERM may have ended it just now.
+                    os.kill(node.pid, number)
                 continue
             pids = [one.pid for one in workers]
             hits_parent = batch % 2 == 0 and worker_of_parent(batch) in pids
