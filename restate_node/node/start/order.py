@@ -46,16 +46,19 @@ async def start_node(node: NodeContext, restorer: Restorer, clients: ClientPorts
     await _start_metadata_server(node)
     joined = await _join(node, restorer)
     cluster = start_cluster_access(node, joined.me)
+    membership = cluster.membership
     log_server = await _start_log_server(node, joined)
-    await cluster.membership.compare_clocks()
-    log = start_log_client(node, cluster.membership)
-    disk_monitor = DiskMonitor(node, cluster.membership)
+    await membership.compare_clocks()
+    log = start_log_client(node, membership)
+    disk_monitor = DiskMonitor(node, membership)
     if log_server is not None:
-        log_server.start_repairs(cluster.membership, log)
+        log_server.start_repairs(membership, log)
     worker = await _start_worker(node, cluster, log, log_server, disk_monitor)
     admin = await _start_admin(node, cluster, log)
-    shared = cluster.membership, cluster.calls, cluster.isolation, disk_monitor, log
-    _become_ready(node, joined.me, NodeParts(*shared, log_server, worker, admin))
+    parts = NodeParts(
+        membership, cluster.calls, cluster.isolation, disk_monitor, log, log_server, worker, admin
+    )
+    _become_ready(node, joined.me, parts)
     if clients is not None:
         await _start_http_ingress_and_admin_port(node, admin, clients)
 
@@ -122,7 +125,7 @@ async def _prepare(node: NodeContext) -> None:
     node.tasks.spawn(TaskKind.BACKGROUND, "disk space", node.disk_watch.run())
     if node.inferred.is_name_stored:
         await refuse_clone(node)
-    node.fabric.seek_detours()
+    node.fabric.seek_detours()  # A node that cannot reach a peer then calls it through another.
 
 
 async def _join(node: NodeContext, restorer: Restorer) -> JoinResult:
@@ -144,7 +147,7 @@ async def _join(node: NodeContext, restorer: Restorer) -> JoinResult:
     joined = await enter_cluster(context)
     if polling is not None:
         polling.cancel()
-    node.fabric.greet_again()
+    node.fabric.greet_again()  # Connections from before the join do not know its id yet.
     name = str(options.node_name)
     marker = NodeMarker(ports.disk, options.cluster_name, name, node.cache.fingerprint)
     await marker.write(node.cluster_format())
