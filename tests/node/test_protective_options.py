@@ -47,6 +47,23 @@ def test_caps_are_read() -> None:
 
 
 @pytest.mark.parametrize(
+    ("texts", "expected_ms"),
+    [
+        (("-0s", "-0,0s", "-0d 0h", "-00:00:00", "-PT0S", "-P0D", "0s ago", "00:00:00  ago"), 0),
+        (("0y", "0 years", "0mo", "0 months", "P0M"), 0),
+        (("0y 1d", "0 months 1 day", "P0Y1D", "P0Y0M1D"), 86_400_000),
+        (("0000000000000000001s",), 1000),
+        (("1000000000000000000ns",), 10**12),
+    ],
+)
+def test_each_spelling_of_a_retention_is_read(texts: tuple[str, ...], expected_ms: int) -> None:
+    """Goal: a file of Restate starts. How: zeros with a sign or in calendar units; 19 digits."""
+    for text in texts:
+        loaded = load(f'max-journal-retention = "{text}"')
+        assert loaded.options.journal_retention_ms_max == expected_ms
+
+
+@pytest.mark.parametrize(
     ("key", "value", "remedy"),
     [
         *(
@@ -55,7 +72,10 @@ def test_caps_are_read() -> None:
         ),
         (f"{QUERIES}.capacity", "3", 'such as rate = "100/s"'),
         (f"{QUERIES}.capacity", "0", "at least 1"),
-        ("max-journal-retention", '"for ever"', "such as 100ms"),
+        *(
+            ("max-journal-retention", f'"{text}"', "such as 100ms")
+            for text in ("for ever", "-1ns", "1s ago", "-0s ago", "-0", "1y", "1mo", "P1Y")
+        ),
         ("max-retry-policy-max-attempts", "0", "at least 1"),
         ("admin.deployment-routing-headers", '["a b"]', 'such as ["x-version"]'),
     ],

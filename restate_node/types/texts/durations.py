@@ -4,10 +4,11 @@
     PT0.5S · P1DT2H · 00:00:02 · 1d 06:00:00 · 0     parsed as well
 
 Units are in lower case, from large to small, each at most once. Only the last part may have a
-fraction, and days and weeks must not. This is exactly the notation of Restate's tools, so that a
-client works with both servers.
+fraction, and days and weeks must not. Years and months must be zero, and so must a negative
+duration (`-0s`, `0s ago`). This is the notation of Restate's tools, so that a client works with
+both servers.
 
-Options in configuration files are stricter, see the loader. All results are in milliseconds.
+Configuration files accept further forms (`node.config.values`). All results are in milliseconds.
 Smaller fractions are rounded up, so that no timer fires early.
 """
 
@@ -16,6 +17,7 @@ from __future__ import annotations
 import re
 from fractions import Fraction
 from functools import lru_cache
+from math import inf
 from typing import Final
 
 from restate_node.types.texts.timestamps import LAST_MS
@@ -29,6 +31,7 @@ _SECOND_MS = 1000
 _MINUTE_MS = 60 * _SECOND_MS
 _HOUR_MS = 60 * _MINUTE_MS
 _DAY_MS = 24 * _HOUR_MS
+_WEEK_MS = 7 * _DAY_MS
 _UNITS: dict[str, Fraction] = {
     word: length
     for words, length in (
@@ -39,15 +42,19 @@ _UNITS: dict[str, Fraction] = {
         ("m min mins minute minutes", Fraction(_MINUTE_MS)),
         ("h hr hrs hour hours", Fraction(_HOUR_MS)),
         ("d day days", Fraction(_DAY_MS)),
-        ("w wk wks week weeks", Fraction(7 * _DAY_MS)),
+        ("w wk wks week weeks", Fraction(_WEEK_MS)),
+        ("mo mos month months", Fraction(30 * _DAY_MS)),
+        ("y yr yrs year years", Fraction(365 * _DAY_MS)),
     )
     for word in words.split()
 }
-_PART = re.compile(r"([0-9]{1,18})([.,][0-9]{1,9})?\s*([a-zµ]+)(?:,\s+|\s*)")
-_CLOCK = re.compile(r"([0-9]{1,18}):([0-9]{1,18}):([0-9]{1,18}(?:[.,][0-9]{1,9})?)\s*")
-_WHOLE, _NUMBER = r"([0-9]{1,18})", r"([0-9]{1,18}(?:[.,][0-9]{1,9})?)"
+_NEGATIVE = re.compile(r"-(.+)|(.*[^\s,])\s+ago", re.DOTALL)
+_PART = re.compile(r"([0-9]{1,19})([.,][0-9]{1,9})?\s*([a-zµ]+)(?:,\s+|\s*)")
+_CLOCK = re.compile(r"([0-9]{1,19}):([0-9]{1,19}):([0-9]{1,19}(?:[.,][0-9]{1,9})?)\s*")
+_WHOLE, _NUMBER = r"([0-9]{1,19})", r"([0-9]{1,19}(?:[.,][0-9]{1,9})?)"
 _ISO = re.compile(
-    rf"\+?P(?:{_WHOLE}W)?(?:{_WHOLE}D)?(?:T(?:{_NUMBER}H)?(?:{_NUMBER}M)?(?:{_NUMBER}S)?)?",
+    rf"\+?P(?:0+Y)?(?:0+M)?(?:{_WHOLE}W)?(?:{_WHOLE}D)?"
+    rf"(?:T(?:{_NUMBER}H)?(?:{_NUMBER}M)?(?:{_NUMBER}S)?)?",
     re.IGNORECASE,
 )
 _ISO_UNITS = ("w", "d", "h", "m", "s")
@@ -63,8 +70,10 @@ def parse_duration_ms(text: str) -> int:
         raise ValueError(EXPECTED)
     if text == "0":
         return 0
-    exact = _of_iso(text) if text.lstrip("+")[:1] in ("P", "p") else _of_words(text)
-    if exact is None:
+    negative = _NEGATIVE.fullmatch(text)
+    amount = text if negative is None else negative[1] or negative[2]
+    exact = _of_iso(amount) if amount.lstrip("+")[:1] in ("P", "p") else _of_words(amount)
+    if exact is None or (negative and exact):
         raise ValueError(f"{text!r}: {EXPECTED}")
     whole = -int(-exact // 1)
     if whole > DURATION_MS_MAX:
@@ -91,7 +100,7 @@ def shown_duration_text(duration_ms: int) -> str:
 
 
 def _of_words(written: str) -> Fraction | None:
-    total, position, above = Fraction(0), 0, Fraction(8 * _DAY_MS)
+    total, position, above = Fraction(0), 0, inf
     while position < len(written):
         clock = _CLOCK.fullmatch(written, position)
         if clock is not None:
@@ -100,6 +109,8 @@ def _of_words(written: str) -> Fraction | None:
         part = _PART.match(written, position)
         unit = _UNITS.get(part[3]) if part else None
         if part is None or unit is None or unit >= above:
+            return None
+        if unit > _WEEK_MS and int(part[1]):
             return None
         position, above = part.end(), unit
         if part[2] is not None and (position < len(written) or unit >= _DAY_MS):
