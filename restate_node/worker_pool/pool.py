@@ -31,13 +31,14 @@ from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import WorkerGroup
 from restate_node.worker_pool.claims import SlotProvider, SlotRequest
 from restate_node.worker_pool.fabric_pipe import FabricPipes
+from restate_node.worker_pool.held_tokens import StartThrottle, Token
 from restate_node.worker_pool.leases import LeaseManager
 from restate_node.worker_pool.link_exchange import invocation_of
 from restate_node.worker_pool.local_workers import LocalWorkers
 from restate_node.worker_pool.presence import Presence
 from restate_node.worker_pool.relay import RelayedRequest, RemoteWorkers
 from restate_node.worker_pool.version_states import VersionStates
-from restate_node.worker_pool.wait_queue import BacklogThrottle, Redirect, WaitQueue
+from restate_node.worker_pool.wait_queue import Redirect, WaitQueue
 
 INVOKE: Final = "/invoke/"
 OVERFLOW_TICK_S: Final = 0.1
@@ -73,9 +74,8 @@ class WorkerPool:
         """The beginnings of the addresses that workers serve. An embedded node adds its own."""
         self.local = LocalWorkers(self._refresh)
         self.leases: LeaseManager | None = None
-        self.throttle: BacklogThrottle | None = None
-        """The throttle of backlogs. It does not delay an attempt that is cancelled, or that returns
-        to the holder of its lease."""
+        self.throttle: StartThrottle | None = None
+        """The throttle of starts. Each attempt needs a token, unless it is cancelled."""
         self.versions = VersionStates(schema, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
@@ -115,11 +115,17 @@ class WorkerPool:
         return uri.startswith(self.schemes)
 
     def open(
-        self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None = None
+        self,
+        address: EndpointAddress,
+        head: RequestHead,
+        redirect: Redirect | None = None,
+        token: Token | None = None,
     ) -> Awaitable[Exchange]:
-        """Begin an exchange. With `redirect`, the request may overflow to the previous version."""
+        """Begin an exchange. With `redirect`, the request may overflow to the previous version.
+        With a `token`, it passes the throttle if a worker has room now.
+        """
         if address.uri.startswith(self.schemes):
-            return self._open(address, head, redirect)
+            return self._open(address, head, redirect, token)
         assert self._others is not None, "only nodes that can call services do"
         return self._others.open(address, head)
 
@@ -208,7 +214,11 @@ class WorkerPool:
             action()
 
     def _open(
-        self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None
+        self,
+        address: EndpointAddress,
+        head: RequestHead,
+        redirect: Redirect | None,
+        token: Token | None,
     ) -> Awaitable[Exchange]:
         if self._is_closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
@@ -216,7 +226,7 @@ class WorkerPool:
         queue = self._queues.get(wanted)
         if queue is None:
             loads = self._loads.setdefault(wanted.uri, Counter())
-            throttle = self.throttle if wanted.path and not wanted.holder else None
+            throttle = self.throttle if wanted.path else None
             queue = WaitQueue(wanted, self.local, loads, throttle)
             queue.use(self._holders(wanted))
         if not queue.has_workers and (cause := _cause_without_workers(wanted)):
@@ -226,11 +236,11 @@ class WorkerPool:
             following = self._follow_schema(self._schema.value)
             self._following = self._tasks.spawn(TaskKind.WORKER, "waiting attempts", following)
         if redirect is None or wanted.holder:
-            return queue.open(address, head)
+            return queue.open(address, head, token=token)
         if self._overflow_timer is None:
             self._check_overflow_later()
         since_s = self._rerouted.pop(invocation_of(head), None) if self._rerouted else None
-        return queue.open(address, head, redirect, since_s)
+        return queue.open(address, head, redirect, since_s, token)
 
     def _check_overflow_later(self) -> None:
         def check() -> None:

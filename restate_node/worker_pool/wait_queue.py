@@ -6,8 +6,8 @@ needed yet because other claims are still unanswered.
 A request that overflows also waits in a second queue, for the previous version. It takes the first
 slot that either queue gets.
 
-Requests pile up while no worker takes them, as in a deploy. Under a throttle, the claims for such a
-backlog need tokens: otherwise the next worker would start it all at once.
+Under a throttle, a request gets its slot only with a token (`worker_pool.held_tokens`). The queue
+holds one for each claim at a node that may have room, and none for the claims at a full node.
 
 Drives `protocol.workers.load_balancing`.
 """
@@ -16,11 +16,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from restate_node.protocol.workers.load_balancing import next_source
 from restate_node.protocol.workers.rollout import OVERFLOW_S
@@ -31,25 +31,14 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.worker_pool.claims import ClaimState, SlotClaim, SlotProvider, SlotRequest
+from restate_node.worker_pool.held_tokens import HeldTokens, StartThrottle, Token
 from restate_node.worker_pool.link_exchange import invocation_of
 from restate_node.worker_pool.worker import SlottedExchange
 
 REROUTES_PER_TURN_MAX: Final = 64
-BACKLOG_AFTER_S: Final = 1.0
-"""A queue is a backlog while its oldest request has waited for so long."""
 
 Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None]
 """Changes a request into one for the version at this address, if that is still registered."""
-
-
-class BacklogThrottle(Protocol):
-    """A line of waiters for tokens. See `roles.worker.invoker.throttles`."""
-
-    def take_now(self) -> bool: ...
-
-    def wait(self, waiter: Hashable, on_token: Callable[[], None]) -> None: ...
-
-    def has(self, waiter: Hashable) -> bool: ...
 
 
 @dataclass(eq=False, slots=True)
@@ -101,14 +90,14 @@ class WaitQueue:
         wanted: SlotRequest,
         local: SlotProvider,
         loads: Counter[SlotProvider],
-        throttle: BacklogThrottle | None = None,
+        throttle: StartThrottle | None = None,
     ) -> None:
         """`loads` counts the open exchanges at each holder, for all services of the deployment."""
         self._wanted = wanted
         self._local = local
         self._loads = loads
         self._throttle = throttle
-        self._has_token = False
+        self._tokens = None if throttle is None else HeldTokens(throttle, self._claim_enough)
         self._loop = asyncio.get_running_loop()
         self._sources: dict[SlotProvider, _CandidateNode] = {}
         self._waiters = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
@@ -136,7 +125,7 @@ class WaitQueue:
     @property
     def waits_for_token(self) -> bool:
         """Whether the throttle keeps its requests from their workers."""
-        return self._throttle is not None and self.has_workers and self._throttle.has(self)
+        return self._tokens is not None and self.has_workers and self._tokens.is_waiting
 
     @property
     def may_overflow(self) -> bool:
@@ -177,6 +166,7 @@ class WaitQueue:
         head: RequestHead,
         redirect: Redirect | None = None,
         since_s: float | None = None,
+        token: Token | None = None,
     ) -> SlottedExchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         opened: asyncio.Future[SlottedExchange] = self._loop.create_future()
@@ -187,6 +177,8 @@ class WaitQueue:
         if head.dispatch is not None and head.dispatch.is_resumed:
             self._resumed[opened] = None
             self._resumed.move_to_end(opened, last=not head.dispatch.has_waited)
+        if token is not None and self._tokens is not None:
+            self._tokens.add(token)
         self._claim_enough()
         if redirect is not None and not opened.done():
             self._unshared[opened] = self._waiters[opened]
@@ -236,7 +228,7 @@ class WaitQueue:
 
     def _claim_enough(self) -> None:
         while self._waiters and (source := next_source(self._sources.values(), len(self._waiters))):
-            if self._throttle is not None and not self._may_claim(self._throttle):
+            if self._tokens and not (source.is_full or self._tokens.acquire(self._asked + 1)):
                 break
             claim = source.holder.claim(self._wanted, partial(self._changed, source))
             source.claims[claim] = None
@@ -245,19 +237,13 @@ class WaitQueue:
             for source in self._sources.values():
                 if source.claims:
                     source.cancel_claims()
+        if self._tokens is not None:
+            self._tokens.keep(self._asked)
 
-    def _may_claim(self, throttle: BacklogThrottle) -> bool:
-        """Take a token if the claim needs one. If there is none, wait for one."""
-        has_token, self._has_token = self._has_token, False
-        if has_token or self.waiting_s < BACKLOG_AFTER_S or throttle.take_now():
-            return True
-        throttle.wait(self, self._use_token)
-        return False
-
-    def _use_token(self) -> None:
-        self._has_token = True
-        self._claim_enough()
-        self._has_token = False
+    @property
+    def _asked(self) -> int:
+        """The number of unanswered claims at nodes that may have room."""
+        return sum(source.claim_count for source in self._sources.values() if not source.is_full)
 
     def _changed(self, source: _CandidateNode, claim: SlotClaim) -> None:
         self._follow(source, claim)
@@ -275,7 +261,8 @@ class WaitQueue:
             self._use_slot(source, claim)
 
     def _use_slot(self, source: _CandidateNode, claim: SlotClaim) -> None:
-        if (first := self._pop_waiter()) is None:
+        lacks_token = self._tokens is not None and not self._tokens.acquire(1)
+        if lacks_token or (first := self._pop_waiter()) is None:
             source.cancel_claims()
             claim.cancel()
             return
@@ -293,6 +280,8 @@ class WaitQueue:
         except ServiceUnreachable as error:
             opened.set_exception(error)
             return
+        if self._tokens is not None:
+            self._tokens.spend()
         self._loads[source.holder] += 1
         exchange.at_end.append(source.ended)
         opened.set_result(exchange)

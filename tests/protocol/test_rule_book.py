@@ -112,6 +112,13 @@ def test_a_rate_is_reached_and_never_exceeded(rate: Rate) -> None:
     assert len(starts) / (now_ms - 1000) > 0.97 * rate.count / period_ms
 
 
+def test_a_token_is_refunded_unless_a_later_one_is_reserved() -> None:
+    """Goal: no two tokens are due at one moment. How: take one token, or that and the next one."""
+    taken = TokenBucket(HOURLY).take(1000)
+    assert taken.refund(1000).token_at_ms <= 1000 < taken.token_at_ms
+    assert taken.take(1000).refund(1000) == taken.take(1000)
+
+
 @pytest.mark.parametrize(("rate", "needed"), [(HOURLY, 2), (None, 2), (Rate(1, "day"), 3)])
 def test_only_daily_rates_need_format_3(rate: Rate | None, needed: int) -> None:
     """Goal: release 0.2.0 stops at a period that it does not know. How: a record's first byte."""

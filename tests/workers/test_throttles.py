@@ -167,7 +167,7 @@ async def test_jobs_start_at_the_rate(shop):
 @in_shop
 async def test_calls_that_pile_up_without_a_worker_start_at_the_rate(shop):
     """Goal: a deploy causes no burst; `why` says so, and a cancellation is prompt. How: the next
-    worker connects after all calls have had their tokens.
+    worker connects long after all calls have arrived.
     """
     await shop.open(invocation="1/s")
     await shop.worker.stop()
@@ -178,10 +178,9 @@ async def test_calls_that_pile_up_without_a_worker_start_at_the_rate(shop):
     assert f"{STARTS}: 1 per second" in await shop.why(sent[-1])
     assert not list(shop.world.nodes["node-1"].workers.waiting()), "doctor asks for no worker"
     await shop.operate(cancelled, "cancel")
-    await shop.outcome(cancelled, 0.5)
-    assert len(shop.times["order"]) <= 2
+    assert await shop.outcome(cancelled, 0.5) == "cancelled"
     assert {await shop.outcome(one, 10) for one in sent} == {"succeeded"}
-    assert shop.times["order"][-1] - shop.times["order"][0] == pytest.approx(6, abs=0.2)
+    assert shop.gaps("order") == [pytest.approx(1, abs=0.1)] * 6
 
 
 @in_shop

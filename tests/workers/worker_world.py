@@ -12,10 +12,13 @@ from restate_node.client.api.node import EmbeddedNode
 from restate_node.client.connection.reconnecting_client import ReconnectingClient
 from restate_node.client.steps.attempt_runner import HandlerConfig
 from restate_node.node.worker_gateway.port import WorkersPort
+from restate_node.roles.admin.discovery import DeploymentAddress
+from restate_node.roles.admin.registry import Registration, SchemaRegistry
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sdk.python_sdk import set_up_services
 from restate_node.sim.workers.dialer import SimDialer, open_port
+from restate_node.testing.asgi import AsgiService
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.workers.link import ServeRequest
 from tests.node.node_world import NodeWorld
@@ -72,9 +75,9 @@ class WorkerWorld(NodeWorld):
             await self.run(name, self._open_port(name))
         await until(lambda: all(map(self.leads, NAMES[:count])), 300)
 
-    async def restart(self, name: str) -> None:
-        """Start a killed node of the cluster again."""
-        self.start(name, **self._options)
+    async def restart(self, name: str, **changes: Any) -> None:
+        """Start a killed node of the cluster again, or a further one."""
+        self.start(name, **self._options, **changes)
         await self.ready(name)
         await self.run(name, self._open_port(name))
 
@@ -131,6 +134,20 @@ class WorkerWorld(NodeWorld):
         process = await self.loop.spawn(life, start())
         await asyncio.sleep(settle_s)  # All nodes hear of it.
         return process
+
+    async def serve_over_http(self, app: Any) -> None:
+        """Start a service that the nodes call, and register it."""
+        self._process_count += 1
+        life, node = self.loop.boot(f"service-{self._process_count}"), self.nodes["node-1"]
+        life.keeps_order = True
+        self.services.serve(
+            uri := f"http://{life.host}", AsgiService(app, self.loop, life, None, None)
+        )
+        registry = SchemaRegistry(
+            node.cache, node.client, node.workers, node.clock, node.ports.stream()
+        )
+        wanted = Registration(address=DeploymentAddress(uri, False, {}))
+        await self.run("node-1", registry.register(wanted))
 
     async def _open_port(self, name: str) -> None:
         self.ports[name] = open_port(self.nodes[name], self._lives[name], self.network)

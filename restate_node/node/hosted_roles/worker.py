@@ -171,7 +171,7 @@ def services_of(node: NodeCore, calls: PartitionClient) -> InvokerServices:
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
     throttles = Throttles.of(node.options.worker.invoker, node.ports.numbers, node.ports.clock)
-    node.workers.throttle = throttles.backlogs
+    node.workers.throttle = throttles.starts
     slots = SlotPool(
         _running_max(node.live.options),
         node.shares.queued_runs_max,

@@ -43,6 +43,13 @@ class TokenBucket(msgspec.Struct, frozen=True, array_like=True):
         from_ns = max(self.full_at_ns, now_ms * _NS_PER_MS)
         return _bucket(self.rate, from_ns + _interval_ns(self.rate))
 
+    def refund(self, now_ms: int) -> TokenBucket:
+        """The bucket with one token more. Unchanged if its last token was taken in advance and is
+        not due yet: the next taker would get a token for the same moment.
+        """
+        refunded = TokenBucket(self.rate, max(0, self.full_at_ns - _interval_ns(self.rate)))
+        return refunded if refunded.token_at_ms <= now_ms else self
+
     def with_rate(self, rate: Rate, now_ms: int) -> TokenBucket:
         """The bucket after a change of its rate.
 

@@ -9,7 +9,7 @@ from restate_node.protocol.invocation.next_attempt import AwaitCode, Retry
 from restate_node.protocol.invocation.run_state import SLOT_KEPT_MS_MAX
 from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.throttles import Throttle
+from restate_node.roles.worker.invoker.start_token import StartToken
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId
@@ -45,12 +45,14 @@ class BackOff:
         """The next attempt is due now."""
         self._is_over.set()
 
-    async def spend(self, service: str) -> bool:
+    async def spend(self, service: str, token: StartToken | None) -> bool:
         """Wait. Returns False if the run should free its slots for the rest of the time.
 
         The attempt after a long pause counts as a start for `invocation-throttling`. So does that
         after a registration, which ends the waits of all jobs for code at once.
         """
+        if token is not None:
+            token.drop()
         left_ms, leases = self.wait.delay_ms, self._context.leases
         while self.wait.frees_slots and left_ms > SLOT_KEPT_MS_MAX:
             await wait_at_most(SLOT_KEPT_MS_MAX / 1000, self._is_over.wait())
@@ -59,15 +61,15 @@ class BackOff:
             if left_ms > SLOT_KEPT_MS_MAX and not is_leased:
                 return False
         await wait_at_most(left_ms / 1000, self._is_over.wait())
-        if (throttle := self._context.services.throttles.retries) is not None:
-            await self._take_token(throttle)
+        if token is not None:
+            await self._take_token(token)
         return True
 
-    async def _take_token(self, throttle: Throttle) -> None:
+    async def _take_token(self, token: StartToken) -> None:
         if self.awaits_code and self._is_over.is_set():
             self.awaits_code = False
             if not has_cancel_signal(self._context.store, self._invocation):
                 self._is_over.clear()
-                await throttle.take(self._invocation, self._is_over)
+                await token.take(self._is_over)
         elif isinstance(self.wait, Retry) and self.wait.delay_ms > SLOT_KEPT_MS_MAX:
-            await throttle.take(self._invocation, self._is_over)
+            await token.take(self._is_over)

@@ -40,6 +40,7 @@ from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.workers import HolderState
 from restate_node.types.workers.link import MOVED
+from restate_node.worker_pool.held_tokens import Token
 from restate_node.worker_pool.link_exchange import ProcessId
 from restate_node.worker_pool.pool import WorkerPool
 from restate_node.worker_pool.wait_queue import Redirect
@@ -108,6 +109,7 @@ class Dispatcher:
         head: RequestHead,
         suspicion: int,
         redirect: Redirect | None,
+        token: Token | None,
     ) -> Exchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         pool, uri = self._context.services.pool, destination.deployment.uri
@@ -119,12 +121,13 @@ class Dispatcher:
             with suppress(TimeoutError):
                 async with _unless_moving(wait_s, pool, uri, service):
                     return await pool.open(
-                        destination.address, replace(head, dispatch=self.dispatch)
+                        destination.address, replace(head, dispatch=self.dispatch), None, token
                     )
-            self.dispatch = replace(dispatch, has_waited=True)
+            self.dispatch, token = replace(dispatch, has_waited=True), None
         if self.follows_unseen_crash:  # The run pins it before it begins.
             redirect = None
-        return await pool.open(destination.address, replace(head, dispatch=self.dispatch), redirect)
+        head = replace(head, dispatch=self.dispatch)
+        return await pool.open(destination.address, head, redirect, token)
 
     async def results_stored(self) -> None:
         """See `TermLeases`. The attempt MUST read its journal next."""

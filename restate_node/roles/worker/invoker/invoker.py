@@ -31,6 +31,7 @@ from restate_node.protocol.invocation.run_queue import (
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
     read_invocation,
     running,
 )
@@ -38,6 +39,7 @@ from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
 from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.invoker.start_token import StartToken
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.task_center import TaskKind
 from restate_node.types.data_format import Feature
@@ -209,7 +211,7 @@ class Invoker:
             if effect.is_report:
                 return
             if self._waits_for_start(run) and self._cancels(effect):
-                self._restart(run)  # See `DispatchInfo.is_cancelled`.
+                self._cancel_waiting(run)
             elif run.next_retry_ms is not None and self._cancels(effect):
                 run.go_on()
         elif self._queue.size and self._cancels(effect) and self._queue.find(effect.invocation):
@@ -231,7 +233,9 @@ class Invoker:
     # ------------------------------------------------------------ inside
 
     def _waits_for_start(self, run: InvocationRun) -> bool:
-        return run.waits_for_worker or self._tasks[run.invocation][0] in self._context.pacer.delayed
+        if run.waits_for_worker or (run.token is not None and run.token.is_awaited):
+            return True
+        return self._tasks[run.invocation][0] in self._context.pacer.delayed
 
     def _cancels(self, effect: EntriesStored) -> bool:
         arrived = map(self._context.services.journal.notification_id, effect.notifications)
@@ -242,6 +246,8 @@ class Invoker:
         task, holder = self._tasks[run.invocation]
         task.cancel()
         self._start(run.invocation, run.number, holder, is_inherited=False)
+        if (token := self._runs[run.invocation].token) is not None:
+            token.is_new = run.token is not None and run.token.is_new
         self._slots.release((holder,))
 
     def _end_if_job(self, invocation: RawInvocationId, waiting: Stage) -> None:
@@ -250,11 +256,9 @@ class Invoker:
         if (
             record is not None
             and record.stage is waiting
-            and context.services.cluster_format.has(Feature.CANCELLED_JOBS)
             and job_gate.is_job(invocation, record, context)
         ):
-            end = EndCancelledJob(invocation, record.run, record.random_seed)
-            context.log.report(end, lambda: None)
+            self._end_cancelled(invocation, record)
 
     def _cancel_throttled(self, invocation: RawInvocationId) -> None:
         """End a cancelled run in the queue, if its invocation has nothing to undo. Otherwise let it
@@ -265,15 +269,31 @@ class Invoker:
         if record is None or queued is None or record.stage is not Stage.INVOKED:
             return
         self.stop(invocation)
-        has_never_run = record.run == 1 and record.commands == 1 and not queued.is_inherited
-        if context.services.cluster_format.has(Feature.CANCELLED_JOBS) and (
-            has_never_run or job_gate.is_job(invocation, record, context)
-        ):
-            end = EndCancelledJob(invocation, record.run, record.random_seed)
-            context.log.report(end, lambda: None)
-        else:
+        is_needless = job_gate.is_job(invocation, record, context) or (
+            not queued.is_inherited and _is_first_run(record)
+        )
+        if not (is_needless and self._end_cancelled(invocation, record)):
             handler = record.target.service, record.target.handler
             self._add(invocation, queued.number, handler, queued.is_inherited)
+
+    def _cancel_waiting(self, run: InvocationRun) -> None:
+        """Restart a cancelled run whose attempt has not begun: see `DispatchInfo.is_cancelled`.
+        Under the throttle, end it instead if its invocation has never run.
+        """
+        invocation, is_new = run.invocation, run.token is not None and run.token.is_new
+        record = read_invocation(self._context.store, invocation) if is_new else None
+        if record and _is_first_run(record) and self._end_cancelled(invocation, record):
+            self.stop(invocation)
+        else:
+            self._restart(run)
+
+    def _end_cancelled(self, invocation: RawInvocationId, record: InvocationRecord) -> bool:
+        """End an invocation without an attempt. Returns False if older nodes cannot do that."""
+        if not self._context.services.cluster_format.has(Feature.CANCELLED_JOBS):
+            return False
+        end = EndCancelledJob(invocation, record.run, record.random_seed)
+        self._context.log.report(end, lambda: None)
+        return True
 
     def _line_of(self, handler: HandlerName, job_name: str | None) -> HandlerName:
         line = named_line(handler, job_name) if job_name else handler
@@ -331,7 +351,11 @@ class Invoker:
             TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
         )
         self._runs[invocation], self._tasks[invocation] = run, (task, holder)
-        self._slots.take(holder)
+        has_token = self._slots.take(holder)
+        if self._slots.throttle is not None:
+            run.token = StartToken(
+                invocation, holder, self._context, is_held=has_token, is_new=not is_inherited
+            )
         self._context.services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
 
     def _ended(self, run: InvocationRun, task: asyncio.Task[None]) -> None:
@@ -346,3 +370,8 @@ class Invoker:
         del self._runs[invocation]
         _, holder = self._tasks.pop(invocation)
         self._slots.release((holder,))
+
+
+def _is_first_run(record: InvocationRecord) -> bool:
+    """Whether the invocation is in its first run, and its handler has stored no command."""
+    return record.run == 1 and record.commands == 1

@@ -62,6 +62,7 @@ from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.run_journal import RunJournal, StaleRunError
 from restate_node.roles.worker.invoker.spans import InvocationSpans
+from restate_node.roles.worker.invoker.start_token import StartToken
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.services import (
@@ -94,6 +95,7 @@ from restate_node.types.wal import (
     DiscardUncommitted,
 )
 from restate_node.types.workers.link import HOOK_HEADER
+from restate_node.worker_pool.held_tokens import Token
 from restate_node.worker_pool.link_exchange import ProcessId
 from restate_node.worker_pool.wait_queue import Redirect
 
@@ -132,6 +134,7 @@ class InvocationRun:
     _parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
     _code_waits = 0
+    token: StartToken | None = None
     is_inherited = False
     """An earlier leader may have made attempts of this run."""
 
@@ -211,6 +214,8 @@ class InvocationRun:
         except StaleRunError:
             return
         finally:
+            if self.token is not None:
+                self.token.drop()
             if self._failures is not None and type(self.machine.end) is not BackingOff:
                 self._context.services.failing.forget(self.invocation)
 
@@ -322,6 +327,8 @@ class InvocationRun:
             return destination
         if refusal := job_gate.refusal(self.invocation, record, destination, self._context.store):
             return self._note((), Failed(refusal))
+        if self.token is not None and await self.token.has_waited_for(destination):
+            return None
         if destination.has_workers and (leases := self._leases()) is not None:
             return await self._try_on_worker(record, destination, leases)
         self._dispatcher = None
@@ -462,14 +469,14 @@ class InvocationRun:
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """See `Run`."""
         services = self._context.services
-        redirect = None
+        redirect, token = None, self.token and self.token.hand_over(destination)
         may_overflow = destination.may_overflow and not (self._suspicion or self._code_waits)
         if may_overflow and self.attempt and self._target:
             redirect = partial(self.attempt.redirect, self._target, head)
         if self._dispatcher is not None:
-            return self._open_dispatched(self._dispatcher, destination, head, redirect)
-        if redirect is not None and services.pool is not None:
-            return services.pool.open(destination.address, head, redirect)
+            return self._open_dispatched(self._dispatcher, destination, head, redirect, token)
+        if (redirect or token) and services.pool is not None:
+            return services.pool.open(destination.address, head, redirect, token)
         return services.transport.open(destination.address, head)
 
     async def _open_dispatched(
@@ -478,8 +485,9 @@ class InvocationRun:
         destination: Destination,
         head: RequestHead,
         redirect: Redirect | None,
+        token: Token | None,
     ) -> Exchange:
-        exchange = await dispatcher.open(destination, head, self._suspicion, redirect)
+        exchange = await dispatcher.open(destination, head, self._suspicion, redirect, token)
         try:
             if dispatcher.follows_unseen_crash:
                 failures = self._failures if dispatcher.dispatch.is_isolated else None
@@ -495,6 +503,8 @@ class InvocationRun:
 
     def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
         """See `Run`."""
+        if self.token is not None:
+            self.token.started()
         if self._failures is None or not self._failures.is_failing:
             return self._journal.beginning(destination, 0)
         return self._beginning_of_retry(destination, self._failures)
@@ -593,7 +603,7 @@ class InvocationRun:
         self.machine.backs_off(back_off.until_ms)
         if events:
             self._note(events, None)
-        if await back_off.spend(target.service):
+        if await back_off.spend(target.service, self.token):
             self._back_off = None
             await self.reports.all_stored()
         else:

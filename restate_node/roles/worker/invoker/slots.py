@@ -9,7 +9,8 @@ of the loop. Runs that begin together also end together, so a backlog would move
 all slots, and each other call would wait for several of them.
 
 Under `invocation-throttling`, a run also needs a token. Until then it is queued, so its wait has no
-timeout and takes no further memory.
+timeout and takes no further memory. While a run has given its token back because it waits for a
+worker, the next runs of its handler get their slots without one, and pay when they start.
 
 Invariant: no invoker waits for a handler that may take a slot, unless the pool waits for a token.
 
@@ -57,6 +58,8 @@ class SlotPool:
         self.throttle = throttle
         self._has_token = False
         """The pool has a token for the run that starts next, within this turn of the loop."""
+        self._deferred: dict[SlotOwner, object] = {}
+        """For each handler, the last run that has given its token back and has not started."""
 
     @property
     def waits_for_token(self) -> bool:
@@ -85,15 +88,25 @@ class SlotPool:
         """As `is_free_for`, and within the throttle. The caller MUST then `take` the slot."""
         return self.is_free_for(holder) and (self.throttle is None or self._gets_token(holder))
 
-    def take(self, holder: SlotOwner) -> None:
-        """Take a slot that is free for this holder."""
-        if self._has_token and not is_cancelled_line(holder.handler):
+    def take(self, holder: SlotOwner) -> bool:
+        """Take a slot that is free for this holder. Returns whether a token comes with it."""
+        if has_token := self._has_token and self._needs_token(holder):
             self._has_token = False
         self.shares.take(holder)
         if self.shares.taken > PACED_ABOVE_RUNS:
             self._paced_starts += 1
             if self._paced_starts == STARTS_PER_TURN_MAX:
                 asyncio.get_running_loop().call_soon(self._resume_starts)
+        return has_token
+
+    def defer(self, holder: SlotOwner, run: object) -> None:
+        """Give this holder's runs their slots without a token, until `end_deferral` of this run."""
+        self._deferred[holder] = run
+
+    def end_deferral(self, holder: SlotOwner, run: object) -> None:
+        """Undo `defer`, if this run was the last to call it."""
+        if self._deferred.get(holder) is run:
+            del self._deferred[holder]
 
     def wait(self, handler: HandlerName, on_free: OnFree) -> None:
         """Call `on_free` once, after a `release`. A caller that waits already keeps its turn."""
@@ -117,11 +130,16 @@ class SlotPool:
             if waiting:
                 self._turns[handler] = waiting
             on_free(handler)
-        self._has_token = False  # The runs for which it was meant have left.
+        if self._has_token and self.throttle is not None:  # No waiting run needs it any more.
+            self._has_token = False
+            self.throttle.give_back()
+
+    def _needs_token(self, holder: SlotOwner) -> bool:
+        return not is_cancelled_line(holder.handler) and holder not in self._deferred
 
     def _gets_token(self, holder: SlotOwner) -> bool:
         """Whether the holder's run has a token, or needs none. If not, wait for one."""
-        if self.throttle is None or self._has_token or is_cancelled_line(holder.handler):
+        if self.throttle is None or self._has_token or not self._needs_token(holder):
             return True
         self._has_token = self.throttle.take_now()
         if not self._has_token:

@@ -1,16 +1,12 @@
 """The rate limits `invocation-throttling` and `action-throttling` of a node.
 
-    invocations ─┬ starts    `slots`: a run waits in its queue
-                 └ retries   `back_off`: after a long pause, it waits before its attempt
-    invocations ── backlogs  `worker_pool.wait_queue`: attempts that have piled up wait for a slot
+    invocations ─┬ starts    `slots` and `worker_pool.held_tokens`: a queue of runs waits
+                 └ retries   `start_token`: one run waits before its attempt
     actions ────── actions   `action_gate`: an attempt waits before it acts on a message
 
-Each of the four is a line of waiters. Lines that share a bucket take turns, and so do the members
+Each of the three is a line of waiters. Lines that share a bucket take turns, and so do the members
 of a host, because each line reserves only the token for its first waiter. So waiters that leave
 waste at most one token.
-
-The attempts in a backlog have had a token, so they use a second bucket with the same rate. With one
-bucket, a node that always has work would start it at half the rate.
 
 Drives `protocol.partition.flow.token_bucket`.
 """
@@ -32,7 +28,7 @@ from restate_node.types.options.invoker import InvokerOptions
 
 LOCKED_PAUSE_MS: Final = 1
 """The pause after another member has held the bucket's lock."""
-_BUCKETS: Final = ("invocation-throttling", "action-throttling", "invocation-throttling")
+_BUCKETS: Final = ("invocation-throttling", "action-throttling")
 """By their index in the shared numbers."""
 
 
@@ -77,18 +73,36 @@ class Throttle:
         """Whether it waits."""
         return waiter in self._waiters
 
-    async def take(self, waiter: Hashable, is_over: asyncio.Event) -> None:
-        """Wait for a token, which sets `is_over`. Whoever else sets it ends the wait without a
-        token. Cancellation-safe.
+    async def take(self, waiter: Hashable, is_over: asyncio.Event) -> bool:
+        """Wait for a token, which sets `is_over`. Returns False if somebody else sets it first.
+        Cancellation-safe.
         """
-        if is_over.is_set() or self.take_now():
-            return
+        if is_over.is_set():
+            return False
+        if self.take_now():
+            return True
         self.wait(waiter, on_token := is_over.set)
         try:
             await is_over.wait()
+            return waiter not in self._waiters
         finally:
             if self._waiters.get(waiter) is on_token:  # Its next run may wait already.
                 del self._waiters[waiter]
+
+    def give_back(self) -> None:
+        """Pass an unused token to the first waiter, or else put it back into the bucket. The token
+        MUST have been taken moments ago.
+        """
+        asyncio.get_running_loop().call_soon(self._pass_on)
+
+    def _pass_on(self) -> None:
+        if self._waiters:
+            self._waiters.popitem(last=False)[1]()
+            return
+        rate, now_ms = self._rate, self._now_ms()
+        self._numbers.change(
+            self._bucket, lambda full_at_ns: TokenBucket(rate, full_at_ns).refund(now_ms).full_at_ns
+        )
 
     def _serve(self) -> None:
         """Give out the tokens that are there, and set a timer for the next one."""
@@ -128,7 +142,6 @@ class Throttles:
     starts: Throttle | None = None
     retries: Throttle | None = None
     actions: Throttle | None = None
-    backlogs: Throttle | None = None
 
     @staticmethod
     def of(options: InvokerOptions, numbers: SharedNumbers, clock: Clock) -> Throttles:
@@ -138,7 +151,6 @@ class Throttles:
             starts=runs and Throttle(0, runs, numbers, clock),
             retries=runs and Throttle(0, runs, numbers, clock),
             actions=actions and Throttle(1, actions, numbers, clock),
-            backlogs=runs and Throttle(2, runs, numbers, clock),
         )
 
     def cause_of_wait(self, waiter: Hashable) -> str | None:

@@ -144,7 +144,7 @@ def _awaited_worker(
         return f"a worker of `{home.uri}`: none with {service} is connected"
     if not run.waits_for_worker:
         return None
-    throttle = view.services.throttles.backlogs
+    throttle = view.services.throttles.starts
     if throttle and pool.waits_for_token(home.uri, service, handler):
         return throttle.cause
     return f"a worker of `{home.uri}`: none has room"

@@ -1,0 +1,80 @@
+"""The tokens of `invocation-throttling` that one wait queue holds for its unanswered claims.
+
+A start on a worker costs one token, at the moment when a worker grants the slot. A request usually
+brings its token. If the workers are full or absent, the queue gives that token back, and takes
+another one when a slot is free. So a backlog pays once, and reaches its workers at the rate.
+
+Used by `worker_pool.wait_queue`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Hashable
+from typing import Final, Protocol, TypeAlias
+
+HELD_S_MAX: Final = 1.0
+"""Older tokens are dropped. Otherwise a node that answers claims late would get a burst."""
+
+Token: TypeAlias = Callable[[], None]
+"""The permission for one start. Its holder calls it to give it back unused."""
+
+
+class StartThrottle(Protocol):
+    """The source of the tokens: a `roles.worker.invoker.throttles.Throttle`."""
+
+    def take_now(self) -> bool: ...
+
+    def wait(self, waiter: Hashable, on_token: Callable[[], None]) -> None: ...
+
+    def has(self, waiter: Hashable) -> bool: ...
+
+    def give_back(self) -> None: ...
+
+
+class HeldTokens:
+    """Takes, spends and gives back the tokens of one queue. Any token serves any request."""
+
+    def __init__(self, throttle: StartThrottle, on_arrival: Callable[[], None]) -> None:
+        """`on_arrival` is called when an awaited token has arrived."""
+        self._throttle = throttle
+        self._on_arrival = on_arrival
+        self._now_s = asyncio.get_running_loop().time
+        self._held = deque[tuple[float, Token]]()
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the queue waits for the throttle's next token."""
+        return self._throttle.has(self)
+
+    def add(self, token: Token) -> None:
+        self._held.append((self._now_s(), token))
+
+    def acquire(self, count: int) -> bool:
+        """Take tokens until `count` are held. Returns False, and waits, if one is lacking."""
+        self._drop_expired()
+        while len(self._held) < count:
+            if not self._throttle.take_now():
+                self._throttle.wait(self, self._arrived)
+                return False
+            self.add(self._throttle.give_back)
+        return True
+
+    def spend(self) -> None:
+        """Use the oldest token for a start."""
+        self._held.popleft()
+
+    def keep(self, count: int) -> None:
+        """Give back all tokens but `count`."""
+        self._drop_expired()
+        while len(self._held) > count:
+            self._held.pop()[1]()
+
+    def _drop_expired(self) -> None:
+        while self._held and self._now_s() - self._held[0][0] > HELD_S_MAX:
+            self._held.popleft()
+
+    def _arrived(self) -> None:
+        self.add(self._throttle.give_back)
+        self._on_arrival()
