@@ -88,13 +88,16 @@ class Shop:
 
         return restate.app([shop])
 
-    async def open(self, app: Any = None, **rates: str) -> None:
+    async def open(self, app: Any = None, *, over_http: bool = False, **rates: str) -> None:
         limits = {
             f"{name}_throttling": ThrottlingOptions(rate=rate, capacity=1)
             for name, rate in rates.items()
         }
         await self.world.cluster(worker=WorkerOptions(invoker=InvokerOptions(**limits)))
-        self.worker = await self.world.connect(app or self._app())
+        if over_http:
+            await self.world.serve_over_http(self._app())
+        else:
+            self.worker = await self.world.connect(app or self._app())
         self.caller = await self.world.connect(None)
 
     async def send(self, handler: str, key: object = "k") -> str:
@@ -303,6 +306,22 @@ async def test_a_worker_and_a_node_stop_promptly(shop):
     assert records(shop.world, queued)[0].stage.name == "INVOKED"
     shop.world.nodes["node-1"].tasks.request_shutdown("the test stops it")
     await until(lambda: "node-1" in shop.world.causes, 2)
+
+
+@in_shop
+async def test_a_nodes_stop_repeats_no_finished_step_of_a_service(shop):
+    """Goal: results that wait for the throttle are stored. How: a restart while one waits."""
+    await shop.open(over_http=True, action="1/h")
+    invocation = await shop.send("steps")
+    await asyncio.sleep(5)
+    assert len(shop.times["step"]) == 1 and ACTIONS in await shop.why(invocation)
+    shop.world.nodes["node-1"].tasks.request_shutdown("the test stops it")
+    await until(lambda: "node-1" in shop.world.causes, 2)
+    finished = len(shop.times["step"])
+    shop.world.kill("node-1")
+    await shop.world.restart("node-1")
+    await asyncio.sleep(10)
+    assert len(shop.times["step"]) == finished == 3
 
 
 @in_shop

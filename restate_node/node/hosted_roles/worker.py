@@ -15,8 +15,10 @@ from restate_node.node.core import NodeCore
 from restate_node.node.health.disk_monitor import DiskMonitor
 from restate_node.node.hosted_roles.log_server import LogServerRole
 from restate_node.node.hosted_roles.role import HostedRole
+from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
+from restate_node.roles.worker.invoker.action_gate import lift_at_stop
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.invoker.throttles import Throttles
@@ -27,6 +29,7 @@ from restate_node.roles.worker.snapshots.repository import (
     SnapshotRepository,
 )
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.task_center import TaskKind
 from restate_node.types.archives.snapshots import BucketDestination, parse_destination
 from restate_node.types.execution.streams import stream_addresses
 from restate_node.types.ids import LogId, PartitionId, PlainNodeId
@@ -172,6 +175,9 @@ def services_of(node: NodeCore, calls: PartitionClient) -> InvokerServices:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
     throttles = Throttles.of(node.options.worker.invoker, node.ports.numbers, node.ports.clock)
     node.workers.throttle = throttles.starts
+    if throttles.actions is not None:  # This kind stops first, while the partitions still work.
+        lifting = lift_at_stop(throttles.actions, ShutdownDeadlines.of(node.options).requests_s)
+        node.tasks.spawn(TaskKind.INGRESS, "action throttle", lifting)
     slots = SlotPool(
         _running_max(node.live.options),
         node.shares.queued_runs_max,

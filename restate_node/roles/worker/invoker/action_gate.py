@@ -5,7 +5,8 @@ The attempt reads nothing while it waits, so flow control slows the SDK down.
 A step is already running when its command arrives. So that command passes first and takes its
 token afterwards: after a crash, the journal must tell that the step has begun.
 
-The throttle is lifted for an attempt whose invocation is cancelled, or whose worker stops.
+The throttle is lifted for an attempt whose invocation is cancelled, or whose worker stops. When the
+node stops, it is lifted for all: a step whose result still waited here would run again.
 
 Drives `protocol.invocation.actions`. Driven by `attempt`.
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from restate_node.protocol.invocation.actions import begins_step, count_actions, split_actions
 from restate_node.protocol.invocation.session import SessionEvent
@@ -24,7 +25,21 @@ from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.types.execution.invocations import RawInvocationId
 
+FLUSH_S: Final = 0.5
+"""How long a node's stop waits, so that the actions which were held back reach the log."""
+
 Result = TypeVar("Result")
+
+
+async def lift_at_stop(throttle: Throttle, wait_s_max: float) -> None:
+    """Wait until cancelled by the node's stop, and then let all actions pass."""
+    try:
+        await asyncio.Event().wait()
+    finally:
+        had_waiters = throttle.has_waiters
+        throttle.lift()
+        if had_waiters:
+            await asyncio.sleep(min(FLUSH_S, wait_s_max))
 
 
 class ActionGate:

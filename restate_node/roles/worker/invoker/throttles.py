@@ -44,11 +44,12 @@ class Throttle:
         self._clock = clock
         self._waiters = OrderedDict[Hashable, Callable[[], None]]()
         self._is_serving = False
+        self._is_lifted = False
 
     def take_now(self) -> bool:
         """Take a token, if there is one and nobody waits for it."""
-        if self._is_serving:
-            return False
+        if self._is_lifted or self._is_serving:
+            return self._is_lifted
         now_ms = self._now_ms()
 
         def taken(full_at_ns: int) -> int:
@@ -88,6 +89,12 @@ class Throttle:
         finally:
             if self._waiters.get(waiter) is on_token:  # Its next run may wait already.
                 del self._waiters[waiter]
+
+    def lift(self) -> None:
+        """Let all waiters pass, and everybody who asks later."""
+        self._is_lifted = True
+        while self._waiters:
+            self._waiters.popitem(last=False)[1]()
 
     def give_back(self) -> None:
         """Pass an unused token to the first waiter, or else put it back into the bucket. The token
