@@ -44,6 +44,7 @@ from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
 from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
+    CappedRetention,
     Failure,
     Header,
     Outcome,
@@ -330,7 +331,10 @@ class Client:
         )
         made = _invocations(node).invocation(wanted)
         if idempotency_key is None and made.target.kind is not TargetKind.WORKFLOW_RUN:
-            kept = Retention(KEPT_MS, made.retention.journal_ms)
+            journal_ms, cap = made.retention.journal_ms, made.retention.attempts_max
+            kept = (
+                CappedRetention(KEPT_MS, journal_ms, cap) if cap else Retention(KEPT_MS, journal_ms)
+            )
             made = msgspec.structs.replace(made, retention=kept)
         return made, payloads
 

@@ -400,7 +400,8 @@ class Cluster(Client):
         defaults = HandlerDefaults.of(node.options)
         handler = node.cache.schema.value.handler(*names, defaults)
         has_own_policy = handler is not None and handler.retry != defaults.retry
-        return not (handler and has_own_policy and is_modest(handler.retry.attempts_max))
+        attempts = handler and defaults.caps.capped_attempts(handler.retry.attempts_max)
+        return not (has_own_policy and is_modest(attempts))
 
     def _choices(self, error: Exception) -> Iterator[str]:
         """Notes for a test's error that name the options which may fix it."""

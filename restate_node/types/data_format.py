@@ -115,6 +115,7 @@ class Feature(Enum):
         Format.ELEVENTH,
         "a schedule changes only if it is still as read (`schedules.ConditionalUpdate`)",
     )
+    ATTEMPT_CAPS = Format.ELEVENTH, "an invocation's cap on attempts (`CappedRetention`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -21,9 +21,9 @@ from restate_node.types.data_format import Feature, Format
 from restate_node.types.execution.incidents import StrandedReason
 from restate_node.types.execution.invocations import (
     Invocation,
+    InvocationLimits,
     Outcome,
     RawInvocationId,
-    Retention,
 )
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import Piece, ValueSender
@@ -180,7 +180,7 @@ class Hook(msgspec.Struct, frozen=True, array_like=True):
 
     invocation: RawInvocationId
     target: Target
-    retention: Retention
+    retention: InvocationLimits
 
 
 class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-hook"):
@@ -482,7 +482,7 @@ class AdvanceSchedule(StrictStruct, frozen=True, tag="advance-schedule"):
     run_ms: int | None
     next: FireTime | None
     kind: TargetKind
-    retention: Retention
+    retention: InvocationLimits
     problem: str | None = None
     """Why the leader cannot compute moments. The schedule pauses."""
 

@@ -23,6 +23,7 @@ from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import (
     Failure,
     Header,
+    InvocationLimits,
     Outcome,
     RawInvocationId,
     Retention,
@@ -127,7 +128,7 @@ class CalleeInfo(msgspec.Struct, frozen=True):
 
     invocation: RawInvocationId | None = None
     kind: TargetKind | None = None
-    retention: Retention | None = None
+    retention: InvocationLimits | None = None
 
 
 _UNKNOWN: Final = CalleeInfo()

@@ -19,16 +19,17 @@ from typing import Any, Final, get_args
 import msgspec
 
 from restate_node.types.data_format import Feature, Format, objection
-from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
+from restate_node.types.execution.invocations import ANSWER_KEPT_MS, InvocationLimits, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.progress import COUNTS, RETRY_AT, BackingOff
-from restate_node.types.execution.schedules import ConditionalUpdate, Detach, Update
+from restate_node.types.execution.schedules import ConditionalUpdate, Create, Detach, Update
 from restate_node.types.execution.workflow_transfer import KeptText
 from restate_node.types.log.records import RecordBatch, pack_parts
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
     AdvanceSchedule,
+    AnnounceTimeout,
     ApplyControl,
     AttemptProgress,
     AttemptProgressWithHook,
@@ -37,8 +38,13 @@ from restate_node.types.wal import (
     Command,
     ContinueWorkflow,
     Envelope,
+    Ingest,
+    IngestWithBookmark,
     Invoke,
     Notify,
+    PauseIncompatible,
+    PauseStranded,
+    PropagateEvent,
     Terminate,
     TransferWorkflowPart,
     UndecodableRecord,
@@ -55,6 +61,14 @@ _FEATURE_OF_ENTRY: Final[dict[int, Feature]] = {
     MessageType.SEND_SIGNAL_COMMAND: Feature.STOPS,
     MessageType.COMPLETE_PROMISE_COMMAND: Feature.RESTARTS,  # It notes the time of the completion.
 }
+_MAY_START: Final = frozenset(
+    (
+        *(AttemptProgressWithHook, AnnounceTimeout, PauseStranded, PauseIncompatible),
+        *(Ingest, IngestWithBookmark, PropagateEvent, ContinueWorkflow),
+        *(ChangeSchedule, AdvanceSchedule),
+    )
+)
+"""The commands that can contain a retention, beside `Invoke` and `AttemptProgress`."""
 _HELD_MS: Final = attrgetter("held_ms")
 _KIND: Final = attrgetter("kind")
 _CANCELLATION: Final = signal(SignalIndex(CANCEL_SIGNAL), None)
@@ -126,22 +140,30 @@ def _may_stop_or_restart(command: Command) -> bool:
 def _lowest_format(command: Command) -> Format:
     """The format that introduced the command, or the newest feature that it contains."""
     if type(command) is AttemptProgress:
+        is_scoped = False
+        for entry in command.entries:
+            if entry.callee is not None and entry.callee.retention.attempts_max:
+                return Feature.ATTEMPT_CAPS.since
+            is_scoped |= entry.is_scoped
         if command.events and command.events[-1].kind == RETRY_AT:
             return Feature.RETRY_TIMES.since
         if command.events and any(event.kind == COUNTS for event in command.events):
             return Feature.FAILURE_COUNTS.since
         if type(command.end) is BackingOff:
             return Feature.FLOW_CONTROL.since
-        for entry in command.entries:
-            if entry.is_scoped:
-                return Feature.SCOPES.since
+        if is_scoped:
+            return Feature.SCOPES.since
     elif type(command) is Invoke:
+        if command.invocation.retention.attempts_max:
+            return Feature.ATTEMPT_CAPS.since
         if command.invocation.origin is Origin.HOOK:
             return Feature.HOOKS.since
         if command.invocation.pieces > 0:
             return Feature.PIECES.since
         if command.invocation.target.scope is not None:
             return Feature.SCOPES.since
+    elif type(command) in _MAY_START and any(one.attempts_max for one in _retentions(command)):
+        return Feature.ATTEMPT_CAPS.since
     elif type(command) is ChangeSchedule and type(command.change) is Update:
         return Feature.SCHEDULE_UPDATES.since
     elif type(command) is ChangeSchedule and type(command.change) is Detach:
@@ -154,6 +176,28 @@ def _lowest_format(command: Command) -> Format:
         rates = [limits.rate for _, limits in command.changes if limits and limits.rate]
         return max((rate.feature.since for rate in rates), default=command.since)
     return command.since
+
+
+def _retentions(command: Command) -> list[InvocationLimits]:
+    """The retentions of the invocations that a command of `_MAY_START` may start."""
+    match command:
+        case AttemptProgressWithHook():
+            calls = command.hook, *(entry.callee for entry in command.entries)
+        case AnnounceTimeout() | PauseStranded():
+            calls = (command.hook,)
+        case Ingest():
+            calls = tuple(call for _, call in command.calls)
+        case PropagateEvent(event=call) | ContinueWorkflow(invocation=call):
+            calls = (call,)
+        case ChangeSchedule(change=Create() | Update() as change):
+            calls = (change,)
+        case ChangeSchedule(change=ConditionalUpdate(update=change)):
+            calls = (change,)
+        case AdvanceSchedule():
+            calls = (command,)
+        case _:
+            calls = ()
+    return [call.retention for call in calls if call is not None]
 
 
 def format_of_record(record: bytes | memoryview) -> int:

@@ -77,6 +77,7 @@ def test_each_spelling_of_a_retention_is_read(texts: tuple[str, ...], expected_m
             for text in ("for ever", "-1ns", "1s ago", "-0s ago", "-0", "1y", "1mo", "P1Y")
         ),
         ("max-retry-policy-max-attempts", "0", "at least 1"),
+        ("max-retry-policy-max-attempts", str(1 << 64), "at most"),
         ("admin.deployment-routing-headers", '["a b"]', 'such as ["x-version"]'),
     ],
 )

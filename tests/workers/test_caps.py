@@ -13,11 +13,23 @@ import restate
 
 from restate_node import Tasks, current_job
 from restate_node.node.reloading.live_settings import Settings
+from restate_node.node.start import join
 from restate_node.protocol.comparison.verdict import ComparisonStatus
-from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.invocation_table import (
+    INVOCATION,
+    InvocationRecord,
+    decode_invocation,
+    read_invocation,
+)
+from restate_node.protocol.partition.rows.tables import rows_of
 from restate_node.tasks import handler as task_handler
 from restate_node.tasks import job_log
-from restate_node.types.execution.invocations import Retention, parse_id_text
+from restate_node.types.execution.invocations import (
+    InvocationLimits,
+    Origin,
+    Retention,
+    parse_id_text,
+)
 from restate_node.types.log.replication import ReplicationProperty
 from tests.waiting import until
 from tests.workers.worker_world import NAMES, WorkerProcess, WorkerWorld, run
@@ -75,7 +87,30 @@ def records(world: WorkerWorld, invocation: str) -> list[InvocationRecord]:
     return [record for record in found if record is not None]
 
 
-async def retention_of(world: WorkerWorld, invocation: str) -> Retention:
+def all_records(world: WorkerWorld) -> list[InvocationRecord]:
+    partitions = world.nodes["node-1"].partitions
+    stores = [partitions.processor(status.partition).store for status in partitions.statuses()]
+    rows = (row for store in stores for row in rows_of(store, INVOCATION))
+    return [decode_invocation(key.removeprefix(INVOCATION), raw) for key, raw in rows]
+
+
+def leader_of(world: WorkerWorld, invocation: str) -> str:
+    return next(
+        name
+        for name, node in world.nodes.items()
+        for status in node.partitions.statuses()
+        if status.effective_mode.name == "LEADER"
+        and read_invocation(
+            node.partitions.processor(status.partition).store, parse_id_text(invocation)
+        )
+    )
+
+
+def stage_of(world: WorkerWorld, invocation: str) -> str:
+    return records(world, invocation)[0].stage.name
+
+
+async def retention_of(world: WorkerWorld, invocation: str) -> InvocationLimits:
     await until(lambda: records(world, invocation))
     return records(world, invocation)[0].retention
 
@@ -127,23 +162,102 @@ def test_the_cap_on_attempts_leads_to_the_policys_own_end(then: str, stage: str)
     run(story)
 
 
+def test_a_new_or_lower_cap_spares_stored_invocations() -> None:
+    """Goal: setting the key kills no call that is retrying. How: one call before the cap, one under
+    it, and one after it is lowered.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        shop = await world.connect(shop_app(attempts, "kill"))
+        sent = []
+        for cap in (None, 4, 2):
+            await set_caps(world, "node-1", retry_attempts_max=cap)
+            sent.append(await send(shop, "/Shop/fail"))
+        await until(lambda: attempts[sent[0]] == 6, 100)
+        assert [attempts[one] for one in sent] == [6, 4, 2]
+
+    attempts = Counter[str]()
+    run(story)
+
+
+def test_a_lifted_cap_frees_a_paused_call() -> None:
+    """Goal: a resume gives the attempts that are in effect. How: resume it twice."""
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(retry_attempts_max=2)
+        shop = await world.connect(shop_app(attempts))
+        invocation = await send(shop, "/Shop/fail")
+        for count, cap in ((2, 2), (4, None)):
+            await asyncio.sleep(10)
+            assert (attempts[invocation], stage_of(world, invocation)) == (count, "PAUSED")
+            await set_caps(world, "node-1", retry_attempts_max=cap)
+            await shop.run(shop.node.admin("PATCH", f"/invocations/{invocation}/resume"))
+        await until(lambda: attempts[invocation] == 8)
+
+    attempts = Counter[str]()
+    run(story)
+
+
+def test_each_way_to_start_an_invocation_stores_the_cap() -> None:
+    """Goal: none escapes it. How: a call, a handler's send, a restart, a schedule and a hook."""
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(retry_attempts_max=2, default_on_failure="Shop/order")
+        shop = await world.connect(shop_app(Counter(), "kill"))
+        await post(shop, "/Shop/delegate")
+        failed = await send(shop, "/Shop/fail")
+        await until(lambda: stage_of(world, failed) == "COMPLETED")
+        await shop.run(shop.node.admin("PATCH", f"/invocations/{failed}/restart-as-new"))
+        await shop.run(shop.node.schedule("each", "Shop/order", every="2s"))
+        await asyncio.sleep(3)
+        assert (await shop.run(shop.node.admin("GET", "/schedules/each")))["started"]
+        found = {(one.origin, one.retention.attempts_max) for one in all_records(world)}
+        assert found == {(origin, 2) for origin in Origin}
+
+    run(story)
+
+
+def test_the_cap_on_attempts_waits_for_the_last_upgrade(monkeypatch) -> None:
+    """Goal: no node of 0.10.0 gets a record that it cannot read. How: the node registers with that
+    version, and later with its own.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(join, "binary_version", lambda: "0.10.0+format.10")
+            await world.cluster(retry_attempts_max=2)
+        before = await send(await world.connect(shop_app(attempts)), "/Shop/fail")
+        world.kill("node-1")
+        await world.restart("node-1")
+        after = await send(await world.connect(None), "/Shop/fail")
+        await until(lambda: attempts[before] == 5, 100)
+        assert (attempts[after], stage_of(world, after)) == (2, "PAUSED")
+
+    attempts = Counter[str]()
+    run(story)
+
+
 def test_nodes_with_different_caps_keep_equal_replicas() -> None:
     """Goal: no replica reads a cap. How: each node accepts calls, and leads some of them."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster(3, default_replication=ReplicationProperty.of_nodes(3))
-        await set_caps(world, "node-1", **CAPS, retry_attempts_max=2)
-        await set_caps(world, "node-2", journal_retention_ms_max=0, retry_attempts_max=4)
-        await set_caps(world, "node-3", retry_attempts_max=3)
+        await set_caps(world, "node-1", **CAPS)
+        await set_caps(world, "node-2", journal_retention_ms_max=0)
+        for name, cap in (caps := {"node-1": 4, "node-2": 2, "node-3": 3}).items():
+            await set_caps(world, name, retry_attempts_max=cap)
         await world.connect(shop_app(attempts))
-        kept: set[Retention] = set()
+        kept: set[InvocationLimits] = set()
+        expected: dict[str, int] = {}
         for name in NAMES:
             caller = await world.connect(None, name)
             await post(caller, "/Shop/delegate")
             for invocation in [await send(caller, "/Shop/fail") for _ in range(3)]:
                 kept.add(await retention_of(world, invocation))
+                expected[invocation] = max(caps[name], caps[leader_of(world, invocation)])
         await asyncio.sleep(15)
-        assert len(kept) == 3 and len(set(attempts.values())) > 1
+        assert len(kept) == 3 and attempts == expected and len(set(expected.values())) > 1
         verdicts = [
             await world.run(name, node.partitions.processor(status.partition).compare())
             for name, node in world.nodes.items()
@@ -155,6 +269,27 @@ def test_nodes_with_different_caps_keep_equal_replicas() -> None:
 
     attempts = Counter[str]()
     run(story)
+
+
+def test_a_new_cap_spares_a_stored_job() -> None:
+    """Goal: neither its node nor its worker ends it early. How: set the cap in between."""
+    jobs, seen = Tasks("Jobs"), []
+
+    @jobs.task(retries=3)
+    async def export() -> None:
+        seen.append(current_job().is_last_attempt)
+        raise OSError("again")
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        worker = await world.connect(jobs)
+        job = await worker.run(worker.node.request("POST", "/Jobs/export/send", {}))
+        await until(lambda: seen)
+        await set_caps(world, "node-1", retry_attempts_max=2)
+        await until(lambda: stage_of(world, job["invocationId"]) == "COMPLETED", 100)
+
+    run(story)
+    assert seen == [False, False, False, True]
 
 
 @pytest.mark.parametrize("knows_caps", [True, False], ids=["worker", "older worker"])

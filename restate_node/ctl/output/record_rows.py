@@ -24,7 +24,12 @@ import msgspec
 from restate_node.ctl.output.render import size_text
 from restate_node.ctl.output.times import TimeFormat, TimeStyle, iso8601
 from restate_node.runtime.terminal import visible
-from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, id_text
+from restate_node.types.execution.invocations import (
+    RAW_ID_BYTES,
+    CappedRetention,
+    RawInvocationId,
+    id_text,
+)
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.large_values import MARK, REFERENCE_BYTES, Piece
 from restate_node.types.execution.progress import JournalEvent, ProposedEntry
@@ -118,7 +123,7 @@ class RecordFormatter:
                 return value.name.lower()
             case GenerationalNodeId():
                 return str(value)
-            case KeyRange():
+            case KeyRange() | CappedRetention():
                 return asdict(value)
             case Piece(reference, number, content):
                 return {"of": _reference(reference), "number": number} | self._content(content)

@@ -164,11 +164,12 @@ async def _join(node: NodeContext, restorer: Restorer) -> JoinResult:
 
 
 async def _follow_format(node: NodeCore, marker: NodeMarker) -> None:
-    """Raise the format in the marker when the cluster begins to write a new one, which happens
+    """Tell the settings and the marker when the cluster begins to write a new format, which happens
     when its last node is upgraded.
     """
     while True:
         revision = node.cache.nodes.revision
+        node.live.use_format(node.cluster_format)
         await marker.write(node.cluster_format())
         await node.cache.nodes.changed(revision)
 

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import xxhash
 
 from restate_node.types.cluster.access import CALLER_HEADER
-from restate_node.types.execution.invocations import Header, Invocation, Retention, raw_id
+from restate_node.types.execution.invocations import Header, Invocation, InvocationLimits, raw_id
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.execution.scopes import parse_limit_key, parse_scope
 from restate_node.types.execution.targets import Target, TargetKind
@@ -46,7 +46,7 @@ class _Destination(NamedTuple):
     known_uuid: int | None
     idempotency_key: str | None
     limit_key: str | None
-    retention: Retention
+    retention: InvocationLimits
 
 
 class CallFactory:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.hook_names import ON_FAILURE, parse_hook_name
-from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.invocations import InvocationLimits
 from restate_node.types.execution.schema import HandlerDefaults, Schema, Service
 from restate_node.types.execution.targets import ServiceType, Target
 
@@ -28,7 +28,7 @@ class ResolvedHook(NamedTuple):
     """The handler that receives a hook's events."""
 
     target: Target
-    retention: Retention
+    retention: InvocationLimits
 
 
 def hook_name(schema: Schema, defaults: HandlerDefaults, target: Target) -> str:

@@ -22,7 +22,7 @@ from restate_node.protocol.schedules.recurrence import (
     Zones,
 )
 from restate_node.protocol.schedules.runs import id_of
-from restate_node.types.execution.invocations import Retention, id_text
+from restate_node.types.execution.invocations import InvocationLimits, id_text
 from restate_node.types.execution.schedule_models import NewSchedule, ScheduleRun, ScheduleView
 from restate_node.types.execution.schedules import (
     Create,
@@ -134,7 +134,7 @@ def view_of_run(record: ScheduleRecord, run: Run | PreviousRun) -> ScheduleRun:
     return ScheduleRun(utc_of(run.at_ms), id_text(id_of(record, run)))
 
 
-def _checked(new: NewSchedule, handlers: Handlers) -> tuple[Schedule, Retention]:
+def _checked(new: NewSchedule, handlers: Handlers) -> tuple[Schedule, InvocationLimits]:
     _check_texts(new)
     timing, argument = _timing(new), _argument(new)
     service, *key, name = new.target.split("/")

@@ -59,6 +59,12 @@ class HandlerCaps(Durations[int | None]):
         cap = self.attempts_max
         return attempts if cap is None else min(cap, attempts or cap)
 
+    def attempts_of_stored(self, accepted: int | None) -> int | None:
+        """The cap on a stored invocation that was accepted under the cap `accepted`: the higher one
+        of that and this node's. So a new or a lowered cap spares it, and a lifted one frees it.
+        """
+        return accepted and self.attempts_max and max(accepted, self.attempts_max)
+
     def capped_policy(self, policy: InvocationRetryOptions) -> InvocationRetryOptions:
         """The policy with the number of attempts in effect."""
         attempts = self.capped_attempts(policy.attempts_max)

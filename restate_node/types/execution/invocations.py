@@ -9,9 +9,10 @@ Users see the text form, `textual_ids.InvocationId`.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import IntEnum
 from functools import lru_cache
-from typing import Final, NewType, TypeAlias
+from typing import ClassVar, Final, NewType, TypeAlias
 
 import msgspec
 
@@ -124,6 +125,22 @@ class Retention(msgspec.Struct, frozen=True, array_like=True):
 
     outcome_ms: int = 0
     journal_ms: int = 0
+    attempts_max: ClassVar[None] = None
+
+
+@dataclass(frozen=True, slots=True)
+class CappedRetention:
+    """The retention of an invocation that was accepted under a cap on attempts, and that cap. It is
+    stored as a map, which tells it from a `Retention`. Since format 11.
+    """
+
+    outcome_ms: int
+    journal_ms: int
+    attempts_max: int
+
+
+InvocationLimits: TypeAlias = Retention | CappedRetention
+"""What an invocation gets from the options of its handler when a node accepts it."""
 
 
 class Invocation(msgspec.Struct, frozen=True, array_like=True):
@@ -138,7 +155,7 @@ class Invocation(msgspec.Struct, frozen=True, array_like=True):
     idempotency_key: str | None = None
     start_at_ms: int | None = None
     """Earliest start time, by the leader's clock."""
-    retention: Retention = Retention()
+    retention: InvocationLimits = Retention()
     created_at_ms: int = 0
     random_seed: int = 0
     restarted_from: RawInvocationId | None = None

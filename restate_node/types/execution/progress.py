@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.types.execution.invocations import Failure, RawInvocationId, Retention
+from restate_node.types.execution.invocations import Failure, InvocationLimits, RawInvocationId
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace
@@ -22,7 +22,7 @@ class Callee(msgspec.Struct, frozen=True, array_like=True):
 
     invocation: RawInvocationId
     kind: TargetKind
-    retention: Retention
+    retention: InvocationLimits
     trace: InvocationTrace | None = None
     """The callee's place in its trace. Since format 2. Release 0.1.0 ignores it."""
 

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.types.execution.invocations import RawInvocationId, Retention
+from restate_node.types.execution.invocations import InvocationLimits, RawInvocationId
 from restate_node.types.execution.targets import Target
 from restate_node.types.ids import PartitionId
 from restate_node.types.texts.timestamps import LAST_MS
@@ -102,7 +102,7 @@ class ScheduleRecord(_StrictStruct, frozen=True):
     """A schedule and its progress."""
 
     schedule: Schedule
-    retention: Retention
+    retention: InvocationLimits
     next: FireTime | None
     """The next moment, later than all that had a run. None after the last moment."""
     timer_number: int = 0
@@ -138,7 +138,7 @@ class Create(_StrictStruct, frozen=True, tag=0):
     """Add the schedule, unless its name is taken."""
 
     schedule: Schedule
-    retention: Retention
+    retention: InvocationLimits
     first: FireTime
 
 
@@ -165,7 +165,7 @@ class Update(_StrictStruct, frozen=True, tag=5):
     """Replace the definition. The old timing holds up to `at_ms`, and the new one from `first`."""
 
     schedule: Schedule
-    retention: Retention
+    retention: InvocationLimits
     at_ms: int
     first: FireTime | None
     keeps_moments: bool = False

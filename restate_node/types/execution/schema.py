@@ -25,7 +25,7 @@ from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.execution.handler_caps import HandlerCaps
 from restate_node.types.execution.handler_durations import Durations, first_durations
 from restate_node.types.execution.hook_names import ON_FAILURE
-from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.invocations import CappedRetention, InvocationLimits, Retention
 from restate_node.types.execution.jobs import TASK_KEY
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
@@ -265,7 +265,6 @@ class HandlerDefaults(Durations[int]):
         """The defaults from a node's configuration."""
         inactivity_ms = options.worker.invoker.inactivity_timeout_ms
         abort_ms = options.worker.invoker.abort_timeout_ms
-        caps = HandlerCaps.of(options)
         return HandlerDefaults(
             idempotency_retention_ms=options.default_idempotency_retention_ms,
             workflow_completion_retention_ms=options.default_workflow_completion_retention_ms,
@@ -273,9 +272,9 @@ class HandlerDefaults(Durations[int]):
             inactivity_timeout_ms=_INACTIVITY_MS if inactivity_ms is None else inactivity_ms,
             abort_timeout_ms=_ABORT_MS if abort_ms is None else abort_ms,
             has_timeouts=(inactivity_ms, abort_ms) != (None, None),
-            retry=caps.capped_policy(options.default_retry_policy),
+            retry=options.default_retry_policy,
             on_failure=options.default_on_failure or "",
-            caps=caps,
+            caps=HandlerCaps.of(options),
         )
 
 
@@ -294,6 +293,9 @@ class ResolvedHandler(Durations[int]):
     preload: tuple[str, ...] | None
     """The keys of the state that is sent with a call. None means all."""
     retry: InvocationRetryOptions
+    """Without the cap on attempts, because each invocation has its own (`retention`)."""
+    attempts_cap: int | None = None
+    """The cap that a new invocation gets."""
     tells_preload: bool = False
     """Whether handler or service has chosen `preload`. Otherwise the size of the state counts."""
     on_failure: str = ""
@@ -313,7 +315,7 @@ class ResolvedHandler(Durations[int]):
         """How long a step may be silent on a worker with leases."""
         return self.inactivity_timeout_ms + self.abort_timeout_ms if self.has_timeouts else _STEP_MS
 
-    def retention(self) -> Retention:
+    def retention(self) -> InvocationLimits:
         """How long the data of a call is kept after its end, with or without an idempotency key:
         clients can also request the outcome by the invocation id. The journal is never kept longer
         than the outcome.
@@ -321,7 +323,10 @@ class ResolvedHandler(Durations[int]):
         outcome_ms = self.idempotency_retention_ms
         if self.kind is TargetKind.WORKFLOW_RUN:
             outcome_ms = self.workflow_completion_retention_ms
-        return Retention(outcome_ms, min(self.journal_retention_ms, outcome_ms))
+        journal_ms = min(self.journal_retention_ms, outcome_ms)
+        if self.attempts_cap is None:
+            return Retention(outcome_ms, journal_ms)
+        return CappedRetention(outcome_ms, journal_ms, self.attempts_cap)
 
 
 HIDDEN_NAMES_KEY: Final = "dev.restate.tooling.journal.hidden.names"
@@ -482,7 +487,8 @@ def _resolve(
         capped=caps.exceeded_by(asked),
         preload=(own if own.tells_preload else around).preload,
         tells_preload=own.tells_preload or around.tells_preload,
-        retry=caps.capped_policy(own.retry.apply(around.retry.apply(defaults.retry))),
+        retry=own.retry.apply(around.retry.apply(defaults.retry)),
+        attempts_cap=caps.attempts_max,
     )
 
 

@@ -189,9 +189,10 @@ class NodeOptions:
         int | None,
         reloaded(
             count(
-                "A cap on the attempts of all retry policies, and of jobs. Unset: no cap.",
+                "A cap on the attempts of new calls and jobs. Unset: no cap.",
                 "max-retry-policy-max-attempts",
                 minimum=1,
+                maximum=(1 << 64) - 1,
             )
         ),
     ] = None

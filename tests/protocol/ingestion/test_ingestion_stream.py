@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.protocol.ingestion.calls import CallFactory
 from restate_node.protocol.ingestion.stream import BURST_RECORDS, IngestionStream
+from restate_node.types.execution.handler_caps import HandlerCaps
 from restate_node.types.execution.invocations import Header, Invocation, partition_key_of_id
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.messages.ingestion import (
@@ -165,3 +166,13 @@ def test_a_record_inherits_nothing_from_its_neighbour() -> None:
     schemas.append(Schema(SCHEMA.version))
     with pytest.raises(StreamError, match="not found"):
         factory.call(b"p", record(260), 0)
+
+
+def test_a_record_gets_the_cap_on_attempts_that_is_in_force() -> None:
+    """Goal: also within an open stream. How: set the cap between two records."""
+    defaults = [HandlerDefaults()]
+    factory = CallFactory(lambda: SCHEMA, lambda: defaults[-1], Random(1))
+    factory.set_defaults(START.defaults)
+    assert factory.call(b"p", record(0), 0).retention.attempts_max is None
+    defaults.append(HandlerDefaults(caps=HandlerCaps(attempts_max=3)))
+    assert factory.call(b"p", record(1), 0).retention.attempts_max == 3

@@ -21,10 +21,10 @@ from restate_node.protocol.partition.rows.tables import (
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.execution.invocations import (
     Caller,
+    InvocationLimits,
     Origin,
     Outcome,
     RawInvocationId,
-    Retention,
     TerminationKind,
     id_text,
 )
@@ -59,7 +59,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     created_at_ms: int
     modified_at_ms: int
     random_seed: int
-    retention: Retention
+    retention: InvocationLimits
     origin: Origin = Origin.INGRESS
     caller: Caller | None = None
     idempotency_key: str | None = None

@@ -428,7 +428,8 @@ class Attempt:
     def _hold(self, entries: list[ProposedEntry]) -> None:
         if entries and not self._held:
             # After a crash of this node, only the journal keeps a single attempt from a second run.
-            is_single = self.worker and self._destination.handler.retry.attempts_max == 1
+            limits = self._destination.handler.retry.attempts_max, self._run.attempts_cap
+            is_single = self.worker and 1 in limits
             self._context.timeouts.set(0 if is_single else HELD_S, self.report_held)
         for entry in entries:
             self._held.append((entry, self._last_activity))

@@ -133,6 +133,7 @@ class Run(Protocol):
     invocation: RawInvocationId
     number: int
     is_inherited: bool
+    attempts_cap: int | None
     deployment: str | None
     memory: Reservation
     reports: PendingReports

@@ -148,8 +148,13 @@ def _gist(failure: AttemptFailure) -> object:
     )
 
 
+def attempts_cap(record: InvocationRecord, services: InvokerServices) -> int | None:
+    """The operator's cap on the attempts of a stored invocation. None if it has none."""
+    return services.defaults.value.caps.attempts_of_stored(record.retention.attempts_max)
+
+
 def retry_policy(record: InvocationRecord, services: InvokerServices) -> RetryPolicy:
-    """That of the invocation's handler."""
+    """The retry policy of the invocation's handler, within the invocation's cap on attempts."""
     target, pinned = record.target, record.pinned
     where = None if pinned is None else pinned.deployment
     schema, defaults = services.schema.value, services.defaults.value
@@ -161,6 +166,6 @@ def retry_policy(record: InvocationRecord, services: InvokerServices) -> RetryPo
         retry.initial_interval_ms,
         retry.exponentiation_factor,
         retry.interval_max_ms,
-        retry.attempts_max,
+        min(filter(None, (retry.attempts_max, attempts_cap(record, services))), default=None),
         retry.on_attempts_max,
     )

@@ -16,7 +16,7 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.journal_table import peek_entry
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.failures import FailureTracker
+from restate_node.roles.worker.invoker.failures import FailureTracker, attempts_cap
 from restate_node.roles.worker.invoker.spans import HEADERS_SEARCHED_BYTES
 from restate_node.runtime.services import Headers
 from restate_node.types.execution.attempts import FailureCounts
@@ -78,12 +78,12 @@ def refusal(
 
 
 def job_headers(
-    handler: ResolvedHandler, failures: FailureTracker | None, context: RunContext
+    handler: ResolvedHandler, failures: FailureTracker | None, cap: int | None, context: RunContext
 ) -> Headers:
-    """What the attempt of a job gets beyond the usual headers."""
+    """The additional request headers for the attempt of a job. `cap` is its cap on attempts."""
     limit = RESULT_BYTES_HEADER, str(context.services.options.message_size_limit_bytes)
     headers: Headers = (limit,)
-    if (cap := context.services.defaults.value.caps.attempts_max) is not None:
+    if cap is not None:
         headers += ((ATTEMPTS_CAP_HEADER, str(cap)),)
     if "idempotency_retention" in handler.capped:
         headers += ((RETENTION_CAP_HEADER, shown_duration_text(handler.idempotency_retention_ms)),)
@@ -109,7 +109,7 @@ def facts_of(
         lacks_task=not isinstance(to, Destination),
         code_waits=code_waits,
         has_own_policy=isinstance(to, Destination) and to.handler.retry != defaults.retry,
-        is_at_cap=counts.since_entry >= (defaults.caps.attempts_max or inf),
+        is_at_cap=counts.since_entry >= (attempts_cap(record, context.services) or inf),
     )
 
 

@@ -54,6 +54,7 @@ from restate_node.roles.worker.invoker.events import paused, retry_at
 from restate_node.roles.worker.invoker.failure_log import internal_failure, log_failed_attempt
 from restate_node.roles.worker.invoker.failures import (
     FailureTracker,
+    attempts_cap,
     retry_policy,
     step_error_events,
 )
@@ -135,6 +136,7 @@ class InvocationRun:
     """Without a tracer: the caller's span, which the handler's callees get, too."""
     _code_waits = 0
     token: StartToken | None = None
+    attempts_cap: int | None = None
     is_inherited = False
     """An earlier leader may have made attempts of this run."""
 
@@ -314,6 +316,8 @@ class InvocationRun:
     async def _try(self) -> _Outcome:
         record = self._journal.begin_attempt()
         self._target = record.target
+        if record.retention.attempts_max is not None:
+            self.attempts_cap = attempts_cap(record, self._context.services)
         if record.events and self._failures is None:
             self._failures = FailureTracker(self.invocation, record, self._context)
             if (left := self._failures.stored_wait(record.target.scope)) is not None:
@@ -354,7 +358,9 @@ class InvocationRun:
                 job_gate.note_inherited(record.target, destination, self._context)
             chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
             handler = destination.handler
-            is_single = handler.retry.attempts_max == 1 and not handler.is_session
+            is_single = (
+                1 in (handler.retry.attempts_max, self.attempts_cap) and not handler.is_session
+            )
             if isinstance(chosen, Crash) and is_single:  # A session would start over.
                 return replace(chosen, has_started=self._journal.may_have_open_step())
             if not isinstance(chosen, Destination):
@@ -423,7 +429,9 @@ class InvocationRun:
         if is_event(self.invocation, record):
             headers += ((HOOK_HEADER, "1"),)
         if destination.handler.is_task:
-            headers += job_gate.job_headers(destination.handler, self._failures, self._context)
+            headers += job_gate.job_headers(
+                destination.handler, self._failures, self.attempts_cap, self._context
+            )
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
         self.machine.attempt_began(self._context.clock.unix_ms())

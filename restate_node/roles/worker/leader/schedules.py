@@ -22,7 +22,7 @@ from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurren
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.invocations import InvocationLimits
 from restate_node.types.execution.schedules import (
     SCHEDULES_KEY,
     ReadSchedules,
@@ -101,7 +101,7 @@ class ScheduleRunner:
         if reply := self._waiting.pop(ticket, None):
             reply(answer)
 
-    def _handler(self, record: ScheduleRecord) -> tuple[TargetKind, Retention]:
+    def _handler(self, record: ScheduleRecord) -> tuple[TargetKind, InvocationLimits]:
         """The handler's present properties, or the last known ones if it is not registered."""
         target, services = record.schedule.target, self._services
         found = services.schema.value.handler(
