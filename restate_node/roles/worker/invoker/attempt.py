@@ -278,7 +278,7 @@ class Attempt:
         self._last_activity = self._loop.time()
         if self._gate is not None and effect.notifications:
             self._gate.lift_if_cancelled()
-        if self._fan_out is not None and not self._run.reports.unstored:
+        if self._fan_out is not None and not self._run.reporter.unstored:
             self._fan_out.all_stored()
         if data := self.machine.stored(effect):
             self._sender.send(data)
@@ -318,7 +318,7 @@ class Attempt:
             if result is not None:
                 if self._preemption is not None and self._preemption.is_leaving:
                     # The node may stop as soon as the slot is free.
-                    await self._run.reports.all_written()
+                    await self._run.reporter.all_written()
                 is_over = self.machine.state is COMPLETED or self.worker is None
                 if is_over or await self._is_settled(result):
                     self.machine.release()
@@ -334,7 +334,7 @@ class Attempt:
         if self.machine.leaves_steps(result if isinstance(result, AttemptFailure) else None):
             return False
         if not isinstance(result, Reported):
-            await self._run.reports.all_stored()
+            await self._run.reporter.all_stored()
         return True
 
     async def _hear(
@@ -350,7 +350,7 @@ class Attempt:
                 await asyncio.sleep(0)  # spread large input over several turns of the loop
             for part in cutter.receive(data[start : start + READ_BYTES_MAX]):
                 if isinstance(part, Piece):
-                    await self._run.write_piece(part)
+                    await self._run.reporter.write_piece(part)
                     self._last_activity = self._loop.time()
                 elif (result := await self._parse(session, part)) is not None:
                     return result
@@ -377,8 +377,8 @@ class Attempt:
             return None
         if self._memory.size_bytes:
             await asyncio.sleep(0)
-        if (reports := self._run.reports).unstored and is_ahead(reports.unstored):
-            await self._run.reports.all_stored()
+        if (reporter := self._run.reporter).unstored and is_ahead(reporter.unstored):
+            await self._run.reporter.all_stored()
         if self._context.log.is_full:
             await self._context.log.room()
         if self._fan_out is not None and isinstance(batch := events[0], said.EntriesProposed):
@@ -389,7 +389,7 @@ class Attempt:
             and type(events[-1]) is said.AttemptSuspended
         ):
             self._take(events[:-1])
-            await self._run.reports.all_stored()  # Only then may the worker forget its results.
+            await self._run.reporter.all_stored()  # Only then may the worker forget its results.
             return self._take(events[-1:])
         return self._take(events)
 
@@ -530,7 +530,7 @@ class Attempt:
     def _has_waited(self, seconds: float) -> bool:
         """Whether the handler has done nothing for so long, and runs no step."""
         is_silent = min(self._loop.time() - self._last_activity, self._unthrottled_s) >= seconds
-        return is_silent and not self._run.reports.unstored and self.machine.only_waits
+        return is_silent and not self._run.reporter.unstored and self.machine.only_waits
 
     def _why(self, error: ServiceError) -> AttemptResult:
         if error.cause is FailureCause.LEFT:

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import structlog
 
@@ -23,7 +23,6 @@ from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.invoker.failure_log import FailureLog
 from restate_node.roles.worker.invoker.job_pacer import JobPacer
 from restate_node.roles.worker.invoker.leases import TermLeases
-from restate_node.roles.worker.invoker.reports import PendingReports
 from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.invoker.throttles import Throttles
 from restate_node.roles.worker.loop_budget import LoopBudget, Result
@@ -51,6 +50,9 @@ from restate_node.types.wal import (
     WriteStream,
 )
 from restate_node.worker_pool.pool import WorkerPool
+
+if TYPE_CHECKING:
+    from restate_node.roles.worker.invoker.reports import RunReporter
 
 RunReport: TypeAlias = (
     AttemptProgress
@@ -136,7 +138,7 @@ class Run(Protocol):
     attempts_cap: int | None
     deployment: str | None
     memory: Reservation
-    reports: PendingReports
+    reporter: RunReporter
 
     @property
     def last_failure(self) -> AttemptFailure | None: ...
@@ -165,10 +167,6 @@ class Run(Protocol):
 
     def report(self, progress: AttemptProgress) -> None:
         """Write it; reports keep their order. Raises RecordTooLarge."""
-        ...
-
-    async def write_piece(self, piece: Piece) -> None:
-        """As in `RunLog`."""
         ...
 
 

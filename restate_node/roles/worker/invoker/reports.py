@@ -1,30 +1,85 @@
-"""The reports of one run on their way into the journal.
+"""Writes the reports of one run to the partition's log, and tracks them until they are stored.
 
-reported ─▶ written: in the log, and no longer in memory ─▶ stored: in the journal
+    reported ─▶ written: in the log, and no longer in memory ─▶ stored: in the journal
+
+A report gets its trace context here, and the last report of a run gets the invocation's hook.
 """
 
 from __future__ import annotations
 
 import asyncio
 
+from restate_node.protocol.invocation.run_state import RunMachine
+from restate_node.roles.worker.invoker.attempt_span import AttemptSpan, with_trace
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.hooks import with_hook
 from restate_node.runtime.memory_budget import Reservation
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.large_values import Piece, ValueSender
+from restate_node.types.execution.progress import JournalEvent, RunEnd
+from restate_node.types.execution.targets import Target
+from restate_node.types.execution.trace_context import SpanContext
+from restate_node.types.wal import AttemptProgress
 
 
-class PendingReports:
-    """It frees the run's memory when all are written. Its waits are cancellation-safe."""
+class RunReporter:
+    """Writes a run's reports in order, and frees the run's memory when all are in the log. Its
+    waits are cancellation-safe.
+    """
 
+    target: Target | None = None
+    """The invocation's target. The run sets it when it has read the record."""
+    span: AttemptSpan | None = None
+    """The span of the running attempt, if the node has a tracer."""
+    parent: SpanContext | None = None
+    """Without a tracer: the caller's span, which the handler's callees get, too."""
     unwritten = 0
     _changed: asyncio.Event | None = None
-    """Only a run that waits needs it."""
+    """Created only when the run waits."""
 
-    def __init__(self, memory: Reservation) -> None:
+    def __init__(
+        self,
+        invocation: RawInvocationId,
+        run: int,
+        context: RunContext,
+        machine: RunMachine,
+        memory: Reservation,
+    ) -> None:
+        self._invocation = invocation
+        self._run = run
+        self._context = context
+        self._machine = machine
         self._memory = memory
         self.unstored: list[int] = []
-        """The number of entries in each."""
+        """The number of entries in each report that is not stored yet."""
 
-    def add(self, entries: int) -> None:
-        self.unstored.append(entries)
+    def write(self, progress: AttemptProgress, *, is_on_worker: bool = False) -> None:
+        """Write a report. `is_on_worker`: a connected worker has ended the run with it. Raises
+        RecordTooLarge.
+        """
+        if self.span is not None:
+            progress = self.span.reported(progress)
+        elif self.parent is not None:
+            progress = with_trace(progress, self.parent, self._context.rng)
+        if progress.end is not None:
+            assert self.target is not None, "an attempt precedes each end"
+            progress = with_hook(progress, self.target, self._context, is_on_worker=is_on_worker)
+        self._context.log.report(progress, self.written)
+        self._machine.reported(progress)
+        self.unstored.append(len(progress.entries))
         self.unwritten += 1
+
+    def write_events(self, events: tuple[JournalEvent, ...], end: RunEnd | None = None) -> None:
+        """Write a report that has no entries, but only events, the end of the run, or both."""
+        self.write(AttemptProgress(self._invocation, self._run, (), None, end, events))
+
+    async def write_piece(self, piece: Piece) -> None:
+        """Write a piece of a large value in order with the reports, and wait until it is in the
+        log. Raises RecordTooLarge.
+        """
+        async with self._context.services.memory.pieces.slot():
+            await self._context.log.write_piece(piece, ValueSender(self._invocation, self._run))
+        self._memory.reuse(len(piece.content))
 
     def written(self) -> None:
         """The oldest unwritten one is in the log, or will never be."""

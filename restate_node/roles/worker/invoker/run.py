@@ -45,7 +45,6 @@ from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
 from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
-from restate_node.roles.worker.invoker.attempt_span import AttemptSpan, with_trace
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.context import RunContext
@@ -58,9 +57,9 @@ from restate_node.roles.worker.invoker.failures import (
     retry_policy,
     step_error_events,
 )
-from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
+from restate_node.roles.worker.invoker.hooks import hook_of
 from restate_node.roles.worker.invoker.leases import TermLeases
-from restate_node.roles.worker.invoker.reports import PendingReports
+from restate_node.roles.worker.invoker.reports import RunReporter
 from restate_node.roles.worker.invoker.run_journal import RunJournal, StaleRunError
 from restate_node.roles.worker.invoker.spans import InvocationSpans
 from restate_node.roles.worker.invoker.start_token import StartToken
@@ -77,18 +76,16 @@ from restate_node.runtime.services import (
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import AttemptFailure, SessionStart
 from restate_node.types.execution.invocations import CANCELLED, RawInvocationId, id_text
-from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.progress import (
     BackingOff,
     Failed,
     JournalEvent,
     Paused,
-    RunEnd,
     Suspended,
 )
 from restate_node.types.execution.streams import SECRET_PREFIX, STREAM_HEADER
 from restate_node.types.execution.targets import Target
-from restate_node.types.execution.trace_context import SpanContext, parse_span_context
+from restate_node.types.execution.trace_context import parse_span_context
 from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import (
     AnnounceTimeout,
@@ -117,8 +114,6 @@ class InvocationRun:
     """The running attempt. None unless the run's machine is ATTEMPTING."""
     deployment: str | None = None
     server: str | None = None
-    _target: Target | None = None
-    _span: AttemptSpan | None = None
     _failures: FailureTracker | None = None
     _back_off: BackOff | None = None
     _secret = ""
@@ -132,8 +127,6 @@ class InvocationRun:
     """Whether that worker has begun the attempt."""
     _was_interrupted = False
     """Whether its last trouble was an interruption, such as the loss of a relay."""
-    _parent: SpanContext | None = None
-    """Without a tracer: the caller's span, which the handler's callees get, too."""
     _code_waits = 0
     token: StartToken | None = None
     attempts_cap: int | None = None
@@ -153,7 +146,7 @@ class InvocationRun:
         self._observer = observer
         self.machine = RunMachine()
         self.memory = context.services.memory.share()
-        self.reports = PendingReports(self.memory)
+        self.reporter = RunReporter(invocation, number, context, self.machine, self.memory)
         self._journal = RunJournal(invocation, number, context, self.memory)
 
     @property
@@ -229,37 +222,19 @@ class InvocationRun:
             progress = replace(progress, events=events)
         if self._failures is not None and not self._failures.is_failing:
             self.machine.recovered()
-        self._write(progress)
+        ending = None if progress.end is None else self.attempt
+        self.reporter.write(progress, is_on_worker=ending is not None and ending.is_connected)
 
     def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
         """See `Run`."""
         if events := step_error_events(errors, self._failures):
-            self._write(AttemptProgress(self.invocation, self.number, events=events))
-
-    def _write(self, progress: AttemptProgress) -> None:
-        if self._span is not None:
-            progress = self._span.reported(progress)
-        elif self._parent is not None:
-            progress = with_trace(progress, self._parent, self._context.rng)
-        if progress.end is not None:
-            assert self._target is not None, "an attempt precedes each end"
-            is_on_worker = self.attempt is not None and self.attempt.is_connected
-            progress = with_hook(progress, self._target, self._context, is_on_worker=is_on_worker)
-        self._context.log.report(progress, self.reports.written)
-        self.machine.reported(progress)
-        self.reports.add(len(progress.entries))
-
-    async def write_piece(self, piece: Piece) -> None:
-        """See `Run`."""
-        async with self._context.services.memory.pieces.slot():
-            await self._context.log.write_piece(piece, ValueSender(self.invocation, self.number))
-        self.memory.reuse(len(piece.content))
+            self.reporter.write_events(events)
 
     def stored(self, effect: EntriesStored) -> None:
         """Tell the reports and the running attempt that the journal has new entries."""
         self._journal.has_grown()
         if effect.is_report:
-            self.reports.stored()
+            self.reporter.stored()
         if self.attempt is not None:
             self.attempt.stored(effect)
 
@@ -303,19 +278,19 @@ class InvocationRun:
     # ------------------------------------------------------------ attempts
 
     async def _try_in_span(self, spans: InvocationSpans) -> _Outcome:
-        span = self._span = spans.attempt(self.invocation, self._journal.read_record())
+        span = self.reporter.span = spans.attempt(self.invocation, self._journal.read_record())
         result = None
         try:
             result = await self._try()
             return result
         finally:
-            self._span = None
+            self.reporter.span = None
             failure = result.failure if isinstance(result, Crash) else result
             span.end(failure if isinstance(failure, AttemptFailure) else None)
 
     async def _try(self) -> _Outcome:
         record = self._journal.begin_attempt()
-        self._target = record.target
+        self.reporter.target = record.target
         if record.retention.attempts_max is not None:
             self.attempts_cap = attempts_cap(record, self._context.services)
         if record.events and self._failures is None:
@@ -330,7 +305,7 @@ class InvocationRun:
             self._observer.attempt_began()
             return destination
         if refusal := job_gate.refusal(self.invocation, record, destination, self._context.store):
-            return self._note((), Failed(refusal))
+            return self.reporter.write_events((), Failed(refusal))
         if self.token is not None and await self.token.has_waited_for(destination):
             return None
         if destination.has_workers and (leases := self._leases()) is not None:
@@ -374,7 +349,7 @@ class InvocationRun:
                 and leases.is_cancelled(self.invocation)
                 and self._journal.may_have_open_step()
             ):
-                return self._note((), Failed(CANCELLED))
+                return self.reporter.write_events((), Failed(CANCELLED))
         if record.target.scope and await job_gate.has_waited_for_turn(
             record.target, destination, self._context, is_running=self._has_holder
         ):
@@ -384,7 +359,7 @@ class InvocationRun:
         if not isinstance(result, ServiceError):
             return result
         dispatcher = self._dispatcher_for(leases)
-        await self.reports.all_stored()
+        await self.reporter.all_stored()
         if result.cause is FailureCause.DECLINED:
             return await dispatcher.declined()
         assert self._worker is not None, "the attempt had a worker"
@@ -443,7 +418,7 @@ class InvocationRun:
         except Exception as error:
             result = internal_failure(self.invocation, error)
         finally:
-            if not self.reports.unwritten:
+            if not self.reporter.unwritten:
                 self.memory.clear()
             self.attempt = None
             self._worker, self._was_answered = attempt.worker, attempt.is_answered
@@ -467,11 +442,11 @@ class InvocationRun:
         return self.deployment or "", f"{target.service}/{target.handler}"
 
     def _trace_headers(self, destination: Destination) -> Headers:
-        if self._span is not None:
-            return self._span.aimed_at(destination)
+        if self.reporter.span is not None:
+            return self.reporter.span.aimed_at(destination)
         headers = self._journal.trace_headers()
         if headers and self._context.services.cluster_format.has(Feature.TRACES):
-            self._parent = parse_span_context(dict(headers))
+            self.reporter.parent = parse_span_context(dict(headers))
         return headers
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
@@ -479,8 +454,8 @@ class InvocationRun:
         services = self._context.services
         redirect, token = None, self.token and self.token.hand_over(destination)
         may_overflow = destination.may_overflow and not (self._suspicion or self._code_waits)
-        if may_overflow and self.attempt and self._target:
-            redirect = partial(self.attempt.redirect, self._target, head)
+        if may_overflow and self.attempt and self.reporter.target:
+            redirect = partial(self.attempt.redirect, self.reporter.target, head)
         if self._dispatcher is not None:
             return self._open_dispatched(self._dispatcher, destination, head, redirect, token)
         if (redirect or token) and services.pool is not None:
@@ -501,8 +476,10 @@ class InvocationRun:
                 failures = self._failures if dispatcher.dispatch.is_isolated else None
                 events = failures.counted_in_advance() if failures else ()
                 pin = destination.pin
-                self._write(AttemptProgress(self.invocation, self.number, (), pin, None, events))
-                await self.reports.all_stored()
+                self.reporter.write(
+                    AttemptProgress(self.invocation, self.number, (), pin, None, events)
+                )
+                await self.reporter.all_stored()
             await dispatcher.results_stored()
         except BaseException:
             exchange.abort()
@@ -528,7 +505,7 @@ class InvocationRun:
 
     def joins_thread(self, destination: Destination) -> None:
         """See `Run`. After a timeout, only a person can end that thread, so report it."""
-        failure, target, context = self.machine.timeout, self._target, self._context
+        failure, target, context = self.machine.timeout, self.reporter.target, self._context
         if failure is None or target is None:
             return
         self._show_failing(target, failure, destination.handler.step_timeout_ms)
@@ -548,7 +525,7 @@ class InvocationRun:
                 decision = RecordFailure(trouble)
         if isinstance(decision, Restart):
             await asyncio.sleep(decision.pause_s)
-            await self.reports.all_stored()
+            await self.reporter.all_stored()
         else:
             await self._wait_after_failure(*decision)
 
@@ -567,7 +544,7 @@ class InvocationRun:
         failed = FailedAttempt(target, failure, policy, counts.against_policy, limited, job)
         match step := next_attempt(failed, context.rng.random()):
             case EndCancelled():
-                self._note((), Failed(CANCELLED))
+                self.reporter.write_events((), Failed(CANCELLED))
             case AwaitCode():
                 self._code_waits += 1
                 context.pacer.give_up_turn(target.scope)
@@ -583,12 +560,9 @@ class InvocationRun:
                     await self._wait(target, failure, step, events)
                 elif isinstance(step, PauseInvocation):
                     self._drop_drafts()
-                    self._note((*events, paused(failure)), Paused())
+                    self.reporter.write_events((*events, paused(failure)), Paused())
                 else:
-                    self._note(events, Failed(failure_for_callers(failure)))
-
-    def _note(self, events: _Events, end: RunEnd | None) -> None:
-        self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
+                    self.reporter.write_events(events, Failed(failure_for_callers(failure)))
 
     def _policy(self, record: InvocationRecord) -> RetryPolicy:
         """The retry policy of the invocation. `testing.timer_tracker` observes this method."""
@@ -606,13 +580,13 @@ class InvocationRun:
         attempts = self._failures.counts.attempts if self._failures else 0
         end = BackingOff(back_off.until_ms, self.retry_count, attempts)
         if back_off.ends_run_at_once:
-            self._note(events, end)
+            self.reporter.write_events(events, end)
             return
         self.machine.backs_off(back_off.until_ms)
         if events:
-            self._note(events, None)
+            self.reporter.write_events(events)
         if await back_off.spend(target.service, self.token):
             self._back_off = None
-            await self.reports.all_stored()
+            await self.reporter.all_stored()
         else:
-            self._note((), end)
+            self.reporter.write_events((), end)
