@@ -9,16 +9,17 @@ from msgspec.structs import replace
 from restate_node.protocol.invocation.stream_writers import StreamWriters
 from restate_node.protocol.partition.invocations import stream_commits
 from restate_node.roles.worker.invoker import run
+from restate_node.roles.worker.invoker.reports import RunReporter
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.stream_rows import StreamWrite
 
 
-@mutant(run.InvocationRun, "_drop_drafts")
-def new_run_keeps_drafts(inner: Original, running: run.InvocationRun) -> None:
+@mutant(RunReporter, "drop_drafts")
+def new_run_keeps_drafts(inner: Original, reporter: RunReporter) -> None:
     """Only a retry within one run takes text back, and not one after a change of leader (P17)."""
-    if "_stream" in vars(running):
-        inner(running)
+    if "stream" in vars(reporter):
+        inner(reporter)
 
 
 @mutant(run, "compare_digest")

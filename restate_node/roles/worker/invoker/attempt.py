@@ -407,7 +407,7 @@ class Attempt:
             entries += map(self._proposed, event.entries)
             self.machine.proposed(event)
             if event.has_lost_text:
-                self._run.mark_stream_incomplete()
+                self._run.reporter.open_stream().mark_incomplete()
             if event.step_errors:
                 self.report_held()
                 self._run.record_step_errors(event.step_errors)

@@ -147,10 +147,6 @@ class Run(Protocol):
         """Begin the exchange. Raises ServiceUnreachable."""
         ...
 
-    def mark_stream_incomplete(self) -> None:
-        """The service cannot write to the stream. Idempotent."""
-        ...
-
     def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
         """Steps have failed for the last time. The attempt goes on."""
         ...

@@ -3,6 +3,7 @@
     reported ─▶ written: in the log, and no longer in memory ─▶ stored: in the journal
 
 A report gets its trace context here, and the last report of a run gets the invocation's hook.
+Writes to the invocation's stream (`attempt_stream`) keep their order with the reports.
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ from __future__ import annotations
 import asyncio
 
 from restate_node.protocol.invocation.run_state import RunMachine
+from restate_node.protocol.partition.rows import stream_table
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan, with_trace
+from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.hooks import with_hook
 from restate_node.runtime.memory_budget import Reservation
@@ -19,7 +22,7 @@ from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.progress import JournalEvent, RunEnd
 from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import SpanContext
-from restate_node.types.wal import AttemptProgress
+from restate_node.types.wal import AttemptProgress, DiscardUncommitted
 
 
 class RunReporter:
@@ -33,6 +36,8 @@ class RunReporter:
     """The span of the running attempt, if the node has a tracer."""
     parent: SpanContext | None = None
     """Without a tracer: the caller's span, which the handler's callees get, too."""
+    stream: AttemptStream | None = None
+    """The stream writer of the newest attempt, once that attempt writes."""
     unwritten = 0
     _changed: asyncio.Event | None = None
     """Created only when the run waits."""
@@ -80,6 +85,17 @@ class RunReporter:
         async with self._context.services.memory.pieces.slot():
             await self._context.log.write_piece(piece, ValueSender(self._invocation, self._run))
         self._memory.reuse(len(piece.content))
+
+    def open_stream(self) -> AttemptStream:
+        """Return the stream writer of the running attempt, and create it if needed."""
+        self.stream = self.stream or AttemptStream(self._invocation, self._run, self._context)
+        return self.stream
+
+    def drop_drafts(self) -> None:
+        """Discard the stream's uncommitted text, including writes that are not applied yet."""
+        if self.stream is not None or stream_table.drafts(self._context.store, self._invocation):
+            self.stream = None
+            self._context.log.report(DiscardUncommitted(self._invocation, self._run), lambda: None)
 
     def written(self) -> None:
         """The oldest unwritten one is in the log, or will never be."""

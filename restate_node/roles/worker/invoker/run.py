@@ -41,11 +41,9 @@ from restate_node.protocol.invocation.run_state import (
 )
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.invocations.incidents import is_event
-from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
 from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
-from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
@@ -90,7 +88,6 @@ from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import (
     AnnounceTimeout,
     AttemptProgress,
-    DiscardUncommitted,
 )
 from restate_node.types.workers.link import HOOK_HEADER
 from restate_node.worker_pool.held_tokens import Token
@@ -118,8 +115,6 @@ class InvocationRun:
     _back_off: BackOff | None = None
     _secret = ""
     """The secret in the address at which the newest attempt writes to the stream."""
-    _stream: AttemptStream | None = None
-    """The stream of the newest attempt, once that attempt writes."""
     _dispatcher: Dispatcher | None = None
     _worker: ProcessId | None = None
     """The worker of the last attempt, if that worker can hold leases."""
@@ -254,26 +249,14 @@ class InvocationRun:
             answer(WriteStatus.STALE)
             return
         self.attempt.note_activity()
-        self._open_stream().write(request, answer)
-
-    def mark_stream_incomplete(self) -> None:
-        """See `Run`."""
-        self._open_stream().mark_incomplete()
+        self.reporter.open_stream().write(request, answer)
 
     @property
     def is_retrying(self) -> bool:
         """Whether an attempt has failed, and no later one writes or has got further."""
-        return self.last_failure is not None and (self.attempt is None or self._stream is None)
-
-    def _open_stream(self) -> AttemptStream:
-        self._stream = self._stream or AttemptStream(self.invocation, self.number, self._context)
-        return self._stream
-
-    def _drop_drafts(self) -> None:
-        """Discard the stream's uncommitted text, including writes that are not applied yet."""
-        if self._stream is not None or stream_table.drafts(self._context.store, self.invocation):
-            self._stream = None
-            self._context.log.report(DiscardUncommitted(self.invocation, self.number), lambda: None)
+        return self.last_failure is not None and (
+            self.attempt is None or self.reporter.stream is None
+        )
 
     # ------------------------------------------------------------ attempts
 
@@ -298,8 +281,8 @@ class InvocationRun:
             if (left := self._failures.stored_wait(record.target.scope)) is not None:
                 self.is_inherited = False  # No attempt has followed that failure.
                 return await self._wait(record.target, *left, ())
-        if self._stream is not None or type(record) is ExtendedRecord:
-            self._drop_drafts()
+        if self.reporter.stream is not None or type(record) is ExtendedRecord:
+            self.reporter.drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
         if isinstance(destination, AttemptFailure):
             self._observer.attempt_began()
@@ -559,7 +542,7 @@ class InvocationRun:
                     context.pacer.give_up_turn(target.scope)
                     await self._wait(target, failure, step, events)
                 elif isinstance(step, PauseInvocation):
-                    self._drop_drafts()
+                    self.reporter.drop_drafts()
                     self.reporter.write_events((*events, paused(failure)), Paused())
                 else:
                     self.reporter.write_events(events, Failed(failure_for_callers(failure)))
