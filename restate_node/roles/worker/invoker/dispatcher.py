@@ -1,4 +1,5 @@
-"""Decides which worker gets the next attempt of a run that has met a fault.
+"""Chooses the worker for the next attempt of a run that has met a fault, and finds out whether a
+lost link was a crash.
 
     a worker holds its lease     that one, when it is connected
     two workers have crashed     one that runs no other suspect, if there is one in time
@@ -27,7 +28,10 @@ from restate_node.protocol.invocation.interruptions import Interrupted
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S
 from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.failures import FailureTracker
 from restate_node.roles.worker.invoker.leases import TermLeases
+from restate_node.roles.worker.invoker.reports import RunReporter
+from restate_node.roles.worker.invoker.run_journal import RunJournal
 from restate_node.runtime.services import (
     DispatchInfo,
     Exchange,
@@ -37,8 +41,10 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
-from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.invocations import CANCELLED, RawInvocationId
+from restate_node.types.execution.progress import Failed
 from restate_node.types.messages.workers import HolderState
+from restate_node.types.wal import AttemptProgress
 from restate_node.types.workers.link import MOVED
 from restate_node.worker_pool.held_tokens import Token
 from restate_node.worker_pool.link_exchange import ProcessId
@@ -58,30 +64,124 @@ class Dispatcher:
     def __init__(
         self,
         invocation: RawInvocationId,
+        run: int,
         leases: TermLeases,
         context: RunContext,
+        journal: RunJournal,
+        reporter: RunReporter,
         *,
         is_inherited: bool,
     ) -> None:
         """`is_inherited`: an earlier leader may have made attempts of this run."""
         self._invocation = invocation
+        self._run = run
         self._leases = leases
+        self._journal = journal
+        self._reporter = reporter
         self._context = context
         self._is_inherited = is_inherited
         self._has_timed_out = False
         self._was_declined = False
         """A worker has handed the last attempt back."""
-        self.follows_unseen_crash = False
+        self._follows_unseen_crash = False
         """A worker has crashed, and no leader saw it. The log must then show that the next attempt
         has begun, before that attempt can end this node.
         """
-        self.dispatch: DispatchInfo = leases.dispatch
+        self._dispatch: DispatchInfo = leases.dispatch
         """What the pool of workers must know of the next attempt."""
 
+    @property
+    def has_holder(self) -> bool:
+        """Whether the next attempt goes to a worker that may still run a step."""
+        return bool(self._dispatch.holder)
+
     async def choose(
+        self,
+        record: InvocationRecord,
+        usual: Destination,
+        suspicion: int,
+        *,
+        is_single: bool,
+        had_no_link: bool,
+    ) -> Destination | AttemptFailure | Crash | Failed:
+        """Wait until an attempt may begin, and return its destination, or why there is none.
+
+        `is_single`: the invocation may have only one attempt. `had_no_link`: a worker may have run
+        its step while this run had no link to that worker.
+        """
+        chosen = await self._wait_for_holder(record, usual, suspicion)
+        is_single = is_single and not usual.handler.is_session  # A session would start over.
+        if isinstance(chosen, Crash) and is_single:
+            return replace(chosen, has_started=self._journal.may_have_open_step())
+        if not isinstance(chosen, Destination):
+            return chosen
+        if is_single and had_no_link and self._has_lost_step(record.target.service):
+            return unseen_crash(suspicion)
+        is_idle_job = usual.handler.is_task and not self.has_holder
+        if (
+            is_idle_job
+            and self._leases.is_cancelled(self._invocation)
+            and self._journal.may_have_open_step()
+        ):
+            return Failed(CANCELLED)
+        return chosen
+
+    async def open(
+        self,
+        destination: Destination,
+        head: RequestHead,
+        failures: FailureTracker | None,
+        redirect: Redirect | None,
+        token: Token | None,
+    ) -> Exchange:
+        """Begin the exchange with a worker, and wait until the journal has all that its replay
+        needs. The attempt MUST read the journal next. Raises ServiceUnreachable.
+        """
+        suspicion = 0 if failures is None else failures.suspicion
+        exchange = await self._open_in_pool(destination, head, suspicion, redirect, token)
+        try:
+            if self._follows_unseen_crash:
+                events = (
+                    failures.counted_in_advance() if failures and self._dispatch.is_isolated else ()
+                )
+                pin = destination.pin
+                self._reporter.write(
+                    AttemptProgress(self._invocation, self._run, (), pin, None, events)
+                )
+                await self._reporter.all_stored()
+            await self._leases.results_stored(self._invocation)
+        except BaseException:
+            exchange.abort()
+            raise
+        return exchange
+
+    async def outcome_of(
+        self,
+        error: ServiceError,
+        worker: ProcessId | None,
+        destination: Destination,
+        suspicion: int,
+        *,
+        was_answered: bool,
+    ) -> Interrupted | AttemptFailure | Crash | None:
+        """Find out what it means that a worker has declined an attempt, or has lost its link. None:
+        just try again. `was_answered`: the worker had begun the attempt.
+        """
+        await self._reporter.all_stored()
+        if error.cause is FailureCause.DECLINED:
+            return await self._pause_after_decline()
+        assert worker is not None, "the attempt had a worker"
+        loss = await self._judge_disconnect(error, worker, destination, suspicion)
+        if not isinstance(loss, Crash):
+            return loss
+        # The holder of the lease may have been running a step of an earlier attempt.
+        has_joined = self.has_holder and self._journal.may_have_open_step()
+        return replace(loss, has_started=was_answered or has_joined)
+
+    async def _wait_for_holder(
         self, record: InvocationRecord, usual: Destination, suspicion: int
     ) -> Destination | AttemptFailure | Crash:
-        """Wait until an attempt may begin, and set `dispatch`."""
+        """Wait until the lease's holder is connected, or there is none, and set `_dispatch`."""
         try:
             async with asyncio.timeout(usual.handler.step_timeout_ms / 1000 + DEAD_NODE_LEASE_S):
                 if await self._has_lost_worker(record):
@@ -92,8 +192,8 @@ class Dispatcher:
             return _blocked(usual)
         has_waited, self._was_declined = self._was_declined, False
         # Workers before 0.8.0 hand a cancelled one back, too, if it needs a thread.
-        needs_thread = has_waited and self.dispatch.is_cancelled
-        self.dispatch = replace(
+        needs_thread = has_waited and self._dispatch.is_cancelled
+        self._dispatch = replace(
             self._leases.dispatch,
             holder=holder,
             is_suspect=suspicion > 0,
@@ -103,7 +203,7 @@ class Dispatcher:
         )
         return destination
 
-    async def open(
+    async def _open_in_pool(
         self,
         destination: Destination,
         head: RequestHead,
@@ -114,32 +214,28 @@ class Dispatcher:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         pool, uri = self._context.services.pool, destination.deployment.uri
         assert pool is not None, "leases need a pool"
-        dispatch = self.dispatch
+        dispatch = self._dispatch
         if (wait_s := isolation_wait_s(suspicion)) and not dispatch.holder:
             service = destination.handler.service
-            self.dispatch = replace(dispatch, is_isolated=True)
+            self._dispatch = replace(dispatch, is_isolated=True)
             with suppress(TimeoutError):
                 async with _unless_moving(wait_s, pool, uri, service):
                     return await pool.open(
-                        destination.address, replace(head, dispatch=self.dispatch), None, token
+                        destination.address, replace(head, dispatch=self._dispatch), None, token
                     )
-            self.dispatch, token = replace(dispatch, has_waited=True), None
-        if self.follows_unseen_crash:  # The run pins it before it begins.
+            self._dispatch, token = replace(dispatch, has_waited=True), None
+        if self._follows_unseen_crash:  # The run pins it before it begins.
             redirect = None
-        head = replace(head, dispatch=self.dispatch)
+        head = replace(head, dispatch=self._dispatch)
         return await pool.open(destination.address, head, redirect, token)
 
-    async def results_stored(self) -> None:
-        """See `TermLeases`. The attempt MUST read its journal next."""
-        await self._leases.results_stored(self._invocation)
-
-    async def declined(self) -> None:
+    async def _pause_after_decline(self) -> None:
         """Record that the worker has handed the attempt back, and pause before the next one."""
         self._leases.unreleased.pop(self._invocation, None)
         self._was_declined = True
         await asyncio.sleep(DECLINED_PAUSE_S)
 
-    async def disconnected(
+    async def _judge_disconnect(
         self, error: ServiceError, lost: ProcessId, destination: Destination, suspicion: int
     ) -> Interrupted | AttemptFailure | Crash:
         """Wait until it is known what the loss of the attempt's link means."""
@@ -154,6 +250,13 @@ class Dispatcher:
         crash = crash_of(str(error), suspicion, is_shared=is_shared)
         return Interrupted(replace(crash.failure, suspicion=suspicion)) if is_back else crash
 
+    def _has_lost_step(self, service: str) -> bool:
+        """Whether the journal has an open step whose worker has crashed."""
+        if self._leases.holder_of(self._invocation, service) is not None:
+            return False
+        has_crashed = self._leases.has_crashed_holder(self._invocation)
+        return has_crashed and self._journal.may_have_open_step()
+
     async def _has_lost_worker(self, record: InvocationRecord) -> bool:
         """Learn the leases of earlier terms, and return whether an inherited run has lost its
         worker in a crash. A paused or retried invocation may have such a lease, too.
@@ -163,7 +266,7 @@ class Dispatcher:
         has_crashed = await self._leases.learn(self._invocation, record.target.service)
         was_inherited, self._is_inherited = self._is_inherited, False
         if has_crashed and was_inherited:
-            self.follows_unseen_crash = True
+            self._follows_unseen_crash = True
             return record.pinned is not None
         return False
 

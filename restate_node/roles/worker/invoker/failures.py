@@ -70,6 +70,11 @@ class FailureTracker:
         """The last failure, unless an attempt has got further since."""
         return self._last if self.is_failing else None
 
+    @property
+    def suspicion(self) -> int:
+        """The level of suspicion that the invocation crashes its workers (`crashes`)."""
+        return self.last.suspicion if self.last else 0
+
     def stored_wait(self, scope: str | None) -> tuple[AttemptFailure, Retry] | None:
         """The failure whose due time an earlier run has stored, and the rest of that wait."""
         left_ms, last = self._retry_at_ms - self._context.clock.unix_ms(), self.last

@@ -22,7 +22,7 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node.cluster.destination import Destination
-from restate_node.protocol.invocation.crashes import Crash, unseen_crash
+from restate_node.protocol.invocation.crashes import Crash
 from restate_node.protocol.invocation.interruptions import Interrupted
 from restate_node.protocol.invocation.next_attempt import (
     AwaitCode,
@@ -66,7 +66,6 @@ from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.services import (
     DispatchInfo,
     Exchange,
-    FailureCause,
     Headers,
     RequestHead,
     ServiceError,
@@ -90,9 +89,7 @@ from restate_node.types.wal import (
     AttemptProgress,
 )
 from restate_node.types.workers.link import HOOK_HEADER
-from restate_node.worker_pool.held_tokens import Token
 from restate_node.worker_pool.link_exchange import ProcessId
-from restate_node.worker_pool.wait_queue import Redirect
 
 logger = structlog.get_logger(__name__)
 
@@ -314,67 +311,48 @@ class InvocationRun:
         ):
             if self.is_inherited and self._dispatcher is None:
                 job_gate.note_inherited(record.target, destination, self._context)
-            chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
-            handler = destination.handler
-            is_single = (
-                1 in (handler.retry.attempts_max, self.attempts_cap) and not handler.is_session
+            chosen = await self._dispatcher_for(leases).choose(
+                record,
+                destination,
+                self._suspicion,
+                is_single=1 in (destination.handler.retry.attempts_max, self.attempts_cap),
+                had_no_link=self.is_inherited or self._was_interrupted,
             )
-            if isinstance(chosen, Crash) and is_single:  # A session would start over.
-                return replace(chosen, has_started=self._journal.may_have_open_step())
+            if isinstance(chosen, Failed):
+                return self.reporter.write_events((), chosen)
             if not isinstance(chosen, Destination):
                 return chosen
-            if is_single and self._has_lost_step(leases, record.target.service):
-                return unseen_crash(self._suspicion)
             destination = chosen
-            is_idle_job = handler.is_task and not self._has_holder
-            if (
-                is_idle_job
-                and leases.is_cancelled(self.invocation)
-                and self._journal.may_have_open_step()
-            ):
-                return self.reporter.write_events((), Failed(CANCELLED))
         if record.target.scope and await job_gate.has_waited_for_turn(
-            record.target, destination, self._context, is_running=self._has_holder
+            record.target,
+            destination,
+            self._context,
+            is_running=self._dispatcher is not None and self._dispatcher.has_holder,
         ):
             return None
         dispatch = leases.resumed_dispatch if record.entries > 1 else leases.dispatch
         result = await self._drive(record, destination, dispatch)
         if not isinstance(result, ServiceError):
             return result
-        dispatcher = self._dispatcher_for(leases)
-        await self.reporter.all_stored()
-        if result.cause is FailureCause.DECLINED:
-            return await dispatcher.declined()
-        assert self._worker is not None, "the attempt had a worker"
-        loss = await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
-        if not isinstance(loss, Crash):
-            return loss
-        # The holder of the lease may have been running a step of an earlier attempt.
-        has_joined = self._has_holder and self._journal.may_have_open_step()
-        return replace(loss, has_started=self._was_answered or has_joined)
-
-    @property
-    def _has_holder(self) -> bool:
-        """Whether the next attempt goes to a worker that may still run a step."""
-        return self._dispatcher is not None and bool(self._dispatcher.dispatch.holder)
-
-    def _has_lost_step(self, leases: TermLeases, service: str) -> bool:
-        """Whether the worker of an open step has crashed while this run had no link to it."""
-        had_no_link = self.is_inherited or self._was_interrupted
-        if not had_no_link or leases.holder_of(self.invocation, service) is not None:
-            return False
-        return leases.has_crashed_holder(self.invocation) and self._journal.may_have_open_step()
+        return await self._dispatcher_for(leases).outcome_of(
+            result, self._worker, destination, self._suspicion, was_answered=self._was_answered
+        )
 
     def _dispatcher_for(self, leases: TermLeases) -> Dispatcher:
         self._dispatcher = self._dispatcher or Dispatcher(
-            self.invocation, leases, self._context, is_inherited=self.is_inherited
+            self.invocation,
+            self.number,
+            leases,
+            self._context,
+            self._journal,
+            self.reporter,
+            is_inherited=self.is_inherited,
         )
         return self._dispatcher
 
     @property
     def _suspicion(self) -> int:
-        last = self._failures and self._failures.last
-        return last.suspicion if last else 0
+        return 0 if self._failures is None else self._failures.suspicion
 
     async def _drive(
         self, record: InvocationRecord, destination: Destination, dispatch: DispatchInfo | None
@@ -440,34 +418,10 @@ class InvocationRun:
         if may_overflow and self.attempt and self.reporter.target:
             redirect = partial(self.attempt.redirect, self.reporter.target, head)
         if self._dispatcher is not None:
-            return self._open_dispatched(self._dispatcher, destination, head, redirect, token)
+            return self._dispatcher.open(destination, head, self._failures, redirect, token)
         if (redirect or token) and services.pool is not None:
             return services.pool.open(destination.address, head, redirect, token)
         return services.transport.open(destination.address, head)
-
-    async def _open_dispatched(
-        self,
-        dispatcher: Dispatcher,
-        destination: Destination,
-        head: RequestHead,
-        redirect: Redirect | None,
-        token: Token | None,
-    ) -> Exchange:
-        exchange = await dispatcher.open(destination, head, self._suspicion, redirect, token)
-        try:
-            if dispatcher.follows_unseen_crash:
-                failures = self._failures if dispatcher.dispatch.is_isolated else None
-                events = failures.counted_in_advance() if failures else ()
-                pin = destination.pin
-                self.reporter.write(
-                    AttemptProgress(self.invocation, self.number, (), pin, None, events)
-                )
-                await self.reporter.all_stored()
-            await dispatcher.results_stored()
-        except BaseException:
-            exchange.abort()
-            raise
-        return exchange
 
     def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
         """See `Run`."""
