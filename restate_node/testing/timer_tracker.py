@@ -19,7 +19,6 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Final, TypeAlias
 
-from restate_node.protocol.invocation.retry import RetryPolicy
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.roles.worker.leader import timers
@@ -43,7 +42,6 @@ class TimerTracker:
     def __init__(self, failures_max: int | None) -> None:
         self._failures_max = failures_max
         """The test's own limit, which holds for all policies."""
-        self._policies: dict[Watched, RetryPolicy] = {}
         self._watched: dict[Watched, Incarnation | None] = {}
         self._throttles: dict[Throttle, Incarnation | None] = {}
         self.given_up: set[InvocationRun] = set()
@@ -55,7 +53,6 @@ class TimerTracker:
             replaced(timers, "EXPIRY_STEP_MS", 1),  # A test may advance time by just a retention.
             Patch(TimerService, "run", self._watch),
             Patch(InvocationRun, "drive", self._watch),
-            around(InvocationRun, "_policy", self._note_policy),
             around(Throttle, "wait", self._note_throttle),
         ]
 
@@ -94,7 +91,7 @@ class TimerTracker:
         return [watched for watched, life in self._watched.items() if life is None or life.alive]
 
     def _keeps_raising(self, run: InvocationRun) -> bool:
-        failure, policy = run.last_failure, self._policies.get(run)
+        failure, policy = run.last_failure, run.retry_policy
         if failure is None or failure.error_code is not ErrorCode.SERVICE_ERROR:
             return False
         if self._failures_max is not None:
@@ -103,10 +100,6 @@ class TimerTracker:
         has_own_policy = failure.next_retry_delay_ms is not None
         may_end = has_own_policy or (policy is not None and is_modest(policy.attempts_max))
         return run.failures_in_step >= (MODEST_ATTEMPTS_MAX if may_end else FAILURES_MAX)
-
-    def _note_policy(self, find: Original, run: InvocationRun, *arguments: object) -> RetryPolicy:
-        policy = self._policies[run] = find(run, *arguments)
-        return policy
 
     def _note_throttle(self, wait: Original, throttle: Throttle, *arguments: object) -> None:
         self._throttles[throttle] = current_incarnation.get()
@@ -120,7 +113,6 @@ class TimerTracker:
                 await inner(self_)
             finally:
                 self._watched.pop(self_, None)
-                self._policies.pop(self_, None)
 
         return watched
 

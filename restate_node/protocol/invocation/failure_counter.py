@@ -4,7 +4,7 @@ the invocations, however many there are.
 An invocation counts from a failed attempt until it recovers or its run ends. In a scope, a
 run also ends for the pause before a retry. So entries expire by themselves, too.
 
-Driven by `roles.worker.invoker.run`, and read by `roles.worker.facts`.
+Driven by `roles.worker.invoker.retrier`, and read by `roles.worker.facts`.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ that a deployed fix is tried at once.
 The only suspect of a crash may be a bystander of new jobs that crash, and that are no suspects yet.
 So it stays away for a while before its last chance.
 
-Driven by `roles.worker.invoker.run`.
+Driven by `roles.worker.invoker.retrier`.
 """
 
 from __future__ import annotations

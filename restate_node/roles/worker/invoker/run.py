@@ -7,7 +7,10 @@
 
 The next attempt begins only when all reports of the former one are stored, because it replays them.
 
-Drives `protocol.invocation.run_state` and `protocol.invocation.next_attempt`.
+Its collaborators: `reports` writes to the log, and `run_journal` reads the tables. Only after a
+fault does a run also get a `retrier`, which handles failures, or a `dispatcher`, for leases.
+
+Drives `protocol.invocation.run_state`.
 """
 
 from __future__ import annotations
@@ -19,45 +22,33 @@ from hmac import compare_digest
 from typing import Final, TypeAlias
 
 import structlog
-from msgspec.structs import replace
 
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.crashes import Crash
 from restate_node.protocol.invocation.interruptions import Interrupted
-from restate_node.protocol.invocation.next_attempt import (
-    AwaitCode,
-    EndCancelled,
-    FailedAttempt,
-    Retry,
-    next_attempt,
-)
-from restate_node.protocol.invocation.retry import PauseInvocation, RetryPolicy
+from restate_node.protocol.invocation.retry import RetryPolicy
 from restate_node.protocol.invocation.run_state import (
     PREPARING,
     RecordFailure,
     Restart,
     RunMachine,
-    failure_for_callers,
 )
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.invocations.incidents import is_event
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
 from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
-from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
-from restate_node.roles.worker.invoker.events import paused, retry_at
-from restate_node.roles.worker.invoker.failure_log import internal_failure, log_failed_attempt
+from restate_node.roles.worker.invoker.failure_log import internal_failure
 from restate_node.roles.worker.invoker.failures import (
     FailureTracker,
     attempts_cap,
-    retry_policy,
     step_error_events,
 )
-from restate_node.roles.worker.invoker.hooks import hook_of
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.reports import RunReporter
+from restate_node.roles.worker.invoker.retrier import Retrier, handler_at
 from restate_node.roles.worker.invoker.run_journal import RunJournal, StaleRunError
 from restate_node.roles.worker.invoker.spans import InvocationSpans
 from restate_node.roles.worker.invoker.start_token import StartToken
@@ -72,20 +63,15 @@ from restate_node.runtime.services import (
 )
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import AttemptFailure, SessionStart
-from restate_node.types.execution.invocations import CANCELLED, RawInvocationId, id_text
+from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.progress import (
-    BackingOff,
     Failed,
-    JournalEvent,
-    Paused,
     Suspended,
 )
 from restate_node.types.execution.streams import SECRET_PREFIX, STREAM_HEADER
-from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import parse_span_context
 from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import (
-    AnnounceTimeout,
     AttemptProgress,
 )
 from restate_node.types.workers.link import HOOK_HEADER
@@ -96,7 +82,6 @@ logger = structlog.get_logger(__name__)
 SECRET_BYTES: Final = 16
 _TROUBLES: Final = (Interrupted, AttemptFailure, Crash)
 
-_Events: TypeAlias = tuple[JournalEvent, ...]
 _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
 """None: a worker has handed the attempt back, or the run has ended without one."""
 
@@ -108,8 +93,7 @@ class InvocationRun:
     """The running attempt. None unless the run's machine is ATTEMPTING."""
     deployment: str | None = None
     server: str | None = None
-    _failures: FailureTracker | None = None
-    _back_off: BackOff | None = None
+    _retrier: Retrier | None = None
     _secret = ""
     """The secret in the address at which the newest attempt writes to the stream."""
     _dispatcher: Dispatcher | None = None
@@ -119,7 +103,6 @@ class InvocationRun:
     """Whether that worker has begun the attempt."""
     _was_interrupted = False
     """Whether its last trouble was an interruption, such as the loss of a relay."""
-    _code_waits = 0
     token: StartToken | None = None
     attempts_cap: int | None = None
     is_inherited = False
@@ -156,7 +139,7 @@ class InvocationRun:
     @property
     def retry_count(self) -> int:
         """All failed attempts, also those that the handler has recovered from."""
-        return 0 if self._failures is None else self._failures.total
+        return 0 if self._retrier is None else self._retrier.failures.total
 
     @property
     def waits_for_worker(self) -> bool:
@@ -167,8 +150,7 @@ class InvocationRun:
     @property
     def waits_for_release(self) -> bool:
         """Whether it is a job that no worker can run yet."""
-        back_off = None if self.machine.end else self._back_off
-        return back_off is not None and back_off.awaits_code
+        return self._retrier is not None and self._retrier.awaits_code
 
     @property
     def waits_for_lease(self) -> bool:
@@ -183,7 +165,12 @@ class InvocationRun:
     @property
     def failures_in_step(self) -> int:
         """How often in a row the step of the last failure has failed."""
-        return 0 if self._failures is None else self._failures.counts.in_step
+        return 0 if self._retrier is None else self._retrier.failures.counts.in_step
+
+    @property
+    def retry_policy(self) -> RetryPolicy | None:
+        """The policy that has judged the last failure. None before the first one."""
+        return None if self._retrier is None else self._retrier.policy
 
     async def drive(self) -> None:
         """Retry until an end is reported. Cancellation-safe: the journal has the progress."""
@@ -203,17 +190,15 @@ class InvocationRun:
         finally:
             if self.token is not None:
                 self.token.drop()
-            if self._failures is not None and type(self.machine.end) is not BackingOff:
-                self._context.services.failing.forget(self.invocation)
+            if self._retrier is not None:
+                self._retrier.close()
 
     # ------------------------------------------------------------ what the log says
 
     def report(self, progress: AttemptProgress) -> None:
         """Write a report of an attempt."""
-        if self._failures is not None and (events := self._failures.reported(progress)):
-            progress = replace(progress, events=events)
-        if self._failures is not None and not self._failures.is_failing:
-            self.machine.recovered()
+        if self._retrier is not None:
+            progress = self._retrier.follow(progress)
         ending = None if progress.end is None else self.attempt
         self.reporter.write(progress, is_on_worker=ending is not None and ending.is_connected)
 
@@ -232,8 +217,8 @@ class InvocationRun:
 
     def go_on(self) -> None:
         """Begin the next attempt now."""
-        if self._back_off is not None:
-            self._back_off.end()
+        if self._retrier is not None:
+            self._retrier.end_wait()
 
     # ------------------------------------------------------------ the stream
 
@@ -273,11 +258,11 @@ class InvocationRun:
         self.reporter.target = record.target
         if record.retention.attempts_max is not None:
             self.attempts_cap = attempts_cap(record, self._context.services)
-        if record.events and self._failures is None:
-            self._failures = FailureTracker(self.invocation, record, self._context)
-            if (left := self._failures.stored_wait(record.target.scope)) is not None:
+        if record.events and self._retrier is None:
+            retrier = self._retrier_for(record)
+            if (left := retrier.failures.stored_wait(record.target.scope)) is not None:
                 self.is_inherited = False  # No attempt has followed that failure.
-                return await self._wait(record.target, *left, ())
+                return await retrier.wait(*left, self.deployment)
         if self.reporter.stream is not None or type(record) is ExtendedRecord:
             self.reporter.drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
@@ -352,7 +337,7 @@ class InvocationRun:
 
     @property
     def _suspicion(self) -> int:
-        return 0 if self._failures is None else self._failures.suspicion
+        return 0 if self._retrier is None else self._retrier.failures.suspicion
 
     async def _drive(
         self, record: InvocationRecord, destination: Destination, dispatch: DispatchInfo | None
@@ -394,13 +379,10 @@ class InvocationRun:
             outcome = type(result).__name__.lower()
             logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
         if attempt.has_reported and (failing := services.failing).causes:
-            failing.reached(self._called(record.target))
-            if self._failures is None or not self._failures.is_failing:
+            failing.reached(handler_at(self.deployment, record.target))
+            if self._retrier is None or not self._retrier.failures.is_failing:
                 failing.forget(self.invocation)
         return result
-
-    def _called(self, target: Target) -> tuple[str, str]:
-        return self.deployment or "", f"{target.service}/{target.handler}"
 
     def _trace_headers(self, destination: Destination) -> Headers:
         if self.reporter.span is not None:
@@ -414,8 +396,9 @@ class InvocationRun:
         """See `Run`."""
         services = self._context.services
         redirect, token = None, self.token and self.token.hand_over(destination)
-        may_overflow = destination.may_overflow and not (self._suspicion or self._code_waits)
-        if may_overflow and self.attempt and self.reporter.target:
+        retrier = self._retrier
+        must_stay = retrier is not None and (retrier.failures.suspicion or retrier.code_waits)
+        if destination.may_overflow and not must_stay and self.attempt and self.reporter.target:
             redirect = partial(self.attempt.redirect, self.reporter.target, head)
         if self._dispatcher is not None:
             return self._dispatcher.open(destination, head, self._failures, redirect, token)
@@ -427,9 +410,9 @@ class InvocationRun:
         """See `Run`."""
         if self.token is not None:
             self.token.started()
-        if self._failures is None or not self._failures.is_failing:
+        if self._retrier is None or not self._retrier.failures.is_failing:
             return self._journal.beginning(destination, 0)
-        return self._beginning_of_retry(destination, self._failures)
+        return self._beginning_of_retry(destination, self._retrier.failures)
 
     async def _beginning_of_retry(
         self, destination: Destination, failures: FailureTracker
@@ -441,14 +424,9 @@ class InvocationRun:
     # ------------------------------------------------------------ failures
 
     def joins_thread(self, destination: Destination) -> None:
-        """See `Run`. After a timeout, only a person can end that thread, so report it."""
-        failure, target, context = self.machine.timeout, self.reporter.target, self._context
-        if failure is None or target is None:
-            return
-        self._show_failing(target, failure, destination.handler.step_timeout_ms)
-        hook = hook_of(target, context.services, context.rng)
-        if hook is not None and self.machine.announce_timeout():
-            context.log.report(AnnounceTimeout(self.invocation, self.number, hook), lambda: None)
+        """See `Run`."""
+        if self._retrier is not None:
+            self._retrier.announce_timeout(destination, self.deployment)
 
     async def _wait_after(self, trouble: Interrupted | AttemptFailure | Crash) -> None:
         self._was_interrupted = isinstance(trouble, Interrupted)
@@ -456,74 +434,29 @@ class InvocationRun:
             case Interrupted():
                 decision = self.machine.interrupted(trouble, self._context.loop.time())
             case Crash():
-                policy = self._policy(self._journal.read_record())
-                decision = RecordFailure(trouble.failure, trouble.is_free(policy.attempts_max))
+                decision = trouble
             case AttemptFailure():
                 decision = RecordFailure(trouble)
         if isinstance(decision, Restart):
             await asyncio.sleep(decision.pause_s)
             await self.reporter.all_stored()
         else:
-            await self._wait_after_failure(*decision)
+            record = self._journal.read_record()
+            await self._retrier_for(record).handle(decision, record, self.deployment)
 
-    def _show_failing(self, target: Target, failure: AttemptFailure, until_next_ms: int) -> None:
-        """Let `doctor` count the invocation until its next attempt."""
-        now_ms, failing = self._context.clock.unix_ms(), self._context.services.failing
-        failing.failed(self.invocation, self._called(target), failure, now_ms, until_next_ms)
+    def _retrier_for(self, record: InvocationRecord) -> Retrier:
+        self._retrier = self._retrier or Retrier(
+            self.invocation,
+            self.number,
+            record,
+            self._context,
+            self._observer,
+            self.machine,
+            self.reporter,
+            self.token,
+        )
+        return self._retrier
 
-    async def _wait_after_failure(self, failure: AttemptFailure, is_free: bool) -> None:
-        """Note the failure. Then report the end of the run, or wait for the next attempt."""
-        context, record = self._context, self._journal.read_record()
-        self._failures = self._failures or FailureTracker(self.invocation, record, context)
-        limited, counts = self._failures.judge(failure, is_free=is_free)
-        job = job_gate.facts_of(self.invocation, record, self._code_waits, counts, context)
-        target, policy = record.target, self._policy(record)
-        failed = FailedAttempt(target, failure, policy, counts.against_policy, limited, job)
-        match step := next_attempt(failed, context.rng.random()):
-            case EndCancelled():
-                self.reporter.write_events((), Failed(CANCELLED))
-            case AwaitCode():
-                self._code_waits += 1
-                context.pacer.give_up_turn(target.scope)
-                await self._wait(target, step.reason, step, ())
-                self.machine.recovered()
-            case _:
-                events = self._failures.add(failure, counts)
-                self.machine.failed(failure)
-                self._observer.attempt_failed(is_retried=isinstance(step, Retry))
-                log_failed_attempt(self.invocation, failed, self.deployment, counts.attempts, step)
-                if isinstance(step, Retry):
-                    context.pacer.give_up_turn(target.scope)
-                    await self._wait(target, failure, step, events)
-                elif isinstance(step, PauseInvocation):
-                    self.reporter.drop_drafts()
-                    self.reporter.write_events((*events, paused(failure)), Paused())
-                else:
-                    self.reporter.write_events(events, Failed(failure_for_callers(failure)))
-
-    def _policy(self, record: InvocationRecord) -> RetryPolicy:
-        """The retry policy of the invocation. `testing.timer_tracker` observes this method."""
-        return retry_policy(record, self._context.services)
-
-    async def _wait(
-        self, target: Target, reason: AttemptFailure, wait: Retry | AwaitCode, events: _Events
-    ) -> None:
-        """Wait for the next attempt. To free its slots, the run ends, once no step runs on."""
-        back_off = self._back_off = BackOff(self.invocation, wait, self._context)
-        self.machine.failed(reason)
-        self._show_failing(target, reason, wait.delay_ms)
-        if events and back_off.is_stored:
-            events += (retry_at(back_off.until_ms),)
-        attempts = self._failures.counts.attempts if self._failures else 0
-        end = BackingOff(back_off.until_ms, self.retry_count, attempts)
-        if back_off.ends_run_at_once:
-            self.reporter.write_events(events, end)
-            return
-        self.machine.backs_off(back_off.until_ms)
-        if events:
-            self.reporter.write_events(events)
-        if await back_off.spend(target.service, self.token):
-            self._back_off = None
-            await self.reporter.all_stored()
-        else:
-            self.reporter.write_events((), end)
+    @property
+    def _failures(self) -> FailureTracker | None:
+        return None if self._retrier is None else self._retrier.failures
