@@ -43,7 +43,7 @@ async def lift_at_stop(throttle: Throttle, wait_s_max: float) -> None:
 
 
 class ActionGate:
-    """Lives as long as its attempt."""
+    """Holds back the actions of one attempt until `action-throttling` has tokens for them."""
 
     def __init__(
         self, throttle: Throttle, invocation: RawInvocationId, context: RunContext
@@ -57,7 +57,9 @@ class ActionGate:
 
     @property
     def open_s(self) -> float:
-        """The time since the last wait for a token. Only in that time can the SDK be silent."""
+        """The time since the attempt last waited for a token. Only this time counts as silence of
+        the SDK.
+        """
         return 0.0 if self._wait_is_over else self._context.loop.time() - self._waited_until_s
 
     def lift(self) -> None:
@@ -67,7 +69,7 @@ class ActionGate:
             self._wait_is_over.set()
 
     def lift_if_cancelled(self) -> None:
-        """Call this when the journal has a new notification."""
+        """Lift the throttle if the invocation is cancelled. Call this for each new notification."""
         if has_cancel_signal(self._context.store, self._invocation):
             self.lift()
 
@@ -76,7 +78,9 @@ class ActionGate:
         events: list[SessionEvent],
         act: Callable[[list[SessionEvent]], Awaitable[Result | None]],
     ) -> Result | None:
-        """Act on the events as tokens arrive. Ends early if `act` returns a result."""
+        """Call `act` with portions of the events, as tokens arrive. Stops if `act` returns a
+        result.
+        """
         while events:
             count = self._take_at_most(count_actions(events))
             pays_later = count == 0 and begins_step(events)

@@ -1,4 +1,4 @@
-"""One attempt: the session of an invocation over an exchange with its service.
+"""Runs one attempt: the protocol session of an invocation, over one exchange with its service.
 
     open ─▶ journal is read, Start and replay are sent ─▶ ┌ receive ─▶ session ─▶ report
                                                           └ stored ──▶ session ─▶ send
@@ -90,14 +90,18 @@ from restate_node.worker_pool.link_exchange import ProcessId
 from restate_node.worker_pool.worker import SlottedExchange
 
 NEAR_CALLS_MAX: Final = 128
-"""Further calls of an attempt are a `FanOut`."""
+"""The calls of an attempt that may stay on its partition. `FanOut` spreads further ones."""
 UNSERVED_PAUSE_MS: Final = 10_000
 """The pause between attempts while a deployment that was embedded has no address yet."""
 REFUSAL_BODY_S_MAX: Final = 1.0
-"""The wait for the body of a refusal. Python's SDK ends it only after the request has ended."""
+"""How long an attempt waits for the body of an error response. Python's SDK ends that body only
+after the request has ended.
+"""
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
-"""In one turn of the loop: bytes of a large message, and bytes of small messages."""
+"""The bytes of small messages that one turn of the loop parses. `READ_BYTES_MAX` is the same for a
+large message.
+"""
 _PLAIN: Final = frozenset(
     (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION, MessageType.OUTPUT_COMMAND)
 )
@@ -136,12 +140,12 @@ def _failure_of(error: CommandRefused | RecordTooLarge | ValueDeleted) -> Attemp
 
 
 class Attempt:
-    """One attempt of one run."""
+    """Exchanges messages with the SDK during one attempt, and reports the entries that it sends."""
 
     worker: ProcessId | None = None
     """The worker of this attempt, if that worker keeps steps beyond the attempt."""
     server: str | None = None
-    """Name and version of the SDK."""
+    """The name and version of the SDK, from the head of its response."""
     is_answered = False
     has_reported = False
     _exchange: Exchange | None = None
@@ -172,17 +176,19 @@ class Attempt:
 
     @property
     def is_connected(self) -> bool:
-        """Whether it is for a version of a connected application."""
+        """Whether the attempt goes to a deployment of connected workers."""
         return self._destination.deployment.is_connected
 
     @property
     def is_open(self) -> bool:
-        """False while it waits for a connection, or for the slot of a worker."""
+        """Whether the exchange has begun. Until then, the attempt waits for a connection or for a
+        worker's slot.
+        """
         return self._exchange is not None
 
     @property
     def has_proposed(self) -> bool:
-        """Whether its handler has sent an entry, which may not be stored yet."""
+        """Whether the handler has sent an entry, which may not be stored yet."""
         return self.has_reported or bool(self._held)
 
     async def drive(self, head: RequestHead) -> AttemptResult:
@@ -258,7 +264,9 @@ class Attempt:
     def redirect(
         self, target: Target, head: RequestHead, uri: str
     ) -> tuple[EndpointAddress, RequestHead] | None:
-        """Run on the version at this address, if that is registered. Only before it is open."""
+        """Send the attempt to the deployment at `uri` instead, before its exchange begins. Returns
+        the new request, or None if that deployment is not registered.
+        """
         if (destination := self._context.destinations.at(uri, target, None)) is None:
             return None
         self._run.deployment = destination.deployment.id
@@ -397,7 +405,9 @@ class Attempt:
         return new_reference(self._context.rng, self._context.clock.monotonic())
 
     def _take(self, events: list[said.SessionEvent]) -> AttemptResult | None:
-        """Report entries that arrived together in one record."""
+        """Report the entries of these events, in one record if they fit. Returns the result if the
+        attempt has ended.
+        """
         entries: list[ProposedEntry] = []
         end: AttemptEnd | None = None
         for event in events:
@@ -472,8 +482,8 @@ class Attempt:
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
     def _near(self, call: Call) -> KeyRange | FanOutKeys | None:
-        """Where the callee should run. The room that a partition has now says nothing about the
-        time of a delayed call.
+        """The partition keys on which a callee should run. None means any key, as for a delayed
+        call: the partition's present load says nothing about its start.
         """
         self._calls += 1
         if self._calls > NEAR_CALLS_MAX:
@@ -510,25 +520,25 @@ class Attempt:
 
     @property
     def running_step(self) -> Step | None:
-        """See `TimeoutTarget`."""
+        """The step that a worker with leases may be running."""
         return self.machine.running_step
 
     def suspend(self) -> None:
-        """Ask the SDK to suspend, by the end of its request. Idempotent."""
+        """Ask the SDK to suspend, by ending the request. Idempotent."""
         if self._sender is not None and self.machine.ask_to_suspend():
             self._last_activity = self._loop.time()
             self._sender.finish()
             self._deadlines.asked()
 
     def time_out(self) -> None:
-        """See `TimeoutTarget`."""
+        """Abort the exchange after a timeout. A worker then cancels the attempt's steps."""
         if isinstance(self._exchange, SlottedExchange):
             self._exchange.time_out()
         elif self._exchange is not None:
             self._exchange.abort()
 
     def _has_waited(self, seconds: float) -> bool:
-        """Whether the handler has done nothing for so long, and runs no step."""
+        """Whether the handler has only waited for this many seconds, and runs no step."""
         is_silent = min(self._loop.time() - self._last_activity, self._unthrottled_s) >= seconds
         return is_silent and not self._run.reporter.unstored and self.machine.only_waits
 

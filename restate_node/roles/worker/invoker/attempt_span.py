@@ -1,4 +1,4 @@
-"""The span of one attempt. Its events come from the reports of the attempt.
+"""Records the trace span of one attempt. The span's events come from the attempt's reports.
 
 The span also adds its context to each call in a report. So the callee's place in the trace is in
 the log, and is the same on all replicas.
@@ -36,8 +36,8 @@ _SECRETS: Final = re.compile(r"(?<=://)[^/\s]*@")
 
 
 def with_trace(progress: AttemptProgress, own: SpanContext, rng: Random) -> AttemptProgress:
-    """The report, with its callees below this span. A one-way call begins a new trace. Otherwise a
-    handler that sends to itself would make an endless one.
+    """Return the report with the span `own` as the parent of its callees. A one-way call begins a
+    new trace: otherwise a handler that sends to itself would make an endless one.
     """
 
     def traced(entry: ProposedEntry) -> ProposedEntry:
@@ -52,7 +52,7 @@ def with_trace(progress: AttemptProgress, own: SpanContext, rng: Random) -> Atte
 
 
 class AttemptSpan:
-    """The run of the attempt calls it."""
+    """Collects the attributes and events of one attempt's span, and exports the span at its end."""
 
     def __init__(self, span: Span, services: InvokerServices, clock: Clock, rng: Random) -> None:
         self._span = span
@@ -62,7 +62,9 @@ class AttemptSpan:
         self._events: list[SpanEvent] = []
 
     def aimed_at(self, destination: Destination) -> Headers:
-        """Note the deployment. Returns the headers that make this span the service's parent."""
+        """Add the deployment to the span. Returns the headers that make this span the service's
+        parent.
+        """
         self._span.attributes = {
             **self._span.attributes,
             "restate.deployment.id": destination.deployment.id,
@@ -72,7 +74,9 @@ class AttemptSpan:
         return self._span.context.headers()
 
     def reported(self, progress: AttemptProgress) -> AttemptProgress:
-        """Note the entries and the end. Returns the report to write."""
+        """Add a report's entries and end to the span. Returns the report with its callees' trace
+        context.
+        """
         if self._span.context.is_sampled:
             for entry in progress.entries[: EVENTS_MAX - len(self._events)]:
                 with suppress(MalformedMessage):
@@ -85,7 +89,7 @@ class AttemptSpan:
         return with_trace(progress, self._span.context, self._rng)
 
     def end(self, failure: AttemptFailure | None) -> None:
-        """Export the span."""
+        """End the span, with the attempt's failure if it has one, and export it."""
         span, tracer = self._span, self._services.tracer
         assert tracer is not None, "only a node with a tracer makes spans"
         if failure is not None:

@@ -1,4 +1,4 @@
-"""Puts the writes of one attempt into the log, in one order with its reports.
+"""Appends an attempt's writes to the invocation's stream, in one order with the attempt's reports.
 
 Drives `protocol.invocation.stream_writers`, for the run.
 """
@@ -35,7 +35,9 @@ COMMIT_IN_BLOCK: Final = (
 
 
 class AttemptStream:
-    """Only an attempt that writes has one."""
+    """Checks the stream writes of one attempt, and appends them to the log. It is created at the
+    first write.
+    """
 
     def __init__(self, invocation: RawInvocationId, run: int, context: RunContext) -> None:
         self._invocation = invocation
@@ -43,14 +45,18 @@ class AttemptStream:
         self._context = context
         self._writers = StreamWriters(read_head(context.store, invocation).kept_bytes)
         self._cancellation: int | None = None
-        """Its index in the journal."""
+        """The journal index of the cancellation signal, once it has been seen."""
         self._is_incomplete = False
         self._first_entries: dict[str, int] = {}
-        """The length of the journal when each writer began, if it may be of a session."""
+        """The length of the journal at the first write of each writer that may belong to a
+        session.
+        """
         self._has_warned = False
 
     def write(self, request: SubmitWrite, answer: Callable[[WriteStatus], None]) -> None:
-        """Answer when the log has the write. Raises RecordTooLarge."""
+        """Append a write, and call `answer` when it is in the log, or is refused. Raises
+        RecordTooLarge.
+        """
         write = request.write
         is_named_replay = write.is_replayed and bool(write.step)
         store = self._context.store
@@ -83,7 +89,9 @@ class AttemptStream:
             self._amend(Amendment.INCOMPLETE)
 
     def _warn_of_commit(self, request: SubmitWrite) -> None:
-        """Only the node sees both the blocks and the commits of a session."""
+        """Log a warning if a session has committed within a block of its stream. Only the node sees
+        both.
+        """
         if not request.write.sequence:
             self._first_entries[request.write.writer] = self._journal_length()
         elif request.amendment is Amendment.KEEP_AT_COMMIT:

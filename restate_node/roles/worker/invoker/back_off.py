@@ -1,4 +1,4 @@
-"""The wait of a run between two attempts, as `protocol.invocation.next_attempt` has decided it."""
+"""Waits between two attempts of a run, as `protocol.invocation.next_attempt` has decided."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from restate_node.types.execution.invocations import RawInvocationId
 
 
 class BackOff:
-    """One wait. It begins when it is created."""
+    """One wait between two attempts. Its time counts from the creation of this object."""
 
     def __init__(
         self, invocation: RawInvocationId, wait: Retry | AwaitCode, context: RunContext
@@ -26,12 +26,12 @@ class BackOff:
         self._is_over = asyncio.Event()
         self.wait = wait
         self.awaits_code = isinstance(wait, AwaitCode)
-        """Whether a registration should end it. Not while it waits for a token."""
+        """Whether a registration should end the wait. False once the run only waits for a token."""
         self.until_ms = min(context.clock.unix_ms() + wait.delay_ms, sys.maxsize)
 
     @property
     def is_stored(self) -> bool:
-        """Whether its due time goes into the log."""
+        """Whether the due time of the next attempt is stored in the log."""
         is_known = self._context.services.cluster_format.has(Feature.RETRY_TIMES)
         return is_known and isinstance(self.wait, Retry) and self.wait.is_stored
 
@@ -42,7 +42,7 @@ class BackOff:
         return self.wait.frees_slots and not (leases and self._invocation in leases.unreleased)
 
     def end(self) -> None:
-        """The next attempt is due now."""
+        """End the wait, so that the next attempt begins now."""
         self._is_over.set()
 
     async def spend(self, service: str, token: StartToken | None) -> bool:

@@ -2,7 +2,8 @@
 
 Replicas may know different schemas, so they apply a command without looking anything up. The leader
 does that before: it refuses commands that this kind of handler may not use. It adds to the record
-of a call what it found: the kind of the target, the id, and the retention times.
+of a call what it found: the kind of the target, the id, the retention times and the cap on
+attempts.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ from restate_node.types.partitions import KeyRange
 
 
 class CommandRefused(Exception):
-    """The attempt fails. The next one may succeed with a new deployment or changed code."""
+    """The leader refuses a handler's command, which fails the attempt. A retry may succeed with a
+    new deployment or changed code.
+    """
 
     def __init__(self, message: str, error_code: ErrorCode) -> None:
         super().__init__(message)

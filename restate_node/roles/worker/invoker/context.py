@@ -1,4 +1,4 @@
-"""What runs share: `InvokerServices` within a worker, and a `RunContext` within one leadership
+"""Holds what runs share: `InvokerServices` within a node, and a `RunContext` within one leadership
 term.
 """
 
@@ -66,7 +66,7 @@ RunReport: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class InvokerServices:
-    """Given to every partition of a worker."""
+    """The services and limits that the invokers of all partitions on a node share."""
 
     transport: ServiceTransport
     schema: Watch[Schema]
@@ -87,15 +87,15 @@ class InvokerServices:
     pool: WorkerPool | None = field(default=None, kw_only=True)
     """The part of `transport` that reaches workers."""
     distance: Callable[[int], Locality] = field(default=lambda _: Locality.REMOTE, kw_only=True)
-    """How far away the leader for a partition key is."""
+    """Returns how far away the leader of a partition key is."""
     stream_addresses: Callable[[], str] = field(kw_only=True)
-    """The beginning of the addresses at which attempts write to their streams."""
+    """Returns the prefix of the addresses at which attempts write to their streams."""
     secret_bytes: Callable[[int], bytes] = field(kw_only=True)
     cluster_format: ClusterFormat = ALL_FEATURES
 
 
 class RunContext:
-    """Given to every run and attempt of an invoker."""
+    """The store, the log and the helpers that all runs of one leadership term share."""
 
     def __init__(
         self,
@@ -122,7 +122,9 @@ class RunContext:
         self._logger = structlog.get_logger().bind()
 
     def read(self, step: Callable[[], Result]) -> Awaitable[Result]:
-        """For a read that may wait for the disk: many runs begin in one turn of the loop."""
+        """Run a read that may wait for the disk, within the loop's time budget: many runs begin in
+        one turn.
+        """
         return self.services.reads.run(step, self.clock.monotonic)
 
     def logs_attempts(self) -> bool:
@@ -144,33 +146,33 @@ class Run(Protocol):
     def last_failure(self) -> AttemptFailure | None: ...
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
-        """Begin the exchange. Raises ServiceUnreachable."""
+        """Begin the exchange with the service or a worker. Raises ServiceUnreachable."""
         ...
 
     def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
-        """Steps have failed for the last time. The attempt goes on."""
+        """Write events for steps that have used up their own retries. The attempt goes on."""
         ...
 
     def joins_thread(self, destination: Destination) -> None:
-        """A thread of an earlier attempt still runs."""
+        """Record that the worker still runs the thread of an earlier attempt."""
         ...
 
     def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
-        """Read journal and state, and hold memory for them. Large ones take several turns of the
-        loop. The result shows both as they are when it returns.
+        """Read the journal and the state, and reserve memory for them. Large ones take several
+        turns of the loop. The result shows both as they are when it returns.
         """
         ...
 
     def report(self, progress: AttemptProgress) -> None:
-        """Write it; reports keep their order. Raises RecordTooLarge."""
+        """Write a report to the log, after all earlier ones. Raises RecordTooLarge."""
         ...
 
 
 class RunLog(Protocol):
-    """Where runs report to: the partition's log."""
+    """The partition's log, as runs use it for their reports."""
 
     report_bytes_max: int
-    """For entries that share a report."""
+    """The most bytes of entries that one report may combine."""
 
     @property
     def is_full(self) -> bool:
@@ -182,8 +184,8 @@ class RunLog(Protocol):
         ...
 
     def report(self, progress: RunReport, written: Callable[[], None]) -> None:
-        """Write it; reports keep their order. `written` is called once, later: when it is in the
-        log, or will never be. Raises RecordTooLarge.
+        """Append a report, after all earlier ones. `written` is called once, later: when the report
+        is in the log, or will never be. Raises RecordTooLarge.
         """
         ...
 
@@ -193,11 +195,11 @@ class RunLog(Protocol):
 
     @property
     def takes_pieces(self) -> bool:
-        """Whether all nodes of the cluster know large values."""
+        """Whether all nodes of the cluster can store a large value in pieces."""
         ...
 
     async def write_piece(self, piece: Piece, run: ValueSender) -> None:
-        """Write it in order with the reports, and wait until it is in the log, or will never be.
-        Raises RecordTooLarge.
+        """Append a piece of a large value in order with the reports, and wait until it is in the
+        log, or will never be. Raises RecordTooLarge.
         """
         ...

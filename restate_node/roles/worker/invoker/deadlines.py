@@ -1,4 +1,4 @@
-"""The timeouts of an attempt whose SDK is silent.
+"""Enforces the timeouts of an attempt whose SDK is silent.
 
     silent for the inactivity timeout ─▶ asked to suspend ─ silent for the abort timeout ─▶ aborted
 
@@ -29,7 +29,7 @@ REMEDY: Final = "set abort_timeout for the handler, or worker.invoker.abort-time
 
 
 class TimeoutTarget(Protocol):
-    """What the timeouts need of their attempt."""
+    """The attempt, as its timeouts observe and end it."""
 
     @property
     def silent_s(self) -> float: ...
@@ -47,15 +47,17 @@ class TimeoutTarget(Protocol):
 
 
 class AttemptTimeouts:
-    """Those of one attempt. Its one timer is set again only when it fires, to save work."""
+    """Suspends or aborts one attempt when its SDK stays silent. To save work, its one timer is set
+    again only when it fires.
+    """
 
     _is_asked = False
     """The SDK was asked to suspend."""
     was_inactive = False
-    """The inactivity timeout has asked it."""
+    """Whether the inactivity timeout has asked the SDK to suspend."""
     overdue_step: Step | None = None
     failure: AttemptFailure | None = None
-    """Set when a timeout has aborted the attempt."""
+    """The failure of the attempt, once a timeout has aborted it."""
     _has_warned = False
 
     def __init__(
@@ -74,7 +76,7 @@ class AttemptTimeouts:
         self._timeouts.set(self._timeout_s(), self._poll)
 
     def asked(self) -> None:
-        """The SDK was asked to suspend just now."""
+        """Start the abort timeout, because the SDK was just asked to suspend."""
         self._is_asked = True
         self._timeouts.cancel(self._poll)
         self.start()

@@ -88,7 +88,7 @@ class Dispatcher:
         has begun, before that attempt can end this node.
         """
         self._dispatch: DispatchInfo = leases.dispatch
-        """What the pool of workers must know of the next attempt."""
+        """What the pool of workers needs to know about the next attempt."""
 
     @property
     def has_holder(self) -> bool:
@@ -164,8 +164,8 @@ class Dispatcher:
         *,
         was_answered: bool,
     ) -> Interrupted | AttemptFailure | Crash | None:
-        """Find out what it means that a worker has declined an attempt, or has lost its link. None:
-        just try again. `was_answered`: the worker had begun the attempt.
+        """Decide what follows an attempt that a worker has declined, or whose link is lost. Returns
+        None if the run should just try again. `was_answered`: the worker had begun the attempt.
         """
         await self._reporter.all_stored()
         if error.cause is FailureCause.DECLINED:
@@ -238,7 +238,9 @@ class Dispatcher:
     async def _judge_disconnect(
         self, error: ServiceError, lost: ProcessId, destination: Destination, suspicion: int
     ) -> Interrupted | AttemptFailure | Crash:
-        """Wait until it is known what the loss of the attempt's link means."""
+        """Wait until the worker has reconnected, which is an interruption, or has lost its leases,
+        which is a crash.
+        """
         try:
             async with asyncio.timeout(
                 destination.handler.step_timeout_ms / 1000 + DEAD_NODE_LEASE_S
@@ -286,7 +288,7 @@ class Dispatcher:
 async def _unless_moving(
     seconds: float, pool: WorkerPool, uri: str, service: str
 ) -> AsyncGenerator[None]:
-    """Time out when the queue of suspects has not moved for so long, although it has workers."""
+    """Time out if the queue of crash suspects has workers, but has not moved for `seconds`."""
     loop = asyncio.get_running_loop()
 
     def tick(still_s: float, before: int) -> None:

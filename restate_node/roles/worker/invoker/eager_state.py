@@ -1,4 +1,4 @@
-"""The state of an object that an attempt gets at its start.
+"""Reads the eager state: the state of an object that an attempt gets at its start.
 
     a b c │ d e f │ g h i        one page for each turn of the loop
     ▲ ▲   ▲
@@ -32,7 +32,7 @@ from restate_node.roles.worker.replica.read_ahead import NAMES_MAX
 from restate_node.runtime.memory_budget import Reservation
 
 PAGE_ROWS_MAX: Final = 128
-"""Each long entry may need a read of the disk."""
+"""The rows that one turn of the loop reads. Each large entry may need a read of the disk."""
 READ_BYTES_PER_TURN_MAX: Final = 1024 * 1024
 """After a larger page, the loop gets a turn."""
 
@@ -93,22 +93,26 @@ class EagerState:
         self._wanted = None if names is None else sorted({prefix + name.encode() for name in names})
         self._entries: dict[bytes, bytes] = {}
         self._sizes: dict[bytes, int] = {}
-        """What each entry counts for the limit. A large value counts with all its pieces."""
+        """The size of each entry, as it counts for the limit. A large value counts with all its
+        pieces.
+        """
         self._size_bytes = 0
         self._is_full = False
         self._store.commit_listeners.append(self._follow)
 
     @property
     def is_partial(self) -> bool:
-        """Whether the object may have more entries."""
+        """Whether the object may have entries that this copy lacks."""
         return self._is_full or self._wanted is not None
 
     def encoded(self) -> bytes:
-        """The entries, for `SessionStart.state`."""
+        """The entries in the encoding of the service protocol, for `SessionStart.state`."""
         return b"".join(self._entries.values())
 
     async def read(self, memory: Reservation) -> None:
-        """Read all pages, and hold memory for them. A small state needs neither."""
+        """Read all pages of the state, and reserve memory for them. A small, cached state needs
+        neither.
+        """
         if self._wanted is not None:
             await self._store.read_ahead.rows(self._wanted[:NAMES_MAX])
         elif self._prefix not in self._store.cached_states:

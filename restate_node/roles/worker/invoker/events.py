@@ -1,4 +1,4 @@
-"""Events beside a journal, for people: why an attempt failed, why an invocation is paused.
+"""Builds journal events, which tell people why an attempt has failed or an invocation is paused.
 
 Their JSON is what Restate's tools read from `sys_journal_events`.
 """
@@ -24,22 +24,24 @@ TEXT_MAX = 4096
 
 
 def transient_error(failure: AttemptFailure) -> JournalEvent:
-    """An attempt failed. Another one may follow."""
+    """The event for a failed attempt, which another one may follow."""
     return JournalEvent(TRANSIENT_ERROR, _json(TRANSIENT_ERROR, describe_failure(failure)))
 
 
 def new_counts(counts: FailureCounts) -> JournalEvent:
-    """The counts of the last failure have changed."""
+    """The event that updates the counts of the last failure."""
     return JournalEvent(COUNTS, msgspec.json.encode(counts).decode())
 
 
 def retry_at(at_ms: int) -> JournalEvent:
-    """The retry of the last failure is due at this time. It MUST be the last event of a report."""
+    """The event that stores the due time of a retry. It MUST be the last event of its report."""
     return JournalEvent(RETRY_AT, str(at_ms))
 
 
 def paused(failure: AttemptFailure | None) -> JournalEvent:
-    """The invocation was paused; `failure` is that of its last attempt, if it failed."""
+    """The event for a pause of the invocation. `failure` is that of its last attempt, if that has
+    failed.
+    """
     content = {} if failure is None else {LAST_FAILURE: describe_failure(failure)}
     return JournalEvent(PAUSED, _json(PAUSED, content))
 
@@ -61,7 +63,7 @@ def describe_failure(failure: AttemptFailure) -> dict[str, Any]:
 
 
 def failure_of_event(content: dict[str, Any]) -> AttemptFailure:
-    """What `describe_failure` has kept of a failure, without the type of its command."""
+    """Rebuild a failure from the fields of `describe_failure`, without the type of its command."""
     return AttemptFailure(
         content["error_code"],
         content["error_message"],

@@ -1,8 +1,9 @@
-"""Writes one log line for each incident on a node, and sums up a storm.
+"""Logs each invocation that has paused or failed (an *incident*), and only counts them if there are
+many.
 
     first incident ─▶ a window of 10 s: 10 lines, the others are counted ─▶ one line for each kind
 
-Fed by `roles.worker.leader.observer`. `run` logs each failed attempt here, too.
+Fed by `roles.worker.leader.observer`. `retrier` logs each failed attempt here, too.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class FailureLog:
         )
 
     def end_window(self) -> None:
-        """Log the sums, with the last incident of each as an example."""
+        """Log how many incidents of each kind were left out, with the last one as an example."""
         for (service, status), count in self._omitted.items():
             example = self._examples[service, status]
             logger.warning(
@@ -100,7 +101,9 @@ def log_failed_attempt(
 
 
 def internal_failure(invocation: RawInvocationId, error: Exception) -> AttemptFailure:
-    """Log a fault of this node. It fails only the attempt, so the retry policy applies."""
+    """Log an internal error of this node, and return it as the attempt's failure, so that the retry
+    policy applies.
+    """
     logger.error("internal error in an attempt", invocation=id_text(invocation), exc_info=error)
     text = f"internal error ({type(error).__name__}): the log of the leader has the details"
     return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)

@@ -1,4 +1,4 @@
-"""The failed attempts of one run: counts them, and says which events record them.
+"""Counts the failed attempts of one run, and returns the journal events that record them.
 
 The counts are stored with the event of the last failure, and a new run continues them. So neither
 a new leader nor a suspension gives a handler that keeps failing a new set of attempts. A pause adds
@@ -40,7 +40,9 @@ from restate_node.types.wal import AttemptProgress
 
 
 class FailureTracker:
-    """A run creates it when it first has a failure to count."""
+    """Keeps the failure counts and the last failure of a run. It begins with those that are
+    stored.
+    """
 
     def __init__(
         self, invocation: RawInvocationId, record: InvocationRecord, context: RunContext
@@ -53,7 +55,9 @@ class FailureTracker:
         self._has_new_entries = False
         self.counts = failure_counts(context.store, invocation, record) or NO_FAILURES
         self.total = 0
-        """The failures of this run, and of those before it that only ended to free their slots."""
+        """The number of failures of this run, and of earlier runs that ended only to free their
+        slots.
+        """
         ticket = read_ticket(context.store, invocation) if record.target.scope else None
         if ticket is not None and (backoff := ticket.backoff) is not None:
             self.total = backoff.retry_count
@@ -72,7 +76,7 @@ class FailureTracker:
 
     @property
     def suspicion(self) -> int:
-        """The level of suspicion that the invocation crashes its workers (`crashes`)."""
+        """How strongly the invocation is suspected of crashing its workers. 0 means not at all."""
         return self.last.suspicion if self.last else 0
 
     def stored_wait(self, scope: str | None) -> tuple[AttemptFailure, Retry] | None:
@@ -81,11 +85,13 @@ class FailureTracker:
         return (last, stored_retry(scope, left_ms)) if last and left_ms > 0 else None
 
     def counted_in_advance(self) -> tuple[JournalEvent, ...]:
-        """The events that count an attempt which may end this node. Later ones replace them."""
+        """The events that count an attempt as failed before it begins, because it may crash this
+        node. Later events replace them.
+        """
         return (new_counts(replace(self.counts, against_policy=self.counts.against_policy + 1)),)
 
     def begin_attempt(self, journal: Sequence[Entry], *, is_session: bool) -> None:
-        """The next attempt gets this journal."""
+        """Begin to track whether the next attempt gets further than this journal."""
         self._progress = ProgressTracker(
             journal, self._context.services.journal, is_session=is_session
         )
@@ -105,7 +111,9 @@ class FailureTracker:
         return self._stored_counts()
 
     def judge(self, failure: AttemptFailure, *, is_free: bool) -> tuple[bool, FailureCounts]:
-        """Whether the handler's policy limits a new failure's retries, and the counts with it."""
+        """Return whether a new failure counts against the handler's retry policy, and the counts
+        with that failure.
+        """
         course = ProgressStatus.UNKNOWN if self._progress is None else self._progress.course
         limited = not is_free and is_limited(failure, course)
         counts = counted(
@@ -115,8 +123,8 @@ class FailureTracker:
         return limited or bool(failure.suspicion and counts.against_policy), counts
 
     def add(self, failure: AttemptFailure, counts: FailureCounts) -> tuple[JournalEvent, ...]:
-        """Count a failure as `judge` has. Returns the events to store. Equal failures at one place
-        of the journal share an event.
+        """Record a failure with the counts from `judge`, and return the events to store. Equal
+        failures at one place of the journal share an event.
         """
         last = None if self._has_new_entries else self.last
         self.counts = counts
@@ -136,7 +144,9 @@ class FailureTracker:
 def step_error_events(
     errors: Sequence[AttemptFailure], failures: FailureTracker | None
 ) -> tuple[JournalEvent, ...]:
-    """The events for the last attempts of steps. No retry follows, so they keep the counts."""
+    """The events for steps that have used up their own retries. They leave the failure counts as
+    they are.
+    """
     last = failures and failures.last
     counts = failures.counts if failures and last else NO_FAILURES
     known = (last.related_command_name, last.message) if last and last.stacktrace else None

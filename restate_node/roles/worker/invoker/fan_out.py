@@ -1,4 +1,4 @@
-"""The calls of an attempt that has made many already.
+"""Spreads and paces the calls of an attempt that has already made many.
 
 They go to all partitions, so that they use the whole cluster. And they enter the log in portions,
 so that they leave room for other calls. A handler that waits for each call is never slowed down:
@@ -21,7 +21,9 @@ from restate_node.roles.worker.invoker.context import RunContext
 
 
 class FanOut:
-    """Lives as long as its attempt."""
+    """Chooses the partitions for the further calls of one attempt, and reports those calls in
+    portions.
+    """
 
     def __init__(self, context: RunContext) -> None:
         self.keys = FanOutKeys(context.services.distance, context.rng)
@@ -29,7 +31,9 @@ class FanOut:
         self._partition = context.store.partition
 
     def all_stored(self) -> None:
-        """The journal has all entries that the attempt has reported."""
+        """Allow the next portion, because the journal has all entries that the attempt has
+        reported.
+        """
         self._throttle.applied(self._partition)
 
     async def in_portions(

@@ -1,5 +1,6 @@
-"""Adds the hook to the last report of a run. Replicas may know different schemas, so the leader
-looks it up. They decide whether it gets an event (`protocol.partition.invocations.incidents`).
+"""Adds the failure hook to the last report of a run. The leader looks the hook up, because replicas
+may know different schemas. The replicas decide whether the hook is called
+(`protocol.partition.invocations.incidents`).
 
 Drives `protocol.invocation.hooks`.
 """
@@ -43,7 +44,7 @@ def with_hook(
 
 
 def hook_of(target: Target, services: InvokerServices, rng: Random) -> Hook | None:
-    """The call that would announce an incident of this handler."""
+    """The call of the failure hook for this handler. None if the handler has no usable hook."""
     schema, defaults = services.schema.value, services.defaults.value
     if not (name := hook_name(schema, defaults, target)):
         return None
@@ -60,7 +61,9 @@ def hook_of(target: Target, services: InvokerServices, rng: Random) -> Hook | No
 
 
 def _shows_success(report: AttemptProgress, context: RunContext) -> bool:
-    """The output may also be in an earlier report. Then only the replicas know it."""
+    """Whether the report ends with a successful output. An output in an earlier report is not seen
+    here.
+    """
     if not report.entries or (last := report.entries[-1]).kind != MessageType.OUTPUT_COMMAND:
         return False
     meaning = context.services.journal.meaning(Entry(last.kind, last.payload))

@@ -50,11 +50,11 @@ from restate_node.types.monitoring import metrics
 from restate_node.types.wal import EndCancelledJob
 
 NEAR_RUNS_MAX: Final = 256
-"""A partition that runs more sends new callees to all partitions."""
+"""A partition with more runs than this sends new callees to all partitions."""
 
 
 class Invoker:
-    """The runs of one leadership term."""
+    """Starts, queues and stops the runs of one partition, during one leadership term."""
 
     def __init__(
         self, context: RunContext, observer: InvocationObserver, end_term: Callable[[], None]
@@ -102,7 +102,7 @@ class Invoker:
                 await asyncio.sleep(0)
 
     def follow_limits(self) -> None:
-        """Let the jobs that wait for a worker pass the changed limits of their task."""
+        """Apply the lowered limits of a task to its jobs that still wait for a worker."""
         if not (affected := self._context.pacer.follow_limits()):
             return
         for run in list(self._runs.values()):
@@ -124,8 +124,8 @@ class Invoker:
         return self._queue.size_of(service)
 
     def has_room_for(self, service: str) -> bool:
-        """Whether a callee had better stay here. It must get a slot at once, or its callers, which
-        hold theirs, would starve it.
+        """Whether a new callee should run on this partition. It must get a slot at once: otherwise
+        its callers, which hold theirs, would starve it.
         """
         has_slot = self._slots.is_free_for(self._slots.holder(service))
         return has_slot and len(self._runs) < NEAR_RUNS_MAX
@@ -164,7 +164,9 @@ class Invoker:
         )
 
     def storing_result(self, invocation: RawInvocationId) -> Callable[[], None]:
-        """See `TermLeases`."""
+        """Hold back the invocation's next attempt while a step's result is being stored. Returns
+        the function that ends the hold.
+        """
         leases = self._context.leases
         return leases.storing_result(invocation) if leases else lambda: None
 
@@ -178,11 +180,13 @@ class Invoker:
             run.attempt.suspend()
 
     def begun(self) -> list[InvocationRun]:
-        """The runs that have a task. The others wait for their turn."""
+        """The runs that have a slot and a task, without those in the queue."""
         return list(self._runs.values())
 
     def queued(self) -> Iterator[tuple[str, int, int]]:
-        """For each handler: its service, how many runs wait for their turn, and since when."""
+        """For each handler with queued runs: its service, their number, and since when they
+        wait.
+        """
         return self._queue.services()
 
     # ------------------------------------------------------------ what the log says

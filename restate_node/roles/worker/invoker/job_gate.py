@@ -1,5 +1,5 @@
-"""Keeps a job from code that cannot run it, or that it may not call. `run` asks before and after
-each attempt.
+"""Keeps a job away from code that cannot run it, or that it may not call. A run checks its job here
+before each attempt, and after each failure.
 
 Drives `protocol.invocation.jobs`.
 """
@@ -37,7 +37,7 @@ from restate_node.wire.service_commands import input_headers
 
 
 def is_job(invocation: RawInvocationId, record: InvocationRecord, context: RunContext) -> bool:
-    """Whether the invocation is of a task, also of one that is not registered."""
+    """Whether the invocation is a job: its handler is a task, which need not be registered."""
     to = context.destinations.find(record.target, record.pinned)
     if isinstance(to, Destination):
         return to.handler.is_task
@@ -45,7 +45,9 @@ def is_job(invocation: RawInvocationId, record: InvocationRecord, context: RunCo
 
 
 def note_inherited(target: Target, to: Destination, context: RunContext) -> None:
-    """A job of an earlier leader counts for its task's concurrency: a worker may still run it."""
+    """Count a job of an earlier leader for its task's concurrency, because a worker may still run
+    it.
+    """
     if scope := _own_scope(target, to):
         context.pacer.note_inherited(scope)
 
@@ -53,13 +55,15 @@ def note_inherited(target: Target, to: Destination, context: RunContext) -> None
 async def has_waited_for_turn(
     target: Target, to: Destination, context: RunContext, *, is_running: bool
 ) -> bool:
-    """Keep the limits of a job's task. After a wait, the destination is stale."""
+    """Wait until the limits of its task let a job start. Returns whether it had to wait: the caller
+    must then look up the destination again.
+    """
     scope = _own_scope(target, to)
     return scope is not None and await context.pacer.wait_for_turn(scope, is_running=is_running)
 
 
 def _own_scope(target: Target, to: Destination) -> str | None:
-    """The scope of a job, if that has the limits of its task."""
+    """The scope of a job, if that is the scope which has the limits of its task."""
     is_own = to.handler.is_task and target.scope == scope_of(target.service, target.handler)
     return target.scope if is_own else None
 
@@ -67,7 +71,9 @@ def _own_scope(target: Target, to: Destination) -> str | None:
 def refusal(
     invocation: RawInvocationId, record: InvocationRecord, to: Destination, store: TableReader
 ) -> Failure | None:
-    """The outcome of a job that must end without this attempt, if it has not begun."""
+    """The failure with which a job ends before it has begun, because it is cancelled or its task is
+    private. None if it may run.
+    """
     if record.commands > 1:
         return None
     if to.handler.is_task and stop_of(store, invocation, record) is not None:
@@ -99,7 +105,9 @@ def facts_of(
     counts: FailureCounts,
     context: RunContext,
 ) -> JobFacts | None:
-    """For the decision after a failed attempt. None unless the invocation is a job."""
+    """The facts about a job that decide what follows its failed attempt. None unless the invocation
+    is a job.
+    """
     if not is_job(invocation, record, context):
         return None
     to = context.destinations.find(record.target, record.pinned)
@@ -116,8 +124,8 @@ def facts_of(
 def name_of(
     invocation: RawInvocationId, record: InvocationRecord, context: RunContext
 ) -> str | None:
-    """The name of a job whose handler runs several functions. Each job of a backlog asks, so the
-    headers of other jobs are not parsed.
+    """The function name of a job whose handler runs several functions. Each job of a backlog asks
+    for it, so only headers that contain a name are parsed.
     """
     if not is_job(invocation, record, context):
         return None

@@ -1,4 +1,4 @@
-"""Keeps the limits of a task among the jobs that already have a slot.
+"""Enforces the rate and the concurrency of a task among its jobs that already have a slot.
 
 Flow control counts a job when it gives the job a slot. While no worker takes jobs, as in a deploy,
 the jobs with a slot pile up, and the next worker would start them all at once. Their task may also
@@ -39,11 +39,11 @@ _Run: TypeAlias = object
 
 
 class _Line:
-    """The jobs of one task."""
+    """The jobs of one task that wait for their turn to start, or have had it."""
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
-        """Those under which the runs have had their turn."""
+        """The limits under which the runs have had their turn."""
         self.turn = asyncio.Lock()
         self.delayed = set[_Run]()
         self.passed = set[_Run]()
@@ -57,7 +57,7 @@ class _Line:
 
     @property
     def count(self) -> int:
-        """The jobs that count for the concurrency."""
+        """The number of jobs that count for the task's concurrency."""
         return len(self.passed) + len(self.inherited)
 
     def pause_ms(self, limits: Limits, now_ms: int) -> int:
@@ -68,7 +68,9 @@ class _Line:
 
 
 class JobPacer:
-    """Serves one leadership term. It knows a run by the asyncio task that calls it."""
+    """Gives jobs their turn to ask for a worker, during one leadership term. It identifies a run by
+    the calling asyncio task.
+    """
 
     def __init__(self, store: TableReader, schema: Watch[Schema], clock: Clock) -> None:
         self._store = store
@@ -126,13 +128,13 @@ class JobPacer:
             line.window.started(self._clock.unix_ms())
 
     def give_up_turn(self, scope: str | None) -> None:
-        """The calling run waits for a retry or for other code. Its next start needs a new turn."""
+        """Give up the calling run's turn, because it waits for a retry or for other code."""
         if (line := self._lines.get(scope or "")) is not None:
             self._leave(asyncio.current_task(), line)
 
     def follow_limits(self) -> set[_Run]:
-        """Call this after a change of the registry or the rules. Returns the runs of the tasks with
-        lower limits. Those that have not begun MUST wait for a new turn.
+        """Read the limits again after a change of the registry or the rules. Returns the runs of
+        the tasks whose limits are lower now. Those that have not begun MUST wait for a new turn.
         """
         self._read_declarations()
         affected = set[_Run]()

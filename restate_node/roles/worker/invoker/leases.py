@@ -43,7 +43,7 @@ TABLE_LAG_S_MAX: Final = 60.0
 
 
 class TermLeases:
-    """The leases on the invocations of one partition. `sweep` is its task."""
+    """Tracks the leases of workers on the invocations of one partition. Run `sweep` as a task."""
 
     def __init__(
         self,
@@ -62,7 +62,9 @@ class TermLeases:
         self.dispatch = DispatchInfo(partition.id, epoch)
         self.resumed_dispatch = DispatchInfo(partition.id, epoch, is_resumed=True)
         self.unreleased: dict[RawInvocationId, tuple[str, float]] = {}
-        """For each attempt that ended without a release: its process, and the time of its end."""
+        """For each attempt that has ended without releasing its lease: the worker process, and the
+        time of the end.
+        """
         self._fenced: set[GenerationalNodeId] = set()
         self._fencing = asyncio.Lock()
         self._known: dict[str, bool] = {}
@@ -124,7 +126,7 @@ class TermLeases:
         return self._known[service] and self.holder_of(invocation, service) is None
 
     async def has_reconnected(self, lost: ProcessId) -> bool:
-        """Wait until the worker is back, or has lost its leases."""
+        """Wait until a lost worker has reconnected (True), or has lost its leases (False)."""
         while (holder := self.table.value.living(lost.process)) is not None:
             if holder.connection > lost.connection:
                 return True
@@ -132,7 +134,9 @@ class TermLeases:
         return False
 
     def release(self, holder: LeaseHolder, invocation: RawInvocationId, note: str) -> None:
-        """See `ReleaseLease`. The table shows when the lease has ended."""
+        """Ask a worker to end its lease on the invocation. `table` shows when the lease has
+        ended.
+        """
         self.unreleased.pop(invocation, None)
         self._leases.release(holder, id_text(invocation), self.dispatch, note)
 
@@ -179,7 +183,9 @@ class TermLeases:
 
 @lru_cache(maxsize=PARSED_MAX)
 def _parsed(text: str) -> RawInvocationId | None:
-    """The id in a lease; None if it is invalid. Cached, because each leader's sweep reads all."""
+    """Parse the invocation id of a lease; None if it is invalid. Cached, because each leader's
+    sweep reads all leases.
+    """
     try:
         return parse_id_text(text)
     except ValueError:

@@ -15,13 +15,15 @@ from restate_node.worker_pool.worker import PreemptionReason, SlottedExchange
 POLL_S: Final = 0.05
 """How long a handler must have waited before it loses its slot: a suspension costs a replay."""
 WOKEN_S: Final = 1.0
-"""The same on a worker that stops, for a handler that may be on its way to its next step. That
-worker takes no further attempt, and may be the last one whose code fits the journal.
+"""How long a handler that may be about to begin its next step keeps its slot on a worker that
+stops. That worker takes no further attempt, and may be the last one whose code fits the journal.
 """
 
 
 class Preemption:
-    """Follows the requests of one exchange. Call `close` at the end of the attempt."""
+    """Suspends one attempt when its worker asks for the slot. Call `close` at the end of the
+    attempt.
+    """
 
     def __init__(
         self,

@@ -40,7 +40,7 @@ class RunReporter:
     """The stream writer of the newest attempt, once that attempt writes."""
     unwritten = 0
     _changed: asyncio.Event | None = None
-    """Created only when the run waits."""
+    """Wakes the run when a report is written or stored. It is created only if the run waits."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class RunReporter:
             self._context.log.report(DiscardUncommitted(self._invocation, self._run), lambda: None)
 
     def written(self) -> None:
-        """The oldest unwritten one is in the log, or will never be."""
+        """Record that the oldest unwritten report is in the log, or will never be."""
         self.unwritten -= 1
         if not self.unwritten:
             self._memory.clear()
@@ -106,7 +106,7 @@ class RunReporter:
                 self._changed.set()
 
     def stored(self) -> None:
-        """The oldest one is in the journal."""
+        """Record that the oldest unstored report is in the journal."""
         del self.unstored[:1]
         if self._changed is not None:
             self._changed.set()

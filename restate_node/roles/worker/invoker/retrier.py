@@ -47,7 +47,9 @@ from restate_node.types.wal import AnnounceTimeout, AttemptProgress
 
 
 def handler_at(deployment: str | None, target: Target) -> tuple[str, str]:
-    """The deployment and the handler, as the node's `FailureCounter` names them."""
+    """The deployment id and the handler's name, by which the node's `FailureCounter` groups
+    failures.
+    """
     return deployment or "", f"{target.service}/{target.handler}"
 
 

@@ -1,4 +1,4 @@
-"""One run of an invocation on its leader: attempts, until one of them gets to an end.
+"""Drives one run of an invocation on its leader: it makes attempts until one of them ends the run.
 
     ┌▶ attempt ─▶ ended or suspended ─▶ reported: done
     ├──────┼────▶ interrupted
@@ -83,11 +83,15 @@ SECRET_BYTES: Final = 16
 _TROUBLES: Final = (Interrupted, AttemptFailure, Crash)
 
 _Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
-"""None: a worker has handed the attempt back, or the run has ended without one."""
+"""The result of one try. None means that the run has ended without an attempt, or should just try
+again.
+"""
 
 
 class InvocationRun:
-    """The attempts of one run. `drive` is its task, and the properties are for introspection."""
+    """Makes the attempts of one run. `drive` is its task, and the properties are for
+    introspection.
+    """
 
     attempt: Attempt | None = None
     """The running attempt. None unless the run's machine is ATTEMPTING."""
@@ -102,7 +106,9 @@ class InvocationRun:
     _was_answered = False
     """Whether that worker has begun the attempt."""
     _was_interrupted = False
-    """Whether its last trouble was an interruption, such as the loss of a relay."""
+    """Whether the last unsuccessful attempt was interrupted, as by the loss of a relay, and has not
+    failed.
+    """
     token: StartToken | None = None
     attempts_cap: int | None = None
     is_inherited = False
@@ -138,23 +144,23 @@ class InvocationRun:
 
     @property
     def retry_count(self) -> int:
-        """All failed attempts, also those that the handler has recovered from."""
+        """The number of failed attempts, with those that the handler has recovered from."""
         return 0 if self._retrier is None else self._retrier.failures.total
 
     @property
     def waits_for_worker(self) -> bool:
-        """Whether its attempt waits in the pool of workers, and so has not begun."""
+        """Whether the run's attempt waits in the pool of workers, and so has not begun."""
         attempt, pool = self.attempt, self._context.services.pool
         return bool(attempt and not attempt.is_open and pool and pool.serves(attempt.uri))
 
     @property
     def waits_for_release(self) -> bool:
-        """Whether it is a job that no worker can run yet."""
+        """Whether the run is of a job that waits for the registration of its code."""
         return self._retrier is not None and self._retrier.awaits_code
 
     @property
     def waits_for_lease(self) -> bool:
-        """Whether it is between two attempts on workers, and not in the pause of a retry."""
+        """Whether the run is between two attempts on workers, and not in the pause of a retry."""
         return self._dispatcher is not None and self.machine.state is PREPARING
 
     @property
@@ -173,7 +179,9 @@ class InvocationRun:
         return None if self._retrier is None else self._retrier.policy
 
     async def drive(self) -> None:
-        """Retry until an end is reported. Cancellation-safe: the journal has the progress."""
+        """Make attempts until the run has reported its end. Cancellation-safe: the journal has the
+        progress.
+        """
         try:
             while True:
                 spans = self._observer.spans
@@ -203,7 +211,7 @@ class InvocationRun:
         self.reporter.write(progress, is_on_worker=ending is not None and ending.is_connected)
 
     def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
-        """See `Run`."""
+        """Write events for steps that have used up their own retries."""
         if events := step_error_events(errors, self._failures):
             self.reporter.write_events(events)
 
@@ -393,7 +401,7 @@ class InvocationRun:
         return headers
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
-        """See `Run`."""
+        """Begin the attempt's exchange with the service or a worker. Raises ServiceUnreachable."""
         services = self._context.services
         redirect, token = None, self.token and self.token.hand_over(destination)
         retrier = self._retrier
@@ -407,7 +415,7 @@ class InvocationRun:
         return services.transport.open(destination.address, head)
 
     def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
-        """See `Run`."""
+        """Read the journal and the state with which the attempt begins."""
         if self.token is not None:
             self.token.started()
         if self._retrier is None or not self._retrier.failures.is_failing:
@@ -424,7 +432,9 @@ class InvocationRun:
     # ------------------------------------------------------------ failures
 
     def joins_thread(self, destination: Destination) -> None:
-        """See `Run`."""
+        """Announce the step's timeout, because the worker still runs the thread of an earlier
+        attempt.
+        """
         if self._retrier is not None:
             self._retrier.announce_timeout(destination, self.deployment)
 

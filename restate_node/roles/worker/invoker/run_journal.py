@@ -35,11 +35,11 @@ from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import PIECE_BYTES, has_mark
 
 ENTRIES_PER_TURN_MAX: Final = 512
-"""A longer journal is read over several turns of the loop."""
+"""The journal entries that one turn of the loop reads."""
 
 
 class StaleRunError(Exception):
-    """The tables say that this run is no longer wanted."""
+    """The run is outdated: its invocation has ended, is suspended or paused, or has a newer run."""
 
 
 class _PrefetchedEntries:
@@ -55,7 +55,9 @@ _NOTHING: Final = _PrefetchedEntries()
 
 
 class RunJournal:
-    """The rows of one run. Its methods raise StaleRunError."""
+    """Reads the record, the journal and the state for the attempts of one run. Its methods raise
+    StaleRunError.
+    """
 
     def __init__(
         self, invocation: RawInvocationId, run: int, context: RunContext, memory: Reservation
@@ -72,7 +74,7 @@ class RunJournal:
         """A small input that was read for its trace headers, until it is sent."""
 
     def read_record(self) -> InvocationRecord:
-        """The record as it is stored now."""
+        """Read the invocation's record from the store."""
         record = read_invocation(self._context.store, self._invocation)
         if record is None or record.stage is not Stage.INVOKED or record.run != self._run:
             raise StaleRunError
@@ -84,19 +86,21 @@ class RunJournal:
         return record
 
     def has_grown(self) -> None:
-        """More entries are stored, so the kept record is out of date."""
+        """Forget the kept record, because more entries are stored."""
         self._known_record = None
 
     def may_have_open_step(self) -> bool:
-        """Whether a step has begun, and has no result. A long journal is not read."""
+        """Whether a step may have begun without a result. True for a long journal, which is not
+        read.
+        """
         if self._record().entries > ENTRIES_PER_TURN_MAX:
             return True
         kinds = [entry.kind for entry in self._page(0)]
         return kinds.count(MessageType.RUN_COMMAND) > kinds.count(MessageType.RUN_COMPLETION)
 
     def trace_headers(self) -> Headers:
-        """For a node without a tracer: those that the caller sent with the input, or else those of
-        the handler that waits for this call.
+        """The trace headers that a node without a tracer passes on: those that the caller sent with
+        the input, or else those of the handler that waits for this call.
         """
         if self._trace is None:
             beginning = peek_entry(self._context.store, self._invocation, 0, HEADERS_SEARCHED_BYTES)
@@ -108,7 +112,9 @@ class RunJournal:
         return self._trace
 
     async def beginning(self, destination: Destination, failures: int) -> SessionStart:
-        """See `Run.beginning`. `failures` is the number of failures since the last entry."""
+        """Read the journal and the state, as `Run.beginning` describes. `failures` is the number of
+        failures since the last entry.
+        """
         record = self._record()
         ahead = await self._read_ahead() if record.entries > 1 else _NOTHING
         if not destination.has_state:
@@ -123,7 +129,7 @@ class RunJournal:
     async def _preload(
         self, destination: Destination, owner: StateOwner, journal: list[Entry]
     ) -> tuple[str, ...] | None:
-        """The names of the state to send. None means all."""
+        """The keys of the state to send at the start. None means all."""
         services = self._context.services
         choice = preload_for(journal, services.journal.state_name)
         if isinstance(choice, tuple):
@@ -167,7 +173,9 @@ class RunJournal:
         ahead: _PrefetchedEntries,
         state: EagerState | None,
     ) -> SessionStart:
-        """Read the rest, again if need be, until memory is held for exactly what was read."""
+        """Read the rest of the journal, repeatedly if need be, until memory is reserved for exactly
+        what was read.
+        """
         while True:
             beginning = self._read_rest(destination, failures, ahead.entries, state)
             if self._memory.hold_now(size_bytes := _payload_bytes(beginning, ahead)):

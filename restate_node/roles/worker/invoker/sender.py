@@ -23,13 +23,13 @@ from restate_node.types.execution.large_values import PIECE_BYTES, has_mark
 from restate_node.wire.value_splitter import frames_with_values
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
-"""Above it, the sender waits until the service has read most of this."""
+"""With more unsent bytes, the sender waits until the service has read most of them."""
 SENT_BYTES_PER_TURN_MAX: Final = 32 * 1024
 """After a larger chunk of a journal, the loop gets a turn."""
 
 
 class FrameSender:
-    """The request of one exchange. Call `open` first, and `close` at the end."""
+    """Writes the request body of one exchange. Call `open` first, and `close` at the end."""
 
     def __init__(self, context: RunContext, exchange: Exchange) -> None:
         self._context = context
@@ -42,7 +42,9 @@ class FrameSender:
         """When the journal or a large value last made progress, by the time of the loop."""
 
     def open(self, chunks: Iterable[bytes]) -> Awaitable[None]:
-        """Send Start and journal, in chunks of whole frames. Raises ValueDeleted."""
+        """Send the Start message and the journal, in chunks of whole frames. Raises
+        ValueDeleted.
+        """
         return self._catch_up(chunks)
 
     def send(self, frames: bytes) -> None:

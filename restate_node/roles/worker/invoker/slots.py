@@ -1,5 +1,5 @@
-"""The limits that the invokers of a node share. They bound its memory, however many partitions it
-leads.
+"""Limits the runs of all invokers on a node. That bounds the node's memory, however many partitions
+it leads.
 
     running   a run holds a slot; handlers that wait for one take turns, and so do their invokers
     queued    the other runs; above the limit, leaders refuse new calls
@@ -37,7 +37,9 @@ OnFree: TypeAlias = Callable[[HandlerName], None]
 
 
 class SlotPool:
-    """The slots for running handlers on this node. Invokers keep the count of queued runs."""
+    """Hands out this node's slots for running handlers. The invokers keep its count of
+    queued runs.
+    """
 
     def __init__(
         self,
@@ -47,7 +49,9 @@ class SlotPool:
         is_held: Watch[bool] | None = None,
         throttle: Throttle | None = None,
     ) -> None:
-        """When a hold ends, the owner MUST call `release`."""
+        """`is_held` says whether the cluster is on hold. When a hold ends, the owner MUST call
+        `release`.
+        """
         self.is_held = is_held or Watch(False)
         self.shares = FairShareLimiter(running_max)
         self.queued_count = 0
@@ -85,7 +89,9 @@ class SlotPool:
         return (holder.service, holder.handler) not in self._turns and self._may_take(holder)
 
     def admits(self, holder: SlotOwner) -> bool:
-        """As `is_free_for`, and within the throttle. The caller MUST then `take` the slot."""
+        """Whether a new run may begin, as in `is_free_for`, and has a token if it needs one. The
+        caller MUST then `take` the slot.
+        """
         return self.is_free_for(holder) and (self.throttle is None or self._gets_token(holder))
 
     def take(self, holder: SlotOwner) -> bool:
@@ -109,11 +115,13 @@ class SlotPool:
             del self._deferred[holder]
 
     def wait(self, handler: HandlerName, on_free: OnFree) -> None:
-        """Call `on_free` once, after a `release`. A caller that waits already keeps its turn."""
+        """Call `on_free` once, when a slot is free for the handler. A caller that waits already
+        keeps its turn.
+        """
         self._turns.setdefault(handler, {})[on_free] = None
 
     def leave(self, on_free: OnFree) -> None:
-        """Wait for no handler any more."""
+        """Remove a waiting invoker from the lines of all handlers."""
         for handler, waiting in list(self._turns.items()):
             waiting.pop(on_free, None)
             if not waiting:

@@ -1,4 +1,4 @@
-"""The spans that a leader makes for its invocations: start, attempts and end.
+"""Creates the trace spans of a leader's invocations: one for the start, each attempt, and the end.
 
 Most records contain their place in a trace. Some have none, such as those of schedules and
 restarts. For these the ids are a hash of the invocation, so that all its leaders find the same.
@@ -54,7 +54,7 @@ class InvocationSpans:
 
     @property
     def is_paused(self) -> bool:
-        """See `Tracer`."""
+        """Whether the tracer is paused, so that attempts need no spans."""
         return self._tracer.is_paused
 
     def attempt(self, invocation: RawInvocationId, record: InvocationRecord) -> AttemptSpan:
@@ -66,7 +66,7 @@ class InvocationSpans:
     def ended(
         self, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
     ) -> None:
-        """Export the end span."""
+        """Export the span for the end of an invocation."""
         if record.trace is None and not record.entries and invocation not in self._begun:
             return  # the journal is deleted, and with it the headers that may name the trace
         span = self._child(SpanType.END, invocation, record)
@@ -108,7 +108,9 @@ class InvocationSpans:
 
 
 def _shows_attempt(record: InvocationRecord) -> bool:
-    """An attempt pins a deployment, notes a failure, or suspends. A restart may begin pinned."""
+    """Whether the record shows an earlier attempt, which has pinned a deployment, failed or
+    suspended. A restart may be pinned from its beginning.
+    """
     began_pinned = record.origin is Origin.RESTART_AS_NEW and record.run <= 1
     return bool(record.events or record.entries_read) or (
         record.pinned is not None and not began_pinned

@@ -21,7 +21,9 @@ from restate_node.worker_pool.held_tokens import Token
 
 
 class StartToken:
-    """Whether a run holds or owes a token for its next attempt. Exists only under the throttle."""
+    """Tracks whether a run holds or owes a token for its next attempt. A run has one only under the
+    throttle.
+    """
 
     def __init__(
         self,
@@ -53,8 +55,9 @@ class StartToken:
             self._is_held = self._is_owed = True
 
     async def has_waited_for(self, destination: Destination) -> bool:
-        """Call this before each attempt. It pays for one at a service, and may wait for that. After
-        a wait, the destination is out of date: the caller MUST look it up, and call this again.
+        """Pay for an attempt at a service, and return whether that took a wait. The caller MUST
+        then look up the destination again, and repeat this call. Call it before an attempt on a
+        worker, too.
         """
         if self._has_workers(destination):
             self._wants_worker = True
@@ -70,7 +73,9 @@ class StartToken:
         return True
 
     def hand_over(self, destination: Destination) -> Token | None:
-        """The token for the pool of workers. None if the pool must take one, or is not used."""
+        """Give up the run's token for the pool of workers. Returns None if the pool must take a
+        token itself, or is not used.
+        """
         if not self._has_workers(destination):
             return None
         token = self._give_back if self._is_held else (lambda: None) if self._is_free else None

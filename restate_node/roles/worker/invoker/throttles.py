@@ -1,4 +1,4 @@
-"""The rate limits `invocation-throttling` and `action-throttling` of a node.
+"""Enforces the rate limits `invocation-throttling` and `action-throttling` of a node.
 
     invocations ─┬ starts    `slots` and `worker_pool.held_tokens`: a queue of runs waits
                  └ retries   `start_token`: one run waits before its attempt
@@ -29,15 +29,15 @@ from restate_node.types.options.invoker import InvokerOptions
 LOCKED_PAUSE_MS: Final = 1
 """The pause after another member has held the bucket's lock."""
 _BUCKETS: Final = ("invocation-throttling", "action-throttling")
-"""By their index in the shared numbers."""
+"""The option of each token bucket, by the bucket's index in the shared numbers."""
 
 
 class Throttle:
-    """A line of waiters for the tokens of one bucket."""
+    """Gives the tokens of one bucket to a line of waiters, in their order."""
 
     def __init__(self, bucket: int, rate: Rate, numbers: SharedNumbers, clock: Clock) -> None:
         self.cause = f"{THROTTLED}{_BUCKETS[bucket]}: {rate.count} per {rate.per}"
-        """What its waiters wait for, in the words of `restatectl why`."""
+        """The cause of a wait in this line, as `restatectl why` shows it."""
         self._bucket = bucket
         self._rate = rate
         self._numbers = numbers
@@ -60,7 +60,9 @@ class Throttle:
         return before is not None and TokenBucket(self._rate, before).token_at_ms <= now_ms
 
     def wait(self, waiter: Hashable, on_token: Callable[[], None]) -> None:
-        """Call `on_token` once, later. A waiter that is in the line keeps its place."""
+        """Call `on_token` once, when the waiter gets a token. A waiter that is in the line keeps
+        its place.
+        """
         self._waiters[waiter] = on_token
         if not self._is_serving:
             self._is_serving = True
@@ -71,7 +73,7 @@ class Throttle:
         return bool(self._waiters)
 
     def has(self, waiter: Hashable) -> bool:
-        """Whether it waits."""
+        """Whether the waiter is in the line."""
         return waiter in self._waiters
 
     async def take(self, waiter: Hashable, is_over: asyncio.Event) -> bool:
@@ -138,13 +140,13 @@ class Throttle:
         return None if before is None else TokenBucket(rate, before).token_at_ms - now_ms
 
     def _now_ms(self) -> int:
-        """All processes of a host have the same monotonic clock."""
+        """The monotonic time, which is the same for all processes of a host."""
         return int(self._clock.monotonic() * 1000)
 
 
 @dataclass(frozen=True, slots=True)
 class Throttles:
-    """Those of one process. None where no rate is set."""
+    """The throttles of one process. A throttle is None if its rate is not set."""
 
     starts: Throttle | None = None
     retries: Throttle | None = None
@@ -161,6 +163,6 @@ class Throttles:
         )
 
     def cause_of_wait(self, waiter: Hashable) -> str | None:
-        """The throttle for which a run or its attempt waits, if there is one."""
+        """The cause to show if a run or its attempt waits for a throttle."""
         lines = (self.retries, self.actions)
         return next((line.cause for line in lines if line and line.has(waiter)), None)

@@ -25,13 +25,15 @@ _ANSWERS: Final = (
     MessageType.GET_LAZY_STATE_KEYS_COMPLETION,
 )
 FIRST_ROUND_S: Final = 0.008
-"""A round has about one wakeup for each read, and takes twice as long as the round before it."""
+"""The duration of the first round of wakeups. A round has about one wakeup for each read, and takes
+twice as long as the round before it.
+"""
 ROUND_S_MAX: Final = 8.0
 PAUSE_S_MIN: Final = 0.001
 
 
 class WakeupSender:
-    """Those of one attempt. Call `close` at its end."""
+    """Sends the wakeups of one attempt. Call `close` at the end of the attempt."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, send: Callable[[], None]) -> None:
         self._loop = loop
@@ -39,15 +41,15 @@ class WakeupSender:
         self._timer: asyncio.TimerHandle | None = None
         self._open_reads = 0
         self._tasks = 1
-        """The most reads that were open at once."""
+        """The most reads that were open at once, which estimates the handler's waiting tasks."""
 
     def asked(self) -> None:
-        """The handler has begun a lazy read."""
+        """Count a lazy read that the handler has begun."""
         self._open_reads += 1
         self._tasks = max(self._tasks, self._open_reads)
 
     def notified(self, entries: Iterable[Entry]) -> None:
-        """The SDK gets these notifications."""
+        """Begin the wakeups anew, if these notifications for the SDK answer lazy reads."""
         if answers := sum(entry.kind in _ANSWERS for entry in entries):
             self._open_reads -= answers
             self.close()
