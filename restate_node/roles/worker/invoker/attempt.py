@@ -54,10 +54,11 @@ from restate_node.roles.worker.invoker.commands import (
     checked_scope,
     look_up,
 )
-from restate_node.roles.worker.invoker.context import Run, RunContext
+from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.deadlines import AttemptTimeouts
 from restate_node.roles.worker.invoker.fan_out import FanOut
 from restate_node.roles.worker.invoker.preemption import Preemption
+from restate_node.roles.worker.invoker.run_port import Run
 from restate_node.roles.worker.invoker.sender import FrameSender
 from restate_node.roles.worker.invoker.wakeups import LAZY_READS, WakeupSender
 from restate_node.runtime.services import (

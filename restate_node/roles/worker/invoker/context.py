@@ -9,11 +9,11 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 import structlog
 
-from restate_node.cluster.destination import Destination, DestinationResolver
+from restate_node.cluster.destination import DestinationResolver
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.invocation.failure_counter import FailureCounter
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
@@ -27,16 +27,14 @@ from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.invoker.throttles import Throttles
 from restate_node.roles.worker.loop_budget import LoopBudget, Result
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.memory_budget import MemoryBudget, Reservation
+from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.services import Exchange, RequestHead, ServiceTransport
+from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.task_center import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.attempts import AttemptFailure, SessionStart
-from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
@@ -50,9 +48,6 @@ from restate_node.types.wal import (
     WriteStream,
 )
 from restate_node.worker_pool.pool import WorkerPool
-
-if TYPE_CHECKING:
-    from restate_node.roles.worker.invoker.reports import RunReporter
 
 RunReport: TypeAlias = (
     AttemptProgress
@@ -129,43 +124,6 @@ class RunContext:
 
     def logs_attempts(self) -> bool:
         return self._logger.is_enabled_for(logging.DEBUG)
-
-
-class Run(Protocol):
-    """What an attempt needs of its run."""
-
-    invocation: RawInvocationId
-    number: int
-    is_inherited: bool
-    attempts_cap: int | None
-    deployment: str | None
-    memory: Reservation
-    reporter: RunReporter
-
-    @property
-    def last_failure(self) -> AttemptFailure | None: ...
-
-    def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
-        """Begin the exchange with the service or a worker. Raises ServiceUnreachable."""
-        ...
-
-    def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
-        """Write events for steps that have used up their own retries. The attempt goes on."""
-        ...
-
-    def joins_thread(self, destination: Destination) -> None:
-        """Record that the worker still runs the thread of an earlier attempt."""
-        ...
-
-    def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
-        """Read the journal and the state, and reserve memory for them. Large ones take several
-        turns of the loop. The result shows both as they are when it returns.
-        """
-        ...
-
-    def report(self, progress: AttemptProgress) -> None:
-        """Write a report to the log, after all earlier ones. Raises RecordTooLarge."""
-        ...
 
 
 class RunLog(Protocol):
