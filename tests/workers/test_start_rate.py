@@ -18,6 +18,9 @@ from tests.workers.test_caps import records, send
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 pytestmark = pytest.mark.medium
+WORKERS_NODE = pytest.mark.parametrize(
+    "nodes", [1, pytest.param(2, marks=pytest.mark.slow)], ids=["own", "of another node"]
+)
 
 
 class Starts:
@@ -60,7 +63,7 @@ class Starts:
         return [later - earlier for earlier, later in pairwise(self.times)]
 
 
-@pytest.mark.parametrize("nodes", [1, 2], ids=["own worker", "worker of another node"])
+@WORKERS_NODE
 def test_a_backlog_and_other_calls_share_the_rate(nodes: int) -> None:
     """Goal: the sum keeps the rate, and reaches it. How: after a deploy, one service has a backlog,
     a second one new calls, and so has a service over HTTP.
@@ -83,7 +86,8 @@ def test_a_backlog_and_other_calls_share_the_rate(nodes: int) -> None:
     run(story)
 
 
-@pytest.mark.parametrize("nodes", [1, 2], ids=["own worker", "worker of another node"])
+@pytest.mark.slow
+@WORKERS_NODE
 def test_calls_that_wait_for_a_busy_worker_pay_once(nodes: int) -> None:
     """Goal: other calls get the rest of the rate. How: a worker with one slot takes a call every
     three seconds, so most of its calls wait for it.
