@@ -61,7 +61,9 @@ def current_path(module: str) -> str:
 
 
 def current_paths(prefix: str) -> list[str]:
-    """Today's name of the module `prefix`, and then those of the moved modules `prefix_*`."""
+    """Today's path of the module `prefix`, followed by the paths of the moved modules
+    `prefix_*`.
+    """
     if not prefix.startswith(PACKAGE):
         return [prefix]
     from restate_node._compat.moved_modules import MOVED
@@ -171,7 +173,10 @@ def _by_former_name(module: ModuleType, name: str) -> Any:
 
 
 def _home_of(former: ModuleType, name: str) -> ModuleType | None:
-    """The module that has a name today, perhaps as a former one."""
+    """Find the module that now defines `name`, which an earlier release had in `former`.
+
+    The name may have changed there, too.
+    """
     if name in _renamed_in(former):
         return former
     split = SPLIT.get(former.__name__.removeprefix(PACKAGE))

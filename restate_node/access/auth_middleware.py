@@ -118,7 +118,7 @@ class AuthContext:
 
     @property
     def who(self) -> str:
-        """The caller in the audit trail."""
+        """The caller's name for the audit trail, or `ANONYMOUS`."""
         return self.name or ANONYMOUS
 
     @property

@@ -35,7 +35,7 @@ class AppendCoalescer:
         """Whether several logs sent together the last time."""
 
     def join(self, send: Callable[[], None], is_busy: bool) -> None:
-        """Call `send` once, together with those of other logs.
+        """Call `send` once, in the same turn of the loop in which the other logs send.
 
         `is_busy` says that its log has several callers.
         """

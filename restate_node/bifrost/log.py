@@ -91,7 +91,7 @@ class FindTailResult(msgspec.Struct, frozen=True):
 
 
 class SegmentRequest(msgspec.Struct, frozen=True):
-    """Properties of the next segment. Omitted ones are chosen automatically."""
+    """What an operator wants for the next segment. Omitted properties are chosen automatically."""
 
     replication: ReplicationProperty | None = None
     nodeset: tuple[PlainNodeId, ...] = ()
@@ -123,8 +123,9 @@ class Bifrost:
         full_disks: Callable[[], Collection[PlainNodeId]] = tuple,
         hung_disks: Callable[[], Collection[PlainNodeId]] = tuple,
     ) -> None:
-        """`full_disks` returns the nodes that new segments avoid if possible, `hung_disks` those
-        that cannot store a seal now.
+        """`full_disks` returns the nodes that new segments avoid if possible.
+
+        `hung_disks` returns the nodes that cannot store a seal now.
         """
         self._metadata = metadata
         self._chain_writer = chain_writer

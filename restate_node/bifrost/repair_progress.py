@@ -1,4 +1,4 @@
-"""Progress of the repair of a log server (`server_repair`), for its callers."""
+"""The progress of a log server's repair, which `server_repair` reports to its callers."""
 
 from __future__ import annotations
 

@@ -136,7 +136,7 @@ class ClusterFormation:
     def node_with_cluster(self) -> PeerInfo | None:
         """Another node that had a cluster when it was last heard of.
 
-        This node provisions none then.
+        If there is such a node, this node does not provision a cluster.
         """
         others = (other.who for other in self._known.values())
         return next((who for who in others if who.standing >= FormationState.FOUNDING), None)

@@ -192,7 +192,7 @@ class Membership:
 
     @property
     def is_demoted(self) -> bool:
-        """Whether this node is among the `demoted` ones."""
+        """Whether this node is demoted, because broken links separate it from the majority."""
         return self._me.id in self.demoted.value
 
     def state_of(self, node: PlainNodeId) -> NodeLiveness:

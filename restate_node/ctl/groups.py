@@ -1,4 +1,5 @@
-"""Nouns and commands by prefix, loaded when they are used.
+"""Resolves the command groups (*nouns*) and commands of `restatectl` by prefix, and loads them on
+demand.
 
 `restatectl --help` must not pay for gRPC, so a noun of the top level is a name, a line of help
 and a module; the module is imported when the noun is chosen.

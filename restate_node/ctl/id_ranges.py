@@ -34,7 +34,10 @@ def checked_ids(ranges: Iterable[str] | None) -> tuple[int, ...]:
 
 
 def known_ids(noun: str, wanted: Sequence[int], known: Collection[Id]) -> list[Id]:
-    """The wanted ids, or all known ones without any. CtlError names those that do not exist."""
+    """Return the `wanted` ids, or all `known` ids in order if `wanted` is empty.
+
+    Raises CtlError, which names the wanted ids that are not known.
+    """
     if problem := unknown_text(noun, wanted, known):
         raise CtlError(problem)
     return cast("list[Id]", list(wanted)) or sorted(known)

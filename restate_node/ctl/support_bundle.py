@@ -43,7 +43,10 @@ def write_bundle(path: Path, facts: ClusterFacts) -> None:
 
 
 def read_bundle(path: Path) -> ClusterFacts:
-    """The facts, which `judge` accepts. Raises CtlError."""
+    """Read a support bundle, and return its facts after checking that they can be diagnosed.
+
+    Raises CtlError.
+    """
     try:
         with path.open("rb") as file:
             content = file.read(BYTES_MAX + 1)

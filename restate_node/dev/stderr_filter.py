@@ -1,4 +1,5 @@
-"""Passes the standard error of a command to the terminal, except during a check.
+"""Passes the service's standard error to the terminal, except while the node checks new code by
+replaying journals.
 
 SDKs log a mismatch for each replay of a check, also if the code fits. The node reports the real
 mismatches, and the failures of attempts.

@@ -49,7 +49,7 @@ def keep(pipe: int, grace_s: float, command: Sequence[str]) -> int:
 
 
 def _end_group(group: int, grace_s: float) -> None:
-    """Ask the processes to end, and kill those that are left after the time."""
+    """Send SIGTERM to the process group, and SIGKILL if any process is left after `grace_s`."""
     with suppress(ProcessLookupError, PermissionError):  # macOS raises the second for zombies.
         os.killpg(group, signal.SIGTERM)
         for _ in range(round(grace_s / POLL_S)):

@@ -146,7 +146,10 @@ class Fabric:
         return self._pool.is_connected(node, lane)
 
     def connect_failures(self) -> Mapping[PlainNodeId, RpcFailure]:
-        """The nodes to which the last direct connection did not open. Older ones may still work."""
+        """Why the last direct connection to each node failed to open.
+
+        Older connections to these nodes may still work.
+        """
         return self._pool.connect_failures
 
     def probe(self, node: PlainNodeId) -> None:

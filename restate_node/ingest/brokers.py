@@ -1,4 +1,4 @@
-"""Questions to Kafka beside the consumer group: topics, offsets, and single records.
+"""Asks Kafka for topics, offsets and single records, outside of the consumer group.
 
 No question blocks the event loop. All methods raise KafkaException.
 
@@ -261,7 +261,7 @@ def is_end(message: Any) -> bool:
 def _ranges(
     reader: Any, partitions: Collection[Partition]
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
-    """The oldest offsets, and the ends."""
+    """Ask Kafka for the oldest offset and the end offset of each partition."""
     return (
         _offsets_at(reader, dict.fromkeys(partitions, OFFSET_BEGINNING)),
         _offsets_at(reader, dict.fromkeys(partitions, OFFSET_END)),

@@ -78,7 +78,7 @@ class IngressConnections:
         return error.code() in _PERMANENT and sent == self.headers()
 
     def channels(self, first: int = 0) -> Iterator[grpc.aio.Channel]:
-        """All channels in turn, without end."""
+        """Cycle endlessly through the gRPC channels, beginning at the index `first`."""
         first %= len(self._channels)
         return cycle([*self._channels[first:], *self._channels[:first]])
 

@@ -42,7 +42,10 @@ class TokenFile:
         self._token = self._read()
 
     def token(self) -> str:
-        """The token in the file. While that is missing or empty, the last one."""
+        """Read the token from its file.
+
+        While the file is missing or empty, return the last token.
+        """
         with suppress(ValueError, OSError):
             if self._path.is_file():  # A second read of a pipe may block.
                 self._token = self._read()

@@ -137,7 +137,7 @@ class PartitionConsumer:
         self._task = context.spawn(self._producer.run(first_node=partition.number))
 
     def _call(self, message: Any) -> pb.IngestionInvocation:
-        """The call without its payload."""
+        """Build the call for a Kafka message, without the message's payload."""
         key, value, (_, timestamp_ms) = message.key(), message.value(), message.timestamp()
         call = self._route.call(message.offset(), timestamp_ms, key, None, _headers(message))
         if self._context.cluster.keeps_bookmarks:

@@ -133,10 +133,12 @@ def decide(
     has_group_offset: bool,
     may_be_removed: bool = True,
 ) -> LogContinuity:
-    """Decide whether the partition still continues what the cluster has.
+    """Decide whether a Kafka partition is still the log from which the cluster got its records.
 
-    `found` is the first record from the delivered offset on, or else the end. `may_be_removed` says
-    whether retention or compaction explains a gap there. Else a transaction's marker does.
+    `delivered` is the last record that the cluster got. `found` is Kafka's first record at or after
+    that offset, or the end of the partition. `may_be_removed` says whether retention or compaction
+    can explain a gap at that offset. If it is false, a gap is taken to be the marker of a
+    transaction.
     """
     offset, bookmark = delivered.offset, delivered.bookmark
     if bookmark and found == FetchedRecord(offset, bookmark.timestamp_ms, bookmark.checksum):

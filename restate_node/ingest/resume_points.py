@@ -1,4 +1,5 @@
-"""Finds out where and as which series newly assigned partitions continue.
+"""Finds the offset at which each newly assigned Kafka partition continues, and its producer id (the
+*series* of `producer_epochs`).
 
 Asks the cluster for the last record of each partition, and compares it with Kafka. Drives
 `ingest.producer_epochs`.

@@ -89,11 +89,11 @@ class Template:
 
     @property
     def example(self) -> str:
-        """The text with the shortest values."""
+        """Fill the template with `x` for each placeholder."""
         return "".join(part if isinstance(part, str) else "x" for part in self.parts)
 
     def fill(self, key: bytes | None, headers: Mapping[str, str]) -> str:
-        """The text for one record. Raises BadRecord."""
+        """Fill the template with the key and the headers of one record. Raises BadRecord."""
         return "".join(p if isinstance(p, str) else p.value(key, headers) for p in self.parts)
 
 
@@ -180,7 +180,8 @@ def _text_of_key(key: bytes | None) -> str:
 def _textual(headers: Iterable[tuple[str, bytes | None]]) -> dict[str, str]:
     """The record's headers as text, for a call.
 
-    A record cannot set those that describe its origin.
+    Headers whose names begin with `kafka.` are dropped, because these names describe the record's
+    origin.
     """
     passed: dict[str, str] = {}
     for name, value in headers:

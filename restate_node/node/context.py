@@ -1,5 +1,5 @@
-"""A node as its services see it: the core, the means to join a cluster, and the parts that its
-start adds. `node.node` starts and stops it.
+"""A node as its services see it: its `NodeCore`, the means to join a cluster, and the parts that
+its start adds. `node.node` starts and stops it.
 """
 
 from __future__ import annotations

@@ -82,7 +82,10 @@ def route_targets(configuration: NodesConfiguration, name: str) -> list[str]:
 
 
 def address_check(configuration: NodesConfiguration, name: str, address: str) -> AddressCheck:
-    """What a node needs before it registers this address. Earlier releases cannot verify one."""
+    """Decide which nodes must verify this address before the node registers it.
+
+    Nodes of earlier releases cannot verify addresses.
+    """
     known = configuration.by_name(name)
     if known is not None and known.pinned_address == address:
         return AddressCheck()

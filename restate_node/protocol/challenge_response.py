@@ -120,7 +120,10 @@ class AuthResponder:
         return ChallengeResponse(self._nonce, *proofs)
 
     def check(self, theirs: ChallengeResponse) -> HandshakeRejected | None:
-        """Check the peer's proof. A Hello follows a valid one."""
+        """Check the peer's proof of the secret, and return a rejection if it is wrong.
+
+        After a valid proof, a Hello follows.
+        """
         if not _is_among(theirs.code, self._expected):
             return HandshakeRejected(WRONG)
         self._has_seen_proof = True

@@ -74,7 +74,8 @@ class KnownProcess(msgspec.Struct, frozen=True):
     who: PeerInfo
     at: float
     in_person: bool
-    """True if the process itself gave the information, False if a third node did."""
+    """True if the described node gave the information itself, False if a third node passed it
+    on."""
 
 
 @dataclass(frozen=True, slots=True)

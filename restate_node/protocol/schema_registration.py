@@ -121,7 +121,7 @@ def register(
 def register_in_steps(
     schema: Schema, discovered: Deployment, *, force: bool, breaking: bool, route: Route = ()
 ) -> Steps[Decision]:
-    """Like `register`."""
+    """Register a discovered deployment by the rules of `register`, as a computation in steps."""
     known = deployment_at(schema, discovered.uri, route)
     if known is not None and (known.is_connected or not force):
         return RegistrationResult(schema, known, is_new=False)
@@ -146,7 +146,7 @@ def update(schema: Schema, deployment: str, discovered: Deployment, *, overwrite
 def update_in_steps(
     schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool
 ) -> Steps[Decision]:
-    """Like `update`."""
+    """Change a registered deployment by the rules of `update`, as a computation in steps."""
     known = schema.deployments.get(deployment)
     if known is None:
         return _no_deployment(deployment)
@@ -177,7 +177,7 @@ def remove(schema: Schema, deployment: str) -> Schema | RegistrationRejection:
 
 
 def without(schema: Schema, deployments: Set[str]) -> Schema:
-    """Remove those of the deployments that exist."""
+    """The schema without these deployments. Ids that are not registered are ignored."""
     left = {name: known for name, known in schema.deployments.items() if name not in deployments}
     if len(left) == len(schema.deployments):
         return schema
@@ -227,7 +227,9 @@ def _next_revision(schema: Schema, service: str) -> int:
 def _revised(
     schema: Schema, discovered: Deployment, *, kept: Mapping[str, Service]
 ) -> Steps[Mapping[str, Service]]:
-    """The discovered services, each with its revision in `kept`, or else with its next one."""
+    """Give each discovered service a revision: the one that it has in `kept`, or otherwise its next
+    revision.
+    """
 
     def revised(name: str) -> tuple[str, Service]:
         revision = kept[name].revision if name in kept else _next_revision(schema, name)

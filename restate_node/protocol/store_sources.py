@@ -33,7 +33,10 @@ def sources(
     at_least: Lsn,
     chosen: PlainNodeId | None = None,
 ) -> list[PlainNodeId]:
-    """The replicas that have applied that LSN, the best first. With `chosen`, at most that one."""
+    """The replicas that can supply a store with the LSN `at_least`, followers first.
+
+    With `chosen`, only that node is considered.
+    """
     found = {
         node: status.effective_mode is RunMode.LEADER
         for node, status in replicas.items()

@@ -1,4 +1,4 @@
-"""What a caller of a user's ASGI application needs, if it is no HTTP server: the link of an
+"""Helpers for code that calls a user's ASGI application without an HTTP server: the link of an
 embedded node, and the clusters of tests.
 
 Applications import this module, so it MUST need only the standard library.

@@ -1,4 +1,4 @@
-"""Keeps the last log lines of the process, for the bundles of `restatectl doctor`.
+"""Keeps the last log lines of the process, for the support bundles of `restatectl doctor`.
 
 People send bundles to others. So a line keeps only what cannot be users' text: its fixed phrase,
 numbers, and the fields that are listed here.

@@ -148,7 +148,7 @@ class LogWriter(LogQueue):
             return self._changed.wait_for(self._is_idle, timeout_s)
 
     def stop(self) -> list[LogLine]:
-        """Write no more. Removes and returns all lines, also those of a write that is blocked."""
+        """Stop writing. Removes and returns all lines, including the lines of a blocked write."""
         with self._changed:
             self._is_stopped = True
             return [*self._writing, *iter(self.take, None)]

@@ -140,7 +140,10 @@ class Reservation:
             self.payload_bytes = payload_bytes
 
     def hold_now(self, payload_bytes: int) -> bool:
-        """Like `hold`, but returns False and changes nothing instead of waiting."""
+        """Reserve memory for a payload without waiting.
+
+        If there is too little, change nothing and return False.
+        """
         if payload_bytes > SMALL_BYTES:
             missing_bytes = payload_bytes * COPIES - self.size_bytes
             if missing_bytes > 0 and not self._budget.take_now(self, missing_bytes):
@@ -149,7 +152,10 @@ class Reservation:
         return True
 
     def reuse(self, payload_bytes: int) -> None:
-        """Note that these bytes were freed. The share keeps their room for the next ones."""
+        """Note that these bytes were freed.
+
+        Their memory stays reserved for the holder's next bytes.
+        """
         self.payload_bytes = max(0, self.payload_bytes - payload_bytes)
 
     def clear(self) -> None:

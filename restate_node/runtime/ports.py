@@ -200,7 +200,7 @@ class WriteBatch(Protocol):
     def put(self, family: str, key: bytes, value: bytes) -> None: ...
 
     def put_all(self, family: str, rows: Mapping[bytes, bytes]) -> None:
-        """Like `put` for each row, at half the cost."""
+        """Put all these rows. That takes half the time of calling `put` for each row."""
         ...
 
     def delete(self, family: str, key: bytes) -> None: ...
@@ -306,9 +306,11 @@ class KeyValueStore(Protocol):
         ...
 
     async def reopen(self) -> None:
-        """Close and open again: as after a crash, the store holds what was synced, and of later
-        writes the first ones. Blocks like opening. Raises StoreError, and StoreFull while there is
-        no space; the store is closed then, and `reopen` may be called again.
+        """Close the store and open it again.
+
+        As after a crash, it then holds all synced writes, and perhaps the first of the later
+        writes. Blocks like opening. Raises StoreError, and StoreFull while there is no space; the
+        store is closed then, and `reopen` may be called again.
         """
         ...
 

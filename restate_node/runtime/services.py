@@ -165,7 +165,7 @@ class FailureCause(Enum):
     """The link of a worker was lost while it ran several invocations that are suspected of crashing
     workers."""
     NOT_EMBEDDED = "not embedded"
-    """The deployment is that of an embedded application, and this node is an ordinary one."""
+    """The deployment belongs to an embedded application, but this node is not embedded."""
 
 
 class ServiceError(Exception):

@@ -68,7 +68,10 @@ class LineFormat(Enum):
 def configure(
     line_format: LineFormat, admitted: LogFilter, *, colours: bool, output: TextIO | None = None
 ) -> None:
-    """Set up logging for this process, libraries included. Loggers in use keep what they have."""
+    """Set up logging for this process, libraries included.
+
+    Loggers that are already in use keep their settings.
+    """
     stream = output if output is not None else sys.stdout
     renderer = (
         structlog.processors.JSONRenderer()

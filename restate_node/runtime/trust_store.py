@@ -1,4 +1,4 @@
-"""What it means to trust a CA, for every TLS connection that Python makes or accepts.
+"""Sets the rules by which a CA is trusted, for every TLS connection that Python makes or accepts.
 
 Any trusted certificate ends a chain, so an intermediate CA needs no root. CAs made
 with a plain `openssl req -x509` count, too. gRPC and curl decide the same. Python's defaults do not

@@ -1,4 +1,6 @@
-"""A value that others wait on: the newest one counts, those in between may be skipped.
+"""A value whose changes tasks can wait for.
+
+They see the newest value, and may miss the values in between.
 
 One task owns a watch and sets it; any number of tasks read `value` or wait. Metadata, tails,
 liveness and leadership travel this way. A queue would keep outdated values, and would have to be
@@ -81,7 +83,9 @@ class Watch(Generic[T]):
 
 
 def revisions(*watches: Watch[Any]) -> list[tuple[Watch[Any], int]]:
-    """What `first_change` needs to wait for the next change of one of these."""
+    """Pair each watch with its current revision, so that `first_change` can wait for the next
+    change.
+    """
     return [(watch, watch.revision) for watch in watches]
 
 

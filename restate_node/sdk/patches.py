@@ -281,7 +281,8 @@ def _sleep(context: Any, delta: timedelta, *arguments: Any, **named: Any) -> Any
 def _call(*arguments: Any, **named: Any) -> Any:
     """Replace the SDK's `do_raw_call`, to treat a negative delay as none.
 
-    The fourth argument is the user's value. Of the later ones, only the delay is a duration.
+    The fourth argument is the user's value. Among the later arguments, only the delay is a
+    duration.
     """
     if named.get("send_delay"):
         named["send_delay"] = _unless_negative(named["send_delay"])

@@ -280,8 +280,9 @@ def clock_patches(convert_ms: Callable[[int], int], clock: object) -> list[Patch
 
 
 def database_wait() -> tuple[object, str] | None:
-    """The owner and the name of the coroutine function in which a session waits for the thread of
-    its database. None if the SDK is not loaded, or has no sessions.
+    """Find the SDK's coroutine function in which a session awaits its database thread.
+
+    Returns its module and its name. None if the SDK is not loaded, or has no sessions.
     """
     if "restate" not in sys.modules:
         return None

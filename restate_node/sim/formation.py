@@ -60,7 +60,9 @@ def plain(hosts: Sequence[str]) -> Formation:
 
 
 def choose(hosts: Sequence[str], rng: Random) -> Formation:
-    """The formation of a seed."""
+    """Draw how the cluster forms: known addresses, order of starts, founders, and an early
+    crash.
+    """
     lists = rng.choice(tuple(SeedListKind))
     gap = rng.choice(PAUSE_SECONDS_MAX)
     order = rng.sample(hosts, len(hosts))

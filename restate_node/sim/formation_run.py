@@ -1,4 +1,5 @@
-"""Carries out a formation: starts the hosts, gives the operators' orders, and kills one node.
+"""Forms a new cluster as `sim.formation` has planned: starts the hosts, gives the operators'
+orders, and kills one node.
 
 It ends when everything was done once; the caller checks whether a cluster exists.
 """

@@ -117,7 +117,7 @@ def check(
 
 
 def violations(findings: Iterable[KeyResult]) -> list[KeyResult]:
-    """The findings that are not proven successes."""
+    """The results of the keys whose histories are not proven to be linearizable."""
     return [finding for finding in findings if finding.verdict is not Verdict.LINEARIZABLE]
 
 
@@ -224,7 +224,9 @@ class Search:
         return followers
 
     def _without_dominated(self, found: list[Configuration]) -> list[Configuration]:
-        """Drop configurations that unanswered operations can still reach from another one."""
+        """Drop each configuration that unanswered operations can still produce from another
+        configuration.
+        """
         groups: dict[int, list[Configuration]] = {}
         # With the fewest used first, a configuration is only dominated by one before it.
         for state, done in sorted(dict.fromkeys(found), key=self._used_count):

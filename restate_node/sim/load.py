@@ -1,4 +1,6 @@
-"""The invocations that run in a simulated cluster, and the faults of their services."""
+"""The options that say which invocations run in a simulated cluster, and how their services
+fail.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,7 @@ class WorkloadSpec:
     """The pause between two calls of a client. Each node has one client."""
     under_way_max: int = 6
     keys_max: int = 3
-    """The number of keys of each kind of object. It is small, so that calls contend."""
+    """How many keys each kind of object has. It is small, so that calls contend."""
     services: SimServiceOptions = field(default_factory=SimServiceOptions)
     outages_max: int = 0
     """How often a service goes away and comes back."""

@@ -202,7 +202,10 @@ class SimulatedRun:
             self.findings.append(text)
 
     def logged(self, who: str, level: str, text: str) -> None:
-        """Handle a log line of a node."""
+        """Add a node's log line to the timeline.
+
+        An error is a finding, unless a fault explains it.
+        """
         self.timeline.add(self.recorder.now(), who, level, text)
         if level in LEVELS_FATAL and not self.world.is_excused(who):
             self.found(f"{who} logged an ERROR at {self.recorder.now():.3f}s: {text}")

@@ -131,7 +131,7 @@ MANY_PARTITIONS_PROBABILITY: Final = 0.06
 
 
 def choose(rng: Random) -> Scenario:
-    """The scenario of a seed."""
+    """Draw the scenario of a run: its settings, its data losses, and whether the cluster grows."""
     scenario = _tolerable(rng)
     if rng.random() < BEYOND_PROBABILITY:
         return replace(

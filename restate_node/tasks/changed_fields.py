@@ -1,4 +1,5 @@
-"""Tells a worker which fields of its dataclass arguments their classes would change.
+"""Tells a worker which fields of a job's dataclass arguments would change when the worker builds
+the objects again.
 
 The worker builds a dataclass anew. `__post_init__` and validators then run again, and a field with
 `init=False` gets a new value. So the caller builds a copy in the same way, and sends the fields in
@@ -157,7 +158,7 @@ def _has_same_types(value: object, decoded: object) -> bool:
     """Whether decoding has kept the types of all containers in the value.
 
     As in any argument, a tuple may become a list, a `StrEnum` text, and a library's subclass of
-    `UUID` a plain one.
+    `UUID` a plain `UUID`.
     """
     if type(decoded) in (dict, *_SEQUENCES) and type(value) not in (type(decoded), *_SEQUENCES):
         return False
@@ -187,7 +188,10 @@ def _may_change(kind: Any) -> bool:
 
 
 def _records(value: object, path: str) -> Iterator[tuple[str, DataclassInstance]]:
-    """The dataclasses within a value, each before those in its fields. `converters` checks sets."""
+    """Yield each dataclass within a value with its path, outer dataclasses first.
+
+    `converters` checks sets.
+    """
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         yield path, value
     for key, part in _parts(value):

@@ -91,7 +91,10 @@ class TaskFunction:
             return self._encoded(attempt, run(result) if inspect.iscoroutine(result) else result)
 
     async def acall(self, attempt: JobAttempt) -> str:
-        """As `call`, on the running loop. The function MUST be async."""
+        """Run one attempt of the job on the running loop, and return its encoded result.
+
+        The function MUST be async.
+        """
         with self._running(attempt) as (args, kwargs):
             work = cast("Awaitable[object]", self.function(*args, **kwargs))
             return self._encoded(attempt, await work)

@@ -41,8 +41,10 @@ class _Line(NamedTuple):
 
 
 class _Lines:
-    """Logs a line at once, but those of a burst in batches. One by one, each would wake the thread
-    that writes the log, which costs short jobs a tenth of their rate. Any thread may add lines.
+    """Logs single lines at once, and the lines of a burst in batches.
+
+    One by one, each would wake the thread that writes the log, which costs short jobs a tenth of
+    their rate. Any thread may add lines.
     """
 
     def __init__(self) -> None:

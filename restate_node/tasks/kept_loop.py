@@ -74,7 +74,7 @@ async def complete(work: Work) -> object:
 
 
 def run_on_kept_loop(work: Work) -> object:
-    """As `asyncio.run`, but the next job may get the same loop."""
+    """Run a coroutine to its end on an event loop that may be kept for the next job."""
     with _keeping(_take()) as runner:
         return runner.run(complete(work), context=copy_context())
 

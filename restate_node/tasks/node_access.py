@@ -52,7 +52,7 @@ def ask(call: NodeCall[Result], *, needs_handlers: bool = False) -> Result:
 
 
 async def aask(call: NodeCall[Result]) -> Result:
-    """As `ask`, without blocking the caller's loop."""
+    """Make a call to this process's node, without blocking the caller's event loop."""
     if ACCESS.relay is not None:
         return await asyncio.to_thread(ask, call)
     if ACCESS.opener is not None and _lacks_node():

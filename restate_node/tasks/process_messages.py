@@ -39,7 +39,9 @@ class Returned(Generic[Value]):
 
 @dataclass(frozen=True, slots=True)
 class Raised:
-    """An exception, as the arguments of a class that both processes have."""
+    """An exception in a form that can be pickled: its arguments, and a class that both processes
+    have.
+    """
 
     kind: type[Exception]
     arguments: tuple[object, ...]

@@ -53,7 +53,7 @@ class _OtherParametersError(TypeError):
 
 
 def untyped_result(given: Json) -> object:
-    """As `Signature.decode_result`, for a job whose task the caller does not know."""
+    """Decode the result of a job without annotations, because the caller does not know its task."""
     return decode_untyped(_stored_result(given))
 
 

@@ -104,9 +104,10 @@ async def cluster(
 async def started(
     applications: Iterable[AsgiApplication], options: ClusterOptions, seed: int
 ) -> AsyncGenerator[Cluster]:
-    """Run a cluster like `cluster`, for callers that run the test in another task.
+    """Start a test cluster, register the applications, and yield the cluster until the block ends.
 
-    That task must use `waited_for`.
+    Unlike `cluster`, this is for callers that run the test in another task. That task must use
+    `waited_for`.
     """
     loop = asyncio.get_running_loop()
     starting = _virtual(loop, options) if isinstance(loop, SimLoop) else _real(options, seed)

@@ -1,4 +1,4 @@
-"""The cluster of a test in the place of an embedded node: `restate.client`, and what `Tasks` needs.
+"""Lets a test's cluster stand in for an embedded node, for `restate.client` and for `Tasks`.
 
 Blocking code runs on the loop here, so it cannot wait. Its send gets an id at once, and is
 submitted in the background. Each later request of the test waits for that.

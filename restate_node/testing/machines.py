@@ -251,7 +251,7 @@ class Machines:
 
     @property
     def survives_any_kill(self) -> bool:
-        """Whether all nodes are ready, and the cluster survives the loss of any one."""
+        """Whether all nodes are ready, and the cluster survives the loss of any single node."""
         nodes = [machine.node for machine in self.ready if machine.node is not None]
         partitions = self.options[0].default_num_partitions
         return len(nodes) == len(self.options) and survives_any_kill(nodes, partitions)
@@ -304,7 +304,7 @@ def address_of(name: str) -> str:
 
 
 def node_options(nodes: int, partitions: int, changes: NodeOptions) -> list[NodeOptions]:
-    """The options of each node: those of `changes`, with all roles and its own name."""
+    """Derive the options of each node from `changes`, adding all roles and the node's own name."""
     names = NAMES[:nodes]
     addresses = tuple(map(address_of, names))
     replication = ReplicationProperty.of_nodes(1 if nodes == 1 else 2)

@@ -44,7 +44,10 @@ async def open_ports(node: Node) -> NodeUrls:
 
 @dataclass(frozen=True, slots=True)
 class RealEnvironment:
-    """The clock and services in real time. Services may be real ones."""
+    """The clock and the services of a cluster in real time.
+
+    Services may run outside of the test.
+    """
 
     in_memory: SimServices
     options: NodeOptions
@@ -73,7 +76,9 @@ class MixedTransport:
         self._real = real
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """See `ServiceTransport.open`."""
+        """Open an exchange in memory if the test has registered the address, and otherwise over the
+        network.
+        """
         if self._services.is_known(address.uri):
             return await self._in_memory.open(address, head)
         return await self._real.open(address, head)

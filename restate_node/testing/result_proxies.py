@@ -22,7 +22,7 @@ class _ResultProxy:
     _typed: object
 
     def _current(self) -> object:
-        """The typed form."""
+        """The result as the handler's serde has decoded it."""
         return self._typed
 
     @abstractmethod

@@ -123,7 +123,7 @@ def is_modest(attempts_max: int | None) -> bool:
 
 
 def failed_too_often(count: int) -> str:
-    """The reason for `StuckError`."""
+    """The message of the `StuckError` for a handler that has failed `count` times in a row."""
     return f"a handler has failed {count} times in a row (failures_max= sets the limit)"
 
 

@@ -22,7 +22,10 @@ class Backoff:
     factor: float = 2.0
 
     def exact_pause_s(self, failures: int) -> float:
-        """The pause after a failure with this many earlier ones."""
+        """The pause after a failure, without jitter.
+
+        `failures` is the number of earlier failures.
+        """
         return min(self.longest_s, self.first_s * self.factor ** min(failures, 30))
 
     def pause_s(self, failures: int, rng: Random) -> float:

@@ -196,7 +196,7 @@ def pinned(address: str, ip: str | None) -> str:
 
 
 def unpinned(address: str) -> str:
-    """The address without what `pinned` adds."""
+    """The address without the suffix after `#` that `pinned` adds."""
     return address.partition("#")[0]
 
 
@@ -258,7 +258,7 @@ class NodesConfiguration:
         return tuple(sorted(self._by_name.values(), key=lambda node: node.id))
 
     def nodes_by_host(self) -> tuple[Node, ...]:
-        """All nodes, with those of each host after its first."""
+        """All nodes, grouped by host. Each host's first member comes before its further members."""
         return tuple(node for nodes in by_host(self.all_nodes()).values() for node in nodes)
 
     def further_members(self, first: Node) -> tuple[Node, ...]:

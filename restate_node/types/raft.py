@@ -122,8 +122,9 @@ class RaftHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PreVote(RaftHeader, frozen=True, array_like=True, tag="pv"):
-    """Asks whether the receiver would vote for the sender. `term` is the one of the possible
-    election.
+    """Asks whether the receiver would vote for the sender.
+
+    `term` is the term that the election would have.
     """
 
     last_index: Index

@@ -51,7 +51,10 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class SqlTable:
-    """One table. The names of the columns that tell where a row is, None if it has no such one.
+    """One SQL table.
+
+    The fields `*_column` name the columns that locate a row, or are None if the table has no such
+    column.
 
     `partition_key_column` holds the partition key, `id_column` the id of an invocation of the same
     partition, `key_column` the key of the object or workflow, None in rows of other services.
@@ -84,7 +87,10 @@ class SqlTable:
         return PARTITION_KEY if PARTITION_KEY in self.names else None
 
     def row(self, values: Mapping[str, Any], columns: Iterable[str] | None = None) -> list[Any]:
-        """Values by name in the order of these columns, or of all; those not given are None."""
+        """Build a row from values by name, in the order of `columns` or of the whole table.
+
+        Missing values are None.
+        """
         assert values.keys() <= self.known, (
             f"{self.name} has no column {sorted(values.keys() - self.known)}"
         )

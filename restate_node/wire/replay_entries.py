@@ -1,5 +1,5 @@
-"""The entries that a check adds to journals, and short names for commands. This module is the
-codec of `protocol.invocation.replay`.
+"""The entries that a check of new code adds to a journal before it replays it, and short names for
+commands. This module is the codec of `protocol.invocation.replay`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _FENCE: Final = pb.ClearStateCommandMessage(key=_FENCE_NAME.encode(), name=_FENC
 
 
 def fence() -> Entry:
-    """A command that no handler issues."""
+    """A command that no handler issues, so that a replay ends there with a mismatch."""
     return Entry(MessageType.CLEAR_STATE_COMMAND, _FENCE.SerializeToString())
 
 

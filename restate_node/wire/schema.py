@@ -251,7 +251,7 @@ class ServiceCache:
         return self.text(self.value(text)) == text
 
     def keep_only(self, deployments: list[Deployment]) -> None:
-        """Forget the services that the last schema no longer has."""
+        """Drop the cached services and texts that none of these deployments uses."""
         used = {id(service) for known in deployments for service in known.services.values()}
         self._services = {text: one for text, one in self._services.items() if id(one) in used}
         self._texts = {number: known for number, known in self._texts.items() if number in used}

@@ -131,7 +131,7 @@ def check_command(entry: Entry) -> None:
 
 
 def completion_of(notification: Entry) -> int:
-    """The completion id of a completion."""
+    """The completion id in a notification. Raises MalformedMessage if it completes no command."""
     identity = service_notifications.notification_id(notification)
     if not isinstance(identity, CompletionId):
         raise MalformedMessage(f"{identity} where the completion of a command was expected")

@@ -42,7 +42,7 @@ def with_value(message: Message, tag: bytes, content: bytes) -> bytes:
 
 
 def fields_with_value(fields: bytes, tag: bytes, content: bytes) -> bytes:
-    """Encoded fields, and a last one of type Value."""
+    """Append a last field of type Value, with this tag and content, to encoded protobuf fields."""
     head = VALUE + varint(len(content)) if content else b""
     size = varint(len(head) + len(content))
     return b"".join((fields, tag, size, head, content))
@@ -130,7 +130,7 @@ def read_failure(message: pb.Failure) -> Failure:
 
 
 def write_failure(failure: Failure) -> pb.Failure:
-    """The inverse of `read_failure`."""
+    """Convert a failure to its protobuf message."""
     message = pb.Failure(code=failure.code, message=failure.message)
     for key, value in failure.metadata:
         message.metadata.add(key=key, value=value)

@@ -1,7 +1,7 @@
 """The file in which a node remembers the workers that may hold leases, for its own restart.
 
-It has no invocations, so it changes only when a worker comes or goes. A thread writes it, so that a
-slow or hung disk does not block the event loop.
+The file lists no invocations, so it changes only when a worker comes or goes. A thread writes it,
+so that a slow or hung disk does not block the event loop.
 """
 
 from __future__ import annotations

@@ -74,7 +74,8 @@ class LeaseManager:
         stored = self._file.holders
         self._absent = {holder.process: holder for node, holder in stored if node == me.id}
         self._unheard = [(node, holder) for node, holder in stored if node != me.id]
-        """The workers of the nodes that have not been alive since this one has started."""
+        """The lease holders at other nodes that this node has not seen alive since its own
+        start."""
         self._superseded: dict[str, LeaseHolder] = {}
         """The workers that are absent here, and connected to another node. Its report may reach a
         third node after ours, so we go on reporting them for `LEASE_S`: no table may lack their

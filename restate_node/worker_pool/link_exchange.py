@@ -1,4 +1,6 @@
-"""Exchanges over a link: to a process of an application, or to the node that relays them."""
+"""Carries the request and response of an attempt over a link: to a worker's process, or to a node
+that relays them.
+"""
 
 from __future__ import annotations
 
@@ -152,9 +154,10 @@ def relayed_reason(error: ServiceError) -> str:
 
 
 def relayed_cause(reason: str) -> tuple[FailureCause, str]:
-    """The failure for the reason of a relay's reset: the inverse of `relayed_reason`.
+    """Decode why a relaying node has reset a stream. Returns the failure's cause and its detail.
 
-    The loss of the relay itself has no reason, and is no fault of the handler.
+    `relayed_reason` encodes that text. An empty `reason` means that the relay itself was lost,
+    which is no fault of the handler.
     """
     name, _, detail = reason.partition("\n")
     for cause in _LOSSES:

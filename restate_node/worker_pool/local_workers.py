@@ -1,6 +1,7 @@
 """Hands out the slots of the workers that are connected to this node, to leaders on all nodes.
 
-While claims wait, the attempts that hold the slots are preempted if they only wait.
+While leaders wait for slots, an attempt whose handler is only waiting is asked to suspend, which
+frees its slot.
 
 Drives `protocol.workers.slots`.
 """
@@ -97,7 +98,7 @@ class LocalWorkers:
             self.offer(worker)
 
     def remove(self, worker: Worker) -> None:
-        """Give the worker no further attempts. Those that it has go on. Idempotent."""
+        """Give the worker no further attempts. Its running attempts go on. Idempotent."""
         if worker.is_in_pool:
             worker.is_in_pool = False
             self._queues[worker.uri].workers.remove(worker)

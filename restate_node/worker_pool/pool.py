@@ -176,7 +176,10 @@ class WorkerPool:
         return any((one.uri, one.path) == meant and queue.waits_for_token for one, queue in queues)
 
     def waiting(self) -> Iterator[WaitingAttempts]:
-        """The attempts that lack a worker. More workers would not help those that lack a token."""
+        """The attempts that lack a worker.
+
+        More workers would not help attempts that wait for a throttle's token.
+        """
         by_service: dict[tuple[str, str], list[WaitQueue]] = {}
         for wanted, queue in self._queues.items():
             lacks_worker = bool(queue) and not queue.waits_for_token
@@ -353,7 +356,10 @@ def _wanted_by(address: EndpointAddress, head: RequestHead) -> SlotRequest:
 
 
 def _cause_without_workers(wanted: SlotRequest) -> FailureCause | None:
-    """How a request fails that no worker can serve. None if it waits for one."""
+    """The failure of a request that no worker can serve now.
+
+    None if the request should wait for a worker.
+    """
     if wanted.holder:
         return FailureCause.LEFT
     return None if wanted.needs_slot else FailureCause.REFUSED

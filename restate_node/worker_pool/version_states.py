@@ -69,7 +69,9 @@ class VersionStates:
         return Rollout(application, self._availability, _now_s(), move_after_s)
 
     def overflow(self, uri: str, service: str, handler: str) -> str | None:
-        """The address of the version that may take the new calls that wait for this one."""
+        """The address of an earlier version that may take new calls while the version at `uri` has
+        no room.
+        """
         schema = self._schema.value
         home = schema.latest_deployment(service)
         if home is None or home.uri != uri or not self._may_overflow():

@@ -43,7 +43,7 @@ Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None
 
 @dataclass(eq=False, slots=True)
 class _CandidateNode:
-    """See `protocol.workers.load_balancing.CandidateNode`."""
+    """One node at which this queue claims slots. Implements `load_balancing.CandidateNode`."""
 
     holder: SlotProvider
     workers: int
@@ -81,8 +81,8 @@ class _Waiter(NamedTuple):
 class WaitQueue:
     """Slots go to the oldest request and to the oldest resumed one, in turn.
 
-    So an invocation that wakes up does not wait behind a backlog of new ones. If resumed ones
-    always came first, handlers that poll would keep all new ones from starting.
+    So an invocation that wakes up does not wait behind a backlog of new invocations. If resumed
+    requests always came first, handlers that poll would keep all new invocations from starting.
     """
 
     def __init__(

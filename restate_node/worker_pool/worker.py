@@ -81,7 +81,9 @@ class SlottedExchange:
         return self._inner.unsent_bytes
 
     def ask(self, preemption: PreemptionReason) -> None:
-        """Pass the request to the attempt, unless it has got this one or a stronger one."""
+        """Ask the attempt to give up its slot, unless it has already got an equally or more urgent
+        request.
+        """
         if _URGENCY.index(preemption) > _URGENCY.index(self.preemption):
             self.preemption = preemption
             if self.on_preemption is not None:

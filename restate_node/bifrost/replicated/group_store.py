@@ -1,8 +1,9 @@
 """Sends one store group to the log servers. `protocol.log.append_wave` decides.
 
-The wave says where to send the group, when to pause and when to give up. A wave needs no timer,
-because the fabric ends every store by its deadline. If the loglet is sealed meanwhile, the group
-just stops: the seal has already answered its callers.
+A *wave* is one attempt to store the group on a write quorum. `AppendWave` says where to send the
+group, when to pause and when to give up. A wave needs no timer, because the fabric ends every store
+by its deadline. If the loglet is sealed meanwhile, the group just stops: the seal has already
+answered its callers.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Stores the groups of a loglet whose only log server is on the node of its sequencer.
 
 All loglets of a single node are like that. There is no log server to choose, no quorum to count,
-and none to turn to after a timeout. So a group needs no wave, and goes straight to the handler of
-the log server. That saves two turns of the loop for each append. A group that the log server
-refuses continues as a `GroupStore`.
+and none to turn to after a timeout. So a group needs no `AppendWave`, and goes straight to the
+handler of the log server. That saves two turns of the loop for each append. A group that the log
+server refuses continues as a `GroupStore`.
 """
 
 from __future__ import annotations

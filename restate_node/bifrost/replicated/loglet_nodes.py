@@ -34,7 +34,7 @@ class LogletNodes:
 
     @property
     def checker(self) -> NodesetChecker:
-        """The quorums under the current configuration."""
+        """The quorum checker for this loglet's nodeset, under the current nodes configuration."""
         nodes = self._metadata.nodes.value
         if nodes.version != self._version:
             self._version = nodes.version

@@ -29,7 +29,9 @@ COMPACT_ABOVE: Final = 64
 
 @dataclass(slots=True)
 class _CachedRuns:
-    """Runs of one loglet. Those before `head` are dropped, and deleted from the lists now and then.
+    """Runs of one loglet.
+
+    The runs before `head` are dropped, and deleted from the lists now and then.
 
     Deleting the first item of a list takes time in proportion to its length, and a deque does not
     support bisection.

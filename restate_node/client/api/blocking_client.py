@@ -51,7 +51,7 @@ class _BlockingProxy:
 def _waiting(
     method: Callable[Concatenate[Any, Arguments], Awaitable[Result]],
 ) -> Callable[Concatenate[Any, Arguments], Result]:
-    """Give the type checker the type of an async method as a blocking one."""
+    """Return the async method unchanged, but typed as a blocking method for the type checker."""
     return cast(Any, method)
 
 

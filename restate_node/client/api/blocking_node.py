@@ -241,7 +241,9 @@ class StartedNode(BlockingNode):
         self._handlers = config.handlers
 
     def take_over(self) -> None:
-        """Run this node's handlers in place of those of an earlier `start()`."""
+        """Stop the handlers of an earlier `start()` for the same destination, so that this node's
+        handlers replace them.
+        """
         if self._handlers is not None:
             if (former := self._serving.get(self._config.destination)) is not None:
                 former.retire()

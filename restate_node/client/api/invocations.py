@@ -1,4 +1,4 @@
-"""Invocations, as `node.invocations` lists them."""
+"""The types in which `node.invocations` returns invocations."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ class EmbeddedNode:
 
     @property
     def pid(self) -> int:
-        """The process id of an embedded node, which changes when it is started again. Else 0."""
+        """The process id of an embedded node, which changes at each restart. 0 for a cluster."""
         return self._link.node_pid
 
     async def idle(self) -> None:

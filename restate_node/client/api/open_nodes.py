@@ -52,7 +52,9 @@ class OpenNode(ABC):
 
     @abstractmethod
     async def arun(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
-        """As `run`, without blocking the caller's event loop."""
+        """Run `call` on the node's event loop, and await its result without blocking the caller's
+        loop.
+        """
 
     def time(self) -> float:
         """The current time in seconds since 1970. In a test, it may be virtual time."""

@@ -49,7 +49,7 @@ class Dialer(Protocol):
         ...
 
     def report_loss(self, reason: str | None) -> None:
-        """Log that a link is lost; with a reason, that there is still no new one."""
+        """Log that a link is lost. With a `reason`, log why reconnecting still fails."""
         ...
 
     def report_return(self) -> None:

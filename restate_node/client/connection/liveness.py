@@ -101,7 +101,10 @@ def _speak_for(new_dialer: Callable[[], Dialer], process: str, parent: int) -> N
 
 
 class _WatchdogCallbacks:
-    """The `DialerCallbacks` in a watchdog."""
+    """Sends the messages of the watchdog, the child process that renews or ends a worker's leases.
+
+    It connects to a node when needed, and implements `DialerCallbacks` for that connection.
+    """
 
     def __init__(self, new_dialer: Callable[[], Dialer], process: str) -> None:
         self._dialer = new_dialer()

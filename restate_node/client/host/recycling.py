@@ -1,6 +1,6 @@
 """Delays gunicorn's `--max-requests` while steps run.
 
-gunicorn replaces a worker only after its exit. One that waited for a step would serve no pages
+gunicorn replaces a worker only after its exit. A worker that waited for a step would serve no pages
 meanwhile. So the worker goes on serving until a request finds no running step. The jobs of that
 request wait for the next worker. A step that is left at its exit all the same ends with the
 process: see `graceful_shutdown`.

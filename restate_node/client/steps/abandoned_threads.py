@@ -1,6 +1,6 @@
 """The threads for which nothing waits any more, because their invocations have ended.
 
-Python cannot stop a thread, and one that calls a silent server may never end. So the log and
+Python cannot stop a thread, and a thread that calls a silent server may never end. So the log and
 `doctor` name their handlers. Other threads replace them, up to a bound, unless `concurrency=`
 limits the process: a slow server must not get more load.
 """

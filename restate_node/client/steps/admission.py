@@ -35,8 +35,8 @@ class Admission:
         self._starting = defaultdict[str, set[Execution]](set)
         self._expiring: set[str] = set()
         self._without_thread = Counter[str]()
-        """For each handler, the starts that have needed no thread since the last step that needed
-        one."""
+        """For each handler, how many attempts have needed no thread since one of its steps last
+        needed a thread."""
         threads.on_free = self._start_all
 
     def hold(self, execution: Execution) -> asyncio.Future[None] | None:

@@ -1,4 +1,7 @@
-"""One request of a node to the SDK. It starts the steps of its handler, or joins them."""
+"""One attempt: a node's request to the SDK to run a handler.
+
+The attempt starts the handler's steps, or waits for the steps that an earlier attempt has started.
+"""
 
 from __future__ import annotations
 

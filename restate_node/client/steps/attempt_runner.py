@@ -284,8 +284,9 @@ class AttemptRunner:
             self._begin_to_end()
 
     async def end(self) -> None:
-        """Take no further invocation, and give the running ones the stop timeout. Afterwards only
-        those `in_threads` are left.
+        """Take no further invocation, and give the running invocations the stop timeout to end.
+
+        Afterwards only the invocations in `in_threads` are left.
         """
         async with self._ending:
             if self._is_draining or not self.is_ending:

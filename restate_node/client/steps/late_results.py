@@ -1,4 +1,4 @@
-"""Stores the results of steps whose invocations have no attempt.
+"""Stores the result of a step that ends while its invocation has no attempt.
 
 A paused invocation gets its next attempt after a repair, which usually replaces this process. The
 text of a stream needs an attempt, so a step that has written some waits for one.

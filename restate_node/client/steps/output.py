@@ -1,4 +1,4 @@
-"""What a step has written to its invocation's stream.
+"""The text that a step has written to its invocation's stream.
 
 The node takes a step's text back when the attempt ends. So the step keeps its requests until its
 result is stored, and repeats them for each attempt that joins it. Between attempts it writes on.

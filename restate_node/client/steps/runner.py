@@ -1,4 +1,8 @@
-"""Owns the executions of a process, and answers the node's leases on them.
+"""Keeps the steps of invocations running in this process, also between their attempts.
+
+An *execution* is the state of one invocation here: its attempt, steps and results. While this
+process has the *lease* on an invocation, the node sends that invocation to no other worker. This
+module owns the executions, and answers the node's requests about their leases.
 
     the attempt ends with   its steps
     RELEASED                are stopped and forgotten

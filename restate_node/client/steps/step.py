@@ -38,9 +38,9 @@ class StepTask:
     def __init__(
         self, call: StepCall, cancellations: int, on_end: Callable[[StepTask], None]
     ) -> None:
-        """`cancellations` counts those that the handler has already seen.
+        """`cancellations` is the number of cancellations that the handler has already seen.
 
-        Only later ones affect the step.
+        Only later cancellations affect the step.
         """
         self.position, self.name, work, self.is_async = call
         self.cancellations = cancellations

@@ -167,7 +167,10 @@ class ChunkBatcher:
             raise self._error
 
     async def _flush(self) -> None:
-        """Wait for the open request, or for a new one. A cancellation does not break it off."""
+        """Wait for the request in flight; send a request first if there is none.
+
+        Cancelling the caller does not cancel the request.
+        """
         await asyncio.shield(self._sending or self._begin_sending())
 
     def _set_tick(self) -> None:

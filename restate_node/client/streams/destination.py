@@ -1,4 +1,6 @@
-"""What the blocks of one attempt share: its address, its broken blocks, and its warnings."""
+"""The state that the `restate_node.stream` blocks of one attempt share: the address to write to,
+which blocks are broken, and the warnings.
+"""
 
 from __future__ import annotations
 

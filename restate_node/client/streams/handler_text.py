@@ -1,4 +1,4 @@
-"""Keeps the text that a handler writes between its steps in its place.
+"""Keeps the stream text that a handler writes between its steps in order with the steps' own text.
 
 A replay writes that text again, but not that of the steps around it. So it is cut into passages
 with the same names in each attempt. The next result of a step keeps those that have ended, and the

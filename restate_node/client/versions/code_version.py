@@ -1,4 +1,6 @@
-"""Adds the version of a program's code to its offer. `source_digest` derives it.
+"""Adds the version of a program's code to the offer that its process sends to the node.
+
+`source_digest` derives it.
 
 An embedded application reads its source tree while its node starts, or before it forks: the files
 may have changed when a child needs the version.

@@ -144,7 +144,10 @@ class MetadataCache:
         return at_once(self.install_in_steps(kind, blob))
 
     def install_in_steps(self, kind: MetadataKind, blob: bytes) -> Steps[bool]:
-        """Like `install_blob`. Only a large schema takes more than one step."""
+        """Decode an object and install it in the cache, as a computation in steps.
+
+        Only a large schema takes more than one step.
+        """
         if kind in self._blobs and self._blobs[kind][1] == blob:
             return False  # Several parts of a node learn of one change, and decoding is slow.
         if kind is not MetadataKind.SCHEMA:

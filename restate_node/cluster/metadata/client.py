@@ -186,7 +186,11 @@ class MetadataClient:
     async def update_async(
         self, key: str, edit: AsyncEdit, *, timeout_s: float = UPDATE_TIMEOUT_S
     ) -> bytes | None:
-        """Like `update`, for an edit that lets other tasks run."""
+        """Read a key, await `edit` for its new value, and write that by compare-and-swap.
+
+        Repeats if another client has written first. Unlike in `update`, the edit may let other
+        tasks run.
+        """
         deadline = self._clock.monotonic() + timeout_s
         attempt = 0
         while True:

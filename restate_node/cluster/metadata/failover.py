@@ -180,7 +180,9 @@ class CandidateServers:
         return deque(targets[name] for name in ordered)
 
     def follow(self, hint: LeaderHint) -> Target | None:
-        """The server that a hint names."""
+        """Where to send the next request: the hinted node if the cache knows its address, and
+        otherwise the hinted address.
+        """
         if self._cache.address_of(hint.node) is not None:
             return hint.node
         return hint.address

@@ -41,7 +41,7 @@ PAUSE_AFTER_FAILURE_S: Final = 0.2
 ReadBlob = Callable[[str], Awaitable[bytes | None]]
 """Reads one key of the metadata store. Raises an Exception if the store is unreachable."""
 ReadVersion = Callable[[str], Awaitable[int | None]]
-"""The same for only the version of a key."""
+"""Reads only the version of one key. Raises an Exception if the store is unreachable."""
 
 
 class NodeSupersededError(Exception):

@@ -402,7 +402,10 @@ class ClusterClient:
     async def _idents(
         self, node_clients: Sequence[NodeClient], enough: int | None = None
     ) -> tuple[list[IdentifiedNode], list[CallFailed]]:
-        """Ask all nodes. After `enough` living ones have answered, wait only briefly."""
+        """Ask all nodes for their identity.
+
+        Once `enough` living nodes have answered, wait only briefly for the others.
+        """
         pending = {asyncio.create_task(self._ident(node_client)) for node_client in node_clients}
         started = list(pending)
         answers: list[IdentifiedNode] = []
@@ -446,7 +449,10 @@ class ClusterClient:
         kind: MetadataKind,
         decode: Callable[[bytes], Metadata],
     ) -> Metadata | None:
-        """The newest object of all living nodes; None if no node has one."""
+        """Fetch and decode the newest version of a metadata object that a living node has.
+
+        None if no node has the object.
+        """
         found = await self._newest_blob([answer for answer in answers if answer.alive], kind)
         if found is None:
             return None

@@ -18,7 +18,10 @@ have many of them."""
 async def ask(
     cluster: ClusterClient, method: UnaryMethod[Request, Answer], request: Request
 ) -> bytes:
-    """The JSON of the answer. Raises CtlError."""
+    """Call the method on one admin node after another, and return the JSON of the first answer.
+
+    Raises CtlError.
+    """
     try:
         return (await cluster.try_each(method, request, Role.ADMIN, TIMEOUT_MS)).json
     except CallsFailed as failed:

@@ -85,7 +85,10 @@ async def doctor(
 
 
 async def settled_facts(cluster: ClusterClient, wait_s: float = 0) -> ClusterFacts:
-    """The first facts that are healthy, or the last ones in that time."""
+    """Collect the cluster's facts until they show a healthy cluster, or the wait is over.
+
+    Returns the facts that were collected last.
+    """
     loop = asyncio.get_running_loop()
     began_s, shown = loop.time(), None
     while True:

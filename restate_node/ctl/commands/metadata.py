@@ -127,9 +127,11 @@ def object_report(document: Json) -> Report:
 
 
 def decode_value(key: str, response: GetResponse) -> Json:
-    """The object, its version first and the rest by name; None if there is none.
+    """Convert a stored object to JSON, with its version first and its other fields by name.
 
-    CtlError if it is not a versioned one.
+    None if the key has no value.
+
+    Raises CtlError if the object does not contain the version under which it is stored.
     """
     if not response.HasField("value"):
         return None

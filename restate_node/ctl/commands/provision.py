@@ -159,7 +159,7 @@ async def _stored_configuration(session: Session) -> tuple[PartitionTable, Logs]
 def differences(
     asked: ProvisionClusterRequest, table: PartitionTable, logs: ProviderConfiguration
 ) -> list[str]:
-    """The values of a cluster that are not those of the request."""
+    """Describe each setting in which the existing cluster differs from the provisioning request."""
     values = {
         "num_partitions": (len(table.partitions), asked.num_partitions),
         "partition_replication": (

@@ -1,4 +1,6 @@
-"""`restatectl release`: ends a hold, also that of a restored cluster."""
+"""`restatectl release`: ends the hold of a cluster, including the hold in which a restored cluster
+starts.
+"""
 
 from __future__ import annotations
 

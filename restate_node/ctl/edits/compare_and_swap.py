@@ -109,8 +109,10 @@ async def edit_async(
     stored: StoredObject[Value],
     change: Callable[[Value | None], Awaitable[Value | None]],
 ) -> bool:
-    """Like `edit`, for a change that asks the cluster. A safety check inside of `change` holds for
-    the very version that the write replaces.
+    """Read an object, await `change` for its new value, and write that by compare-and-swap.
+
+    Unlike in `edit`, `change` may ask the cluster. A safety check inside of `change` holds for the
+    very version that the write replaces.
     """
     pause_ms: float = PAUSE_MS
     for _ in range(EDIT_ATTEMPTS_MAX):

@@ -62,7 +62,10 @@ def edited(current: ClusterConfiguration, wanted: ConfigurationPatch) -> Cluster
 
 
 def difference(before: ClusterConfiguration, after: ClusterConfiguration) -> tuple[str, ...]:
-    """All lines, with the old and the new form of each changed one. Empty without a change."""
+    """A diff of two configurations: all lines, with `-` and `+` forms of each changed line.
+
+    Empty if they are equal.
+    """
     old, new = _lines_by_name(before), _lines_by_name(after)
     if old == new:
         return ()

@@ -33,7 +33,10 @@ EpochChange = Callable[[EpochMetadata], EpochMetadata]
 
 
 async def chosen_partitions(session: Session, ranges: Sequence[str] | None) -> list[PartitionId]:
-    """The partitions of the command line, or all; errors name those that do not exist."""
+    """The partitions that the command line names, or all partitions if it names none.
+
+    Raises CtlError for partitions that do not exist.
+    """
     wanted = checked_ids(ranges)
     return known_ids("partition", wanted, (await session.cluster.partition_table()).partitions)
 
@@ -47,7 +50,10 @@ async def read_epochs(session: Session, ranges: Sequence[str] | None) -> list[Ep
 
 
 def epochs_report(epochs: Sequence[EpochRow], columns: Columns[EpochRow]) -> Report:
-    """One row per partition; those that cannot be read are problems."""
+    """A table with a row for each partition.
+
+    A partition that cannot be read is listed as a problem.
+    """
     rows = [epoch for epoch in epochs if epoch.error is None]
     problems = tuple(f"partition {epoch.subject}: {epoch.error}" for epoch in epochs if epoch.error)
     return Report({"partitions": columns.documents(rows)}, (columns.table(rows),), problems)

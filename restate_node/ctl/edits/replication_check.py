@@ -56,7 +56,11 @@ async def log_shortage(
 async def partition_shortage(
     cluster: ClusterClient, checked: NodesConfiguration, replication: ReplicationProperty | None
 ) -> str | None:
-    """Like `log_shortage`, for the partition replication. Workers that are down count."""
+    """Why too few workers are active for the stored partition replication, or None.
+
+    Workers that are down count. As in `log_shortage`, the result is also None if nothing has
+    changed since the check before the write.
+    """
     with unless_unreadable():
         nodes, table = await read(cluster, NODES), await read(cluster, PARTITION_TABLE)
         if nodes is None or table is None:

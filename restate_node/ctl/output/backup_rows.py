@@ -222,7 +222,7 @@ def reclaimed_report(done: ReclaimResult) -> Report:
 
 
 def expiry_report(expiry: ExpiryResult, *, is_dry_run: bool) -> Report:
-    """What was deleted."""
+    """Report the full backups and files that an expiry has deleted, or would delete."""
     document: Json = {
         "dry_run": is_dry_run,
         "full_backups": FULL.documents(expiry.full_backups),

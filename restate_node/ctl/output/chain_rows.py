@@ -1,4 +1,4 @@
-"""Segments and the configuration of new ones, as cells, lines and JSON."""
+"""Formats log segments, and the configuration of new segments, as table cells, lines and JSON."""
 
 from __future__ import annotations
 

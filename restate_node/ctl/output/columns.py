@@ -137,7 +137,7 @@ def via(path: str, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 
 def precisely(moment: Instant) -> Instant:
-    """The same moment, which tables show to the millisecond."""
+    """A copy of the moment that tables show to the millisecond."""
     return replace(moment, is_precise=True)
 
 

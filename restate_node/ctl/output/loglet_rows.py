@@ -125,7 +125,7 @@ SERVERS = Columns[ResultRow[PlainNodeId, LogletInfo]](
 
 
 def replies(infos: Infos) -> list[ResultRow[PlainNodeId, LogletInfo]]:
-    """A row per node of the nodeset."""
+    """Turn each log server's answer into a table row, ordered by node."""
     return [ResultRow(node, answer) for node, answer in sorted(infos.items())]
 
 
@@ -184,7 +184,7 @@ def digest_table(
 def run_documents(
     runs: Sequence[OffsetRange], nodes: Sequence[PlainNodeId], copies: int
 ) -> list[Json]:
-    """The runs as JSON."""
+    """One JSON object for each range of offsets, which says what each node has of that range."""
     names = {"X": "exists", "A": "archived", "T": "trimmed", UNKNOWN: None, MISSING: "missing"}
     return [
         {

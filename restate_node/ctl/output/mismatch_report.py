@@ -1,4 +1,4 @@
-"""The result of a check or of a move, as text."""
+"""Formats the result of `restatectl deployments check` or `move` as text."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def check_lines(result: CheckPage, *, with_completed: bool) -> list[str]:
 
 
 def move_lines(result: CheckPage, source: str) -> list[str]:
-    """What stays, and the totals."""
+    """Describe a move: the invocations that stay on `source`, and how many have moved."""
     moved, left = f"Moved {counted(result.fit, 'invocation')}", staying(result)
     rest = f"{left} left on {source}" if left else f"None is left on {source}"
     lines = [*_details(result), f"{moved}. {rest}."]

@@ -226,7 +226,7 @@ def _timer(key: bytes) -> Document | str:
 
 
 def title_line(style: TimeFormat) -> str:
-    """The titles above the lines."""
+    """The column titles that are printed above the records."""
     return _columns("LSN", "WRITTEN", "TYPE", "DETAILS", style)
 
 

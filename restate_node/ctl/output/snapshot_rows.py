@@ -93,7 +93,11 @@ VERIFIED = Columns[VerificationRow](
 
 
 def list_report(listings: Sequence[SnapshotListing], times: TimeStyle) -> Report:
-    """A row per snapshot, a line for partitions without one, a problem for each bad one."""
+    """The report of `snapshots list`, with a row for each snapshot.
+
+    A further line names the partitions without a snapshot, and each bad snapshot is listed as a
+    problem.
+    """
     rows = [SnapshotRow(one.partition, snapshot) for one in listings for snapshot in one.snapshots]
     empty = [str(one.partition) for one in listings if not one.snapshots and one.error is None]
     lines = (f"No snapshot yet of partition(s) {', '.join(empty)}.",) if empty else ()

@@ -1,4 +1,6 @@
-"""Why an invocation is where it is: a sentence for it, and one for each that it waits for."""
+"""Explains why an invocation waits: one sentence for it, and one for each invocation that it waits
+for.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Composes the reconciler of releases."""
+"""Builds the reconciler, which sends the calls of an application to the right version of its
+workers.
+"""
 
 from __future__ import annotations
 

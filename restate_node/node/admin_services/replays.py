@@ -1,4 +1,4 @@
-"""Composes the checks of journals against other code."""
+"""Builds the service that checks whether other code can replay the journals of invocations."""
 
 from __future__ import annotations
 

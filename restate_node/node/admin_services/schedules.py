@@ -1,4 +1,7 @@
-"""Composes the control of schedules. It checks bodies by the rules of the ingress."""
+"""Builds the service that creates and changes schedules.
+
+It checks bodies by the rules of the ingress.
+"""
 
 from __future__ import annotations
 

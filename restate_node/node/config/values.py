@@ -1,4 +1,5 @@
-"""The spellings of values that pydantic cannot know, and the TOML text of each value.
+"""Parses the spellings of option values that pydantic does not know, and renders each value as
+TOML.
 
     "1s 500ms" | "PT1.5S" -> 1500    "32MiB" | "32Mi" -> 33554432    "32MB" | "32M" -> 32000000
     "2" | 2 | "{node: 2}" -> replication

@@ -1,4 +1,6 @@
-"""The parts of a bundle that only people read: configuration, metrics and the last log lines."""
+"""The parts of a support bundle that only people read: configuration, metrics and the last log
+lines.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Collects the facts of the cluster on one node, and judges them regularly for metric and log."""
+"""Collects the facts of the whole cluster on one node, and diagnoses them regularly for the metrics
+and the log.
+"""
 
 from __future__ import annotations
 

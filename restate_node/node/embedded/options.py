@@ -1,4 +1,5 @@
-"""The configuration of an embedded node: that of `config=`, within what embedding fixes.
+"""The configuration of an embedded node: the argument `config=`, except for the options that
+embedding fixes.
 
 Its name, directory, roles and addresses are fixed. So the same file can serve the node after it has
 grown into a cluster. Variables such as `RESTATE_BASE_DIR` do not apply: they are the application's.

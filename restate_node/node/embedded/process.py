@@ -215,7 +215,9 @@ async def _check_former_processes(node: Node, home: Path) -> None:
 
 
 async def _refuse_cluster(node: Node) -> None:
-    """Raise BootError once the cluster has a second node, which could not reach an embedded one."""
+    """Raise BootError once the cluster has a second node, which could not reach an embedded
+    node.
+    """
     nodes = await node.cache.nodes.until(lambda nodes: len(list(nodes.all_nodes())) > 1)
     names = ", ".join(sorted(each.name for each in nodes.all_nodes()))
     raise BootError(

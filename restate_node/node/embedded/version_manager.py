@@ -278,8 +278,9 @@ class VersionManager:
         return choose(history, history.current, statuses, EMBEDDED, inf if at_once else now_s)
 
     def _choose_later(self) -> None:
-        """Choose again after a pause, to retry a write or to let older code run. An earlier choice
-        cancels this one.
+        """Choose the version again after a pause, to retry a write or to let older code run.
+
+        If another choice is made during the pause, this choice is dropped.
         """
 
         async def later(choice: int) -> None:

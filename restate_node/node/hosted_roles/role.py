@@ -1,4 +1,4 @@
-"""The shape that all roles have.
+"""The interface that the classes of all roles implement.
 
     start ─▶ … ─▶ hand_over ─▶ the task center stops the role's tasks ─▶ stop
 

@@ -41,7 +41,9 @@ class AdvertisedAddresses:
         return self._address("ingress", self._options.ingress, self.host)
 
     def fabric_at(self, host: str | None) -> str:
-        """What `fabric` would return with that host."""
+        """The address that this node would advertise for its fabric port if its host were
+        `host`.
+        """
         return self._address("fabric", self._options, host)
 
     def applied_to(self, options: NodeOptions) -> NodeOptions:

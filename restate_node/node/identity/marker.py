@@ -57,7 +57,10 @@ class ClusterMarker:
 def read_marker(
     disk: Disk, cluster_name: str, node_name: str, directory: str
 ) -> ClusterMarker | None:
-    """The marker of this data directory, None in a new one; raises MarkerError."""
+    """Read the cluster marker of the data directory; None if there is no marker yet.
+
+    Raises MarkerError.
+    """
     if disk.exists(STORE_OF_RESTATE):
         raise _written_by_restate(directory)
     raw = disk.read_file(MARKER_FILE)

@@ -29,7 +29,9 @@ from restate_node.types.options.ports import PORT_MAX
 
 
 def plan_host(options: NodeOptions) -> MemberPlan:
-    """The members that the options ask for, and those that are left of an earlier start."""
+    """Plan the host's members: as many as the options ask for, and any left from an earlier
+    start.
+    """
     existing = existing_members(Path(options.base_dir) / options.node_name)
     cores = usable_cores() if options.members is None and sys.platform == "linux" else 1
     return plan_members(options.members, existing, cores, free_memory_bytes())

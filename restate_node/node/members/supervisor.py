@@ -1,5 +1,6 @@
-"""The first member's side of the others: it decides which of them run, updates their settings,
-and chooses one for each connection. A `runtime.supervisor` for each keeps its process running.
+"""Supervises the further members of a host, from the first member: decides which of them run,
+updates their settings, and chooses a member for each connection. A `runtime.supervisor` for each
+keeps its process running.
 
 A request to one member may need a partition of another. So at a stop, all members first end their
 open requests, and only then does any give up its partitions.

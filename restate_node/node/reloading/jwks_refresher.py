@@ -49,7 +49,10 @@ class JwksRefresher:
         return JwksFacts(problem, has_keys, AuthMode.REQUIRE in settings.options.auth_modes)
 
     async def run(self) -> None:
-        """Fetch the keys until cancelled. Without an address, wait for one."""
+        """Fetch the provider's keys regularly, until cancelled.
+
+        Waits while the options name no URL.
+        """
         watch, now_s = self._live.settings, asyncio.get_running_loop().time
         if not _is_wanted(watch.value):
             self.has_tried.set()

@@ -1,4 +1,4 @@
-"""Reads the file of tokens, and that with the keys of an OIDC provider."""
+"""Reads the file of tokens, and the file with the keys of an OIDC provider."""
 
 from __future__ import annotations
 

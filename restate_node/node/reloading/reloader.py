@@ -70,7 +70,10 @@ class ConfigFile:
 
 
 def first_settings(options: NodeOptions) -> Settings:
-    """The settings of the start. Raises ConfigError."""
+    """Read the tokens and keys that the options name, and return the settings for the node's start.
+
+    Raises ConfigError.
+    """
     return Settings(options, read_tokens(options), read_key_set(options))
 
 
@@ -85,7 +88,8 @@ class Reloader:
         """What the file said at the last reload."""
         self._started: LoadedConfig | None = None
         self._wanted = live.options
-        """The options in force, or newer ones that wait until a file that they name is usable."""
+        """The options in force, or newer options that wait for a file of tokens or keys to become
+        usable."""
         self._asked = asyncio.Event()
         self._certificates = _certificate_stamps(live.options)
         self.mounted: Mapping[str, bool] = {}

@@ -65,7 +65,7 @@ HAS_CLUSTER: Final = (
 
 
 class AlreadyProvisioned(BackupError):
-    """This node belongs to a cluster, or knows a node that does."""
+    """This node, or a node that it knows, already belongs to a cluster."""
 
 
 class PendingRestore(msgspec.Struct, frozen=True):

@@ -1,8 +1,8 @@
 """Checks open invocations against workers whose code has replaced that of their deployment.
 
-These run or continue an embedded application, or have changed a service under the same version.
-There is no old version to stay on, so mismatches are paused. The registry notes the services that
-still need this, so a check that breaks off is repeated.
+Such workers run or continue an embedded application, or have changed a service under the same
+version. There is no old version to stay on, so mismatches are paused. The registry notes the
+services that still need this, so a check that breaks off is repeated.
 
 Invariant: a worker gets no attempt of such a service before the check has ended.
 """

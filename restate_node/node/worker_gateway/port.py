@@ -94,8 +94,10 @@ class WorkersPort:
         self._early_end_logged_s = -math.inf
 
     def log_early_end(self, address: str, reason: str) -> None:
-        """Log a connection that has ended before its handshake. `count` includes those since the
-        last such line. It is no warning, because health checks of load balancers do the same.
+        """Log a connection that has ended before its handshake.
+
+        The field `count` is the number of such connections since the last line. It is no warning,
+        because health checks of load balancers do the same.
         """
         self._early_ends += 1
         now_s = self.node.clock.monotonic()

@@ -44,7 +44,7 @@ def cookie_token(headers: Fields) -> bytes | None:
 
 
 def cookies_for(token: str) -> dict[str, str]:
-    """The value of each cookie. Those that the token does not need are empty."""
+    """Split a token among the cookies. Cookies that a short token does not need are empty."""
     starts = range(0, len(COOKIES) * COOKIE_BYTES_MAX, COOKIE_BYTES_MAX)
     parts = (token[start : start + COOKIE_BYTES_MAX] for start in starts)
     return dict(zip(COOKIES, parts, strict=True))

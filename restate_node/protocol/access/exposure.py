@@ -1,4 +1,5 @@
-"""Decides whether the port for nodes leads around the tokens: its callers can do everything.
+"""Decides whether callers can bypass the tokens through the port for nodes, where they can do
+everything.
 
 Used by `node.serving.port_security`.
 """

@@ -69,7 +69,7 @@ class Principal(msgspec.Struct, frozen=True):
     """The only services that the caller may invoke. None means all."""
     expires_at_ms: int = NEVER_MS
     claimed: str | None = None
-    """The roles as a JWT has them, also those that mean nothing here."""
+    """The roles as the JWT lists them, including words that are no roles of this server."""
     serve_grants: frozenset[Grant] = frozenset({Grant(AccessRole.SERVE)})
     """What the caller may serve, if it has the role serve."""
     has_shared_scope: bool = False

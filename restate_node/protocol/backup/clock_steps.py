@@ -25,8 +25,8 @@ TOLERANCE_MS: Final = 2000
 """The difference below which clocks count as agreeing. Within it, the times of increments stop for
 a moment."""
 LEAP_MS_MIN: Final = 15_000
-"""The shortest pause beyond the upload interval that counts as a leap. A shorter one is a change of
-the uploader."""
+"""The shortest pause beyond the upload interval that counts as a leap. A shorter pause is a change
+of the uploader."""
 STEPS_MAX: Final = 32
 
 assert TOLERANCE_MS < LEAP_MS_MIN, "clocks that agree make no leap"

@@ -1,4 +1,6 @@
-"""Bounds the cut for a time, from the manifests of the increments alone.
+"""Finds the lowest and highest LSNs at which a restore to a given time can cut each log.
+
+It needs only the manifests of the increments.
 
     increments   … ─── j-1 ─────────── j ───────────── T ─────── k
                        floor    ▲      anchor                    ceiling
@@ -134,7 +136,7 @@ class CutBounds:
 def versions_from(
     versions: Iterable[MetadataVersion], at_ms: int | None
 ) -> tuple[MetadataVersion | None, list[MetadataVersion]]:
-    """The version that was current at a time, and the later ones in order."""
+    """Return the version that was current at `at_ms`, and all later versions in order."""
     ordered = sorted(versions, key=lambda one: one.version)
     known = [one for one in ordered if at_ms is None or one.since_ms <= at_ms]
     current = known[-1] if known else None

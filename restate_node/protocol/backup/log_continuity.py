@@ -1,4 +1,4 @@
-"""Decides whether a log still continues what a series has of it.
+"""Decides whether a log still continues the records that the backup has uploaded from it.
 
 A committed record never changes, except when an operator goes back: with a forced seal, or with
 a cold copy of all nodes. The log then has other records at the same LSNs. So each round reads the

@@ -1,4 +1,6 @@
-"""Counts the work that a restored partition continues after the release, for the summary."""
+"""Counts the work that a restored partition will continue when the hold ends, for the restore's
+summary.
+"""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ class BaseBackup(msgspec.Struct, frozen=True):
     full: FullBackup
     end: Increment
     start: Increment | None = None
-    """The first increment of the full backup. It is read only for the newest one."""
+    """The first increment of the full backup. It is read only for the newest full backup."""
 
     @property
     def series(self) -> tuple[int, int]:
@@ -94,7 +94,7 @@ class Catalog:
     damaged_end: str | None = None
     """Why the newest base does not reach the last increment of its history."""
     damaged_claim: str | None = None
-    """What is wrong with the claim or with its copy. The other one is enough."""
+    """What is wrong with the claim file or with its copy. One intact file of the two is enough."""
 
     @property
     def full_names(self) -> set[str]:
@@ -111,12 +111,14 @@ class Catalog:
 
     @property
     def head(self) -> Increment | None:
-        """The newest increment of the owner."""
+        """The newest increment of the cluster that owns the backup destination."""
         return self.heads.get(self.claim.fingerprint)
 
     @property
     def current(self) -> BaseBackup | None:
-        """The newest base, if its series is the one that the owner continues."""
+        """The newest full backup, if the destination's owner still continues its series of
+        increments.
+        """
         if self.bases and self.bases[-1].end == self.head:
             return self.bases[-1]
         return None
@@ -249,7 +251,7 @@ class Catalog:
 
 
 def listed_full(full: FullBackup) -> FullBackupInfo:
-    """A full backup for operators."""
+    """Summarize a full backup for the list that operators see."""
     return FullBackupInfo(
         name=full.name,
         at_ms=full.at_ms,
@@ -272,5 +274,5 @@ def advice_to_stop_at(last_good_ms: int) -> str:
 
 
 def range_text(times: TimeRange) -> str:
-    """A range for people."""
+    """Format a time range as `START to END`."""
     return f"{moment_text(times.from_ms)} to {moment_text(times.to_ms)}"

@@ -17,7 +17,7 @@ RECORDS_PER_MS: Final = 10
 BYTES_PER_MS: Final = 50_000
 """The bytes that are downloaded, and read or written as rows, in a millisecond."""
 INCREMENT_MS: Final = 5
-"""The time for the requests of one increment, beside those of others."""
+"""The time that a restore needs to request one increment, while it requests others in parallel."""
 
 
 def work_ms(*, records: int = 0, size_bytes: int = 0) -> int:

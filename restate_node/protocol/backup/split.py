@@ -113,7 +113,10 @@ class PartitionSplit:
         self._holders = {child: Counter[Reference]() for child in children.partitions}
 
     def steps(self) -> Steps[None]:
-        """One step for each row. Raises CorruptTable."""
+        """Divide the parent partition's rows among the new partitions, and yield after each row.
+
+        Raises CorruptTable.
+        """
         self._put_numbers()
         for producer, offset in tables.producers(self._rows, self._parent):
             for child, into in self._into.items():

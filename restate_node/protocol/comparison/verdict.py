@@ -49,7 +49,7 @@ class DifferingKey(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ComparisonResult:
-    """The outcome of one comparison. `keys` are the first ones that were found."""
+    """The outcome of one comparison. `keys` has the first differing keys that were found."""
 
     result: ComparisonStatus
     lsn: Lsn

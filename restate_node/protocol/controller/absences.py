@@ -1,10 +1,11 @@
 """Decides how long a worker node that is down keeps its replicas.
 
     down ──── grace period ────┬──── worker.replica-replacement-delay ────┬────▶
-         all replicas stay     │ those stay whose partition works without │ all are replaced
+         all replicas stay     │ only urgent replacements happen          │ all are replaced
 
 A new replica needs a copy of the whole store. A node that returns needs only the records that it
-has missed, and most nodes return. `replica_sets` says which partitions do not wait.
+has missed, and most nodes return. A replacement is urgent if the partition has no living replica,
+or if another of its replicas has to move (`replica_sets`).
 
 Each admin node keeps these times, so a change of the controller does not restart them. An admin
 node that has just started counts from its start.

@@ -44,8 +44,8 @@ from restate_node.types.partitions import (
 )
 
 BALANCING_PASSES_MAX: Final = 8
-"""The most passes that balance leaders, since a move can make room for another one. The next poll
-finds those that remain."""
+"""The most passes that balance leaders, since one move can make room for another. The next poll
+finds any remaining moves."""
 _HASH_SEED = 1609587929392839161
 
 
@@ -164,7 +164,10 @@ class _Election:
         return successor if can_follow else leader
 
     def _leader(self, partition: PartitionId, epoch: EpochMetadata) -> PlainNodeId | None:
-        """The living node that leads or is about to; of several, the one of the latest epoch."""
+        """The living node that leads or is about to lead.
+
+        If several do, the node with the latest epoch.
+        """
         claimed = epoch.leader if epoch.leader in self._view.alive else None
         if claimed is not None and self._leads(claimed.id, partition):
             return claimed.id
@@ -176,7 +179,10 @@ class _Election:
         return status is not None and status.mode is not ProcessorMode.FOLLOWER
 
     def _candidates(self, epoch: EpochMetadata) -> list[PlainNodeId]:
-        """Living replicas; those that should not lead only if there are no others."""
+        """The living replicas that are eligible to lead.
+
+        If none is eligible, all living replicas.
+        """
         assert epoch.placed is not None, "only placed partitions have candidates"
         living = [n for n in epoch.placed.replica_set if n in self._living]
         return [n for n in living if n in self._eligible] or living

@@ -176,7 +176,7 @@ class _Assignment:
     def _move_one(self, partitions_for: Callable[[PlainNodeId], Iterable[PartitionId]]) -> bool:
         """Move one partition to a less loaded node.
 
-        `partitions_for` returns those that may move to a node.
+        `partitions_for` returns the partitions that may move to a node.
         """
         fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))
         known = self.eligible.keys() - self.view.unreported

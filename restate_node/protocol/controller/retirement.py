@@ -119,7 +119,7 @@ class Retirement:
         return node
 
     def all_drained(self) -> dict[PlainNodeId, Node]:
-        """The drained state of this node and of those that leave with it, to be stored in one
+        """The drained state of this node and of the nodes that leave with it, to be stored in one
         write. With separate writes, a log could move to a node that is drained later. Other nodes
         with lost data are left out, because each loss is judged after the one before.
         """
@@ -168,7 +168,7 @@ class Retirement:
         return named.union(one.id for node in firsts for one in self.nodes.further_members(node))
 
     def _others(self) -> list[Node]:
-        """The living nodes that stay."""
+        """The nodes that are neither dead nor retiring."""
         absent = self.dead | self._leaving()
         return [node for node in self.nodes.all_nodes() if node.id not in absent]
 

@@ -22,7 +22,10 @@ class FindingChanges(NamedTuple):
 
 
 class OpenFindings:
-    """The findings that have begun and not ended. Code, severity and first subject name one."""
+    """The findings that have begun and not ended.
+
+    A finding is identified by its code, severity and first subject.
+    """
 
     def __init__(self) -> None:
         self._seen: set[_Key] = set()

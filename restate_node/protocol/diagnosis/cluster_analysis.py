@@ -179,7 +179,7 @@ class ClusterAnalysis:
 
     @property
     def effect(self) -> str:
-        """What impaired nodes mean for callers."""
+        """A phrase that says whether calls continue or wait while nodes are impaired."""
         if waiting := self._waiting():
             return self.effect_of(waiting)
         if self.outage.metadata:
@@ -205,7 +205,10 @@ class ClusterAnalysis:
         return f"the calls of {some('partition', partitions)} of {self.layout.partitions} wait"
 
     def symptoms(self) -> Iterator[str]:
-        """What has stopped, as evidence."""
+        """Yield a line of evidence for each part that has stopped.
+
+        Without an outage, yield the risks.
+        """
         if self.outage.metadata:
             voting = self.voting.intersection(self.voters)
             count = f"{len(voting)} of {len(self.voters)}" if self.voters else "none"

@@ -1,4 +1,6 @@
-"""Builds, joins and cleans documents of facts."""
+"""Builds and merges the documents in which nodes report facts, and removes users' text from
+them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of the sentences in findings."""
+"""Helpers that format names and numbers for the sentences of findings."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SIZE_UNITS: Final = ((1024**4, "TiB"), (1024**3, "GiB"), (1024**2, "MiB"))
 
 
 def listed(names: Iterable[object]) -> str:
-    """Join names as `a, b and c`. Of many, it lists the first ones and counts the others."""
+    """Join names as `a, b and c`. A long list ends with `and N more`."""
     *first, last = map(str, names)
     if len(first) >= NAMED_MAX:
         first, last = first[: NAMED_MAX - 1], f"{len(first) - NAMED_MAX + 2} more"
@@ -44,7 +44,7 @@ def some(noun: str, numbers: Collection[int]) -> str:
 
 
 def by_number(things: Collection[object] | int, one: str, several: str) -> str:
-    """The word that agrees with the subject."""
+    """Choose the singular `one` or the plural `several`, by the number of `things`."""
     return one if (things if isinstance(things, int) else len(things)) == 1 else several
 
 

@@ -1,4 +1,6 @@
-"""Rules about what fails later if left alone: trimming, certificates, clocks, configuration."""
+"""Diagnosis rules about problems that cause failures later: trimming, certificates, clocks,
+configuration.
+"""
 
 from __future__ import annotations
 

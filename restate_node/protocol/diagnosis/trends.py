@@ -31,11 +31,11 @@ class Trend(Generic[Value]):
             samples.popleft()
 
     def at(self, time_s: float) -> tuple[float, Value] | None:
-        """The newest sample that is not later. None if all are."""
+        """The newest sample that was taken at or before `time_s`, or None."""
         return next((sample for sample in reversed(self._samples) if sample[0] <= time_s), None)
 
     def earlier(self, now_s: float) -> Value | None:
-        """The value of one span ago."""
+        """The value that was sampled at least `span_s` ago, or None if no sample is that old."""
         sample = self.at(now_s - self._span_s)
         return None if sample is None else sample[1]
 

@@ -92,7 +92,9 @@ def can_serve(nodes: NodesConfiguration, group: Set[PlainNodeId]) -> bool:
 
 
 def can_continue_logs(nodes: NodesConfiguration, logs: Logs, servers: Set[PlainNodeId]) -> bool:
-    """Whether these log servers suffice to seal the last segment of each log, and for a new one."""
+    """Whether these log servers suffice to seal each log's last segment, and to form a new
+    nodeset.
+    """
     others = [node.id for node in nodes.log_servers() if node.id not in servers]
     choice = select_nodeset(LogId(0), logs.configuration.replication, nodes, dead=others)
     tails = (chain.tail for chain in logs.chains.values())

@@ -1,10 +1,10 @@
 """The failure detector: each node decides for itself, from gossip, which nodes are alive.
 
-Every tick a node increments its own beat, and sends the newest known beats of all nodes to two
-random peers. A node whose beat has not risen for `failure_threshold` ticks is dead. While the
-connection to it stays open, the limit is three times as long. Other nodes pass the beats on. So two
-nodes that cannot reach each other still consider each other alive, and `gossip.links` finds them a
-detour.
+Every tick a node increments its own heartbeat counter, its *beat*, and sends the newest known beats
+of all nodes to two random peers. A node whose beat has not risen for `failure_threshold` ticks is
+dead. While the connection to it stays open, the limit is three times as long. Other nodes pass the
+beats on. So two nodes that cannot reach each other still consider each other alive, and
+`gossip.links` finds them a detour.
 
     tick ─────────────▶ SendGossip (two peers that are up, now and then one that is dead)
                         RequestGossip (peers not heard yet, or silent for half the threshold)

@@ -1,6 +1,6 @@
 """Finds the links from this node to its peers that are broken, and chooses a detour for each.
 
-    N2 ──╳──▶ N3        N2 gets no answers of N3, but N1 passes on the rising beat of N3.
+    N2 ──╳──▶ N3        N2 gets no answers from N3, but N1 still relays new heartbeats of N3.
       ╲      ▲          So N3 lives, and the link is broken.
        ▶ N1 ╱           N1 answers and reports no broken link to N3, so N2 calls N3 through N1.
 
@@ -8,9 +8,9 @@ A link has a direction: it works if the peer answers on connections that this no
 directly. Every prompt answer counts, so only a link without other traffic is probed. Whether a new
 connection would open does not count: that can fail on all links at once, while all of them work.
 
-A link is broken after a number of ticks in which the peer's beat rose and no answer came. Each such
-tick is a turn of the event loop on both nodes. So the limit grows with the slower one, and neither
-a busy peer nor a dead one has a broken link.
+A link is broken after a number of ticks in which gossip brought a new heartbeat of the peer, but no
+answer came. Each such tick is a turn of the event loop on both nodes. So the limit grows with the
+slower node, and neither a busy peer nor a dead peer has a broken link.
 
 Each change of the route ends the connections and their pending calls. So a detour is used only
 after a connection has opened through it, and stays until the link has worked for the time of

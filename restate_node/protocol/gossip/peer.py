@@ -11,9 +11,9 @@
 
 A demoted node (`gossip.demotion`) also counts as failing over, for as long as its beats say so.
 
-*Heard* means that the beat rose. A message from the node itself proves that it lives. A relayed
-beat proves it only if it is higher than one that was received before: the first relayed beat that a
-new node gets may be of a node that died long ago.
+*Heard* means that the peer's *beat*, its heartbeat counter, has increased. A message from the node
+itself proves that it lives. A relayed beat proves it only if it is higher than one that was
+received before: the first relayed beat that a new node gets may be of a node that died long ago.
 
 A busy node must not count as dead. When a process ends, its machine closes the connections. So a
 silent node whose connection stays open is probably busy, and its limit is three times as long. If

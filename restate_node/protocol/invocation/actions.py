@@ -29,8 +29,9 @@ def begins_step(events: list[SessionEvent]) -> bool:
 def split_actions(
     events: list[SessionEvent], count: int
 ) -> tuple[list[SessionEvent], list[SessionEvent]]:
-    """The events of the first `count` actions, and those of the others. A batch that is split asks
-    for its acknowledgements with its second part.
+    """Split the events in two: the first `count` actions, and the rest.
+
+    A batch that is split asks for its acknowledgements with its second part.
     """
     for index, event in enumerate(events):
         if count == 0:

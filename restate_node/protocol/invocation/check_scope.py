@@ -1,4 +1,5 @@
-"""Decides which invocations a check concerns, and what follows from the manifest alone.
+"""Decides which invocations a check of new code covers, and which verdicts follow from the code's
+manifest without a replay.
 
 Driven by `roles.admin.replay.checks`.
 """
@@ -141,7 +142,7 @@ def names_in(deployments: Iterable[Deployment]) -> set[str]:
 
 
 def version_of(journal: Journal, code: Deployment) -> int:
-    """The protocol version of the replay. An invocation keeps the one that it began with."""
+    """The protocol version of the replay. An invocation keeps the version with which it began."""
     return journal.protocol_version or min(PROTOCOL_VERSION_MAX, code.protocol_version_max)
 
 

@@ -1,4 +1,4 @@
-"""Finds the invocation that crashes its workers, and spares its neighbours.
+"""Finds the invocation that crashes its workers, and spares the other invocations on these workers.
 
 All invocations that a worker ran at its crash are *suspects*, until they make progress. Most
 crashes are no fault of any invocation, so the first one costs nothing. After its second, a suspect

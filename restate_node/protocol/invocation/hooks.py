@@ -1,4 +1,4 @@
-"""Finds the hook of a handler in the schema, and says why one cannot be used.
+"""Finds a handler's failure hook in the schema, and says why a hook cannot be used.
 
 The leader asks at the end of a run (`roles.worker.invoker.hooks`), the registry before it stores a
 deployment, and a diagnosis for all that is registered.

@@ -22,7 +22,7 @@ from restate_node.protocol.invocation.call_chains import ChainRow, callers, held
 from restate_node.types.execution.batches import BatchAction
 
 Position: TypeAlias = tuple[str, str, int]
-"""Service, handler, and the number of the call among those to that handler."""
+"""Identifies a call: its service, its handler, and its number among the calls to that handler."""
 
 
 class RestartEffect(Enum):
@@ -90,7 +90,10 @@ class RestartGraph:
         return RestartEffect.KEPT
 
     def held_back_by(self, callee: ChainRow) -> list[str]:
-        """The planned restarts of `call_chains.held_back`, except those that keep the call."""
+        """The callers above `callee` that a batch plans to restart, but must leave alone.
+
+        These are the callers from `call_chains.held_back`, unless their restart keeps the call.
+        """
         held: list[str] = []
         path = [callee]
         for id in held_back([callee], self.known):

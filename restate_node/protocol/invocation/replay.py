@@ -261,7 +261,10 @@ class Replay:
 
 
 def _mismatch_at(number: int, answer: Answer) -> AttemptFailure | None:
-    """The SDK's report, if the code has matched all commands before this one."""
+    """The SDK's failure, if it reports a journal mismatch at the command `number`.
+
+    The code has then matched all earlier commands.
+    """
     if not isinstance(answer, AttemptFailed) or answer.failure.code != JOURNAL_MISMATCH:
         return None
     return answer.failure if answer.failure.related_command_index == number else None

@@ -1,4 +1,5 @@
-"""Decides which entries of an attempt share a record of the log, and how many may be on their way.
+"""Decides which journal entries of an attempt share a log record, and how many records may be in
+flight.
 
 Driven by `roles.worker.invoker.attempt`.
 """

@@ -71,7 +71,8 @@ class RunMachine:
     last_failure: AttemptFailure | None = None
     """The last failure, kept until an attempt has got further."""
     last_wait: Suspended | None = None
-    """What a broken attempt has waited for, unless a later one has added an entry."""
+    """What the handler waited for when its attempt broke off. Reset when a later attempt adds an
+    entry."""
     _interruptions: InterruptionCounter | None = None
     _announced: AttemptFailure | None = None
 

@@ -1,4 +1,5 @@
-"""Decides which writes of an attempt go to the log: each once, in order, and within the limits.
+"""Decides which stream writes of an attempt go to the log: each once, in order, and within the
+limits.
 
 An attempt lives only in the memory of its leader, so this does too. Driven by `AttemptStream`.
 """

@@ -1,4 +1,4 @@
-"""Stores one group on a write quorum of log servers, in waves.
+"""Stores one group of record batches on a write quorum of log servers, in waves.
 
 The first wave sends the group to all suitable log servers at once, and the fastest write quorum
 decides. The next waves avoid log servers that did not answer in time. If the nodeset can no longer

@@ -154,7 +154,8 @@ class TrimQueue:
         at_most: Lsn | None = None,
         readers: Sequence[SlowReader] = (),
     ) -> Lsn | None:
-        """Return the highest point that is older than the delay, and drop it and all lower ones.
+        """Return the highest point that is older than the delay, and drop it and all lower points.
+
         Points above `at_most` wait.
         """
         found: Lsn | None = None

@@ -77,7 +77,7 @@ class Admit(msgspec.Struct, frozen=True):
     skip: int = 0
     """Number of records at the front that are already stored. Remove them."""
     backfill: bool = False
-    """The records may fill a gap: write only the missing ones (see the module's docstring)."""
+    """The records may fill a gap: write only the missing records (see the module's docstring)."""
     persist: PersistedLoglet | None = None
     """The state to write in one batch with the records."""
 

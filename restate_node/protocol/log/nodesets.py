@@ -62,7 +62,7 @@ NodesetChoice: TypeAlias = Nodeset | PlacementFailure
 _Preference: TypeAlias = Callable[[Node], tuple[int, ...]]
 
 Use: TypeAlias = Mapping[PlainNodeId, int]
-"""How many logs of one writer each log server has."""
+"""For each log server, how many of one writer's logs it stores."""
 UNUSED: Use = MappingProxyType({})
 
 

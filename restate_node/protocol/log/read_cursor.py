@@ -182,7 +182,7 @@ class ReadCursor:
         self._end = self._chain.head.base_lsn if segment is None else self._chain.end_of(segment)
 
     def _window(self, segment: LogletSegment) -> OffsetRange:
-        """The offsets that may be read."""
+        """The offsets from the cursor's position to the committed end of the segment."""
         base, end = segment.base_lsn, self._end
         # A sealed loglet may have records beyond its end, whose LSNs belong to the next segment.
         tail = self._global_tail if end is None else to_offset(base, end)

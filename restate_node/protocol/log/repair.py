@@ -150,9 +150,10 @@ def _status(entries: Sequence[DigestEntry], offset: LogletOffset) -> RecordStatu
 def _targets(
     scope: RepairScope, digests: Digests, holders: set[PlainNodeId]
 ) -> tuple[PlainNodeId, ...] | None:
-    """The fewest preferred log servers that complete a write quorum. Those that answered come
-    first. If there are not enough, the result is None, or for a proven tail all that lack the
-    records.
+    """Choose the fewest log servers that complete a write quorum, in order of preference.
+
+    Servers that have answered come first. If there are too few, the result is None; for a proven
+    tail, it is all writable servers that lack the records.
     """
     lacking = [node for node in scope.writable if node not in holders]
     # Otherwise each attempt could choose the same dead target, and fail.

@@ -171,7 +171,9 @@ class SortOrder(NamedTuple):
         return group.first_change_ms, group.last_change_ms
 
     def nearest(self, group: InvocationGroup) -> int:
-        """The bound at which the list begins."""
+        """The group's latest time if the newest invocations come first, and otherwise its earliest
+        time.
+        """
         return self.bounds(group)[self.newest_first]
 
     def is_beyond(self, at_ms: int, limit_ms: int) -> bool:

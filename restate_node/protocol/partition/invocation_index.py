@@ -1,4 +1,4 @@
-"""Invocations in the order and in the groups in which people list and count them.
+"""An index of invocations, in the orders and groups in which people list and count them.
 
     xi | 0                                         covers up to          version u8 | LSN u64
     xi | 1 | group u32                             a group               GroupKey, InvocationGroup
@@ -149,7 +149,7 @@ class InvocationIndex:
     def read_invoked(self, tables: TableReader) -> None:
         """Load the next page of running invocations into memory; there may be many.
 
-        Those that began since the store was opened are in memory already.
+        Invocations that began since the store was opened are in memory already.
         """
         assert self._unread is not None, "all running invocations were read"
         found = running(tables, self._unread)
@@ -211,7 +211,7 @@ class InvocationIndex:
     def _has_rows(self, key: bytes, row: bytes | None) -> bool:
         """Whether the invocation has index rows.
 
-        False for a running one that was in memory before the store was opened.
+        False for a running invocation that was in memory before the store was opened.
         """
         entry = _entry_of(key, row)
         if entry is None or entry.traits.stage is not Stage.INVOKED:

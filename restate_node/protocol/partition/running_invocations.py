@@ -34,7 +34,7 @@ class RunningInvocations:
         self._read: dict[bytes, IndexEntry] = {}
         """The invocations whose rows were decoded."""
         self._groups: dict[GroupKey, dict[RawInvocationId, IndexEntry]] = {}
-        """The same invocations, by group."""
+        """The index entries of running invocations, by group."""
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._unread or key in self._read

@@ -54,7 +54,8 @@ class Progress:
         self.next = following
         """The first entry of the next append. In PROBE it is a guess, which refusals lower."""
         self.commit_sent = Index(0)
-        """The commit index in the last append. A higher one is a reason for another append."""
+        """The commit index in the last append. A higher commit index is a reason for another
+        append."""
         self.read_round = 0
         """The newest round of reads for which the follower has confirmed this leader."""
         self.recently_active = True

@@ -70,7 +70,10 @@ _WEEKDAY_NUMBER: Final = re.compile(r"(?<![#/0-9])[0-9]")
 
 
 def read_spelling(text: str) -> NormalizedCron:
-    """Translate an expression. One in the stored form stays as it is. Raises InvalidSchedule."""
+    """Translate an expression.
+
+    An expression in the stored form stays as it is. Raises InvalidSchedule.
+    """
     zone = _ZONE.match(text)
     time_zone, words = (zone[1], text[zone.end() :].split()) if zone else (None, text.split())
     if not words or not words[0].startswith("@"):
@@ -86,7 +89,9 @@ def read_spelling(text: str) -> NormalizedCron:
 
 
 def step_objection(expression: str) -> str | None:
-    """Why a step of a valid expression does not mean what it seems to; None if all do."""
+    """An error text if a step such as `*/90` exceeds the range of its cron field; otherwise
+    None.
+    """
     for text, field in zip(reversed(expression.split()), reversed(_FIELDS), strict=False):
         for step in map(int, _STEP.findall(text)):
             if step > len(field.values):

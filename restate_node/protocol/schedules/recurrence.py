@@ -76,7 +76,9 @@ class Recurrence:
         return FireTime(at_ms, at_ms + self._delay_ms(at_ms))
 
     def step(self, moment: FireTime, now_ms: int) -> NextFireTimes:
-        """What to do, now that this moment is due."""
+        """Decide which moment runs now that `moment` is due, if any, and which moment comes
+        next.
+        """
         catch_up, following = self._timing.catch_up, self.after(moment.at_ms)
         if catch_up != "all" and _is_due(following, now_ms):
             moment = self._latest_due(moment, now_ms)
@@ -94,7 +96,9 @@ class Recurrence:
         return self.after(times[beyond - 1]) or since
 
     def _delay_ms(self, at_ms: int) -> int:
-        """The jitter of a moment: at most half of the time to the next one, so runs stay apart."""
+        """The jitter of a moment: at most half of the time to the next moment, so that runs stay
+        apart.
+        """
         if not self._timing.jitter_ms:
             return 0
         delay_ms_max = min(self._timing.jitter_ms, (self._by_rule(at_ms) - at_ms) // 2)

@@ -1,4 +1,6 @@
-"""Decides what happens to the invocations of a version without workers, in passes.
+"""Decides whether each invocation of a version without workers moves, waits or is paused.
+
+It works in repeated passes.
 
     proven to fit                    it has moved; if a check had paused it, it continues
     does not fit, or is not proven   it waits for its version, and later is paused and announced

@@ -57,7 +57,7 @@ class LeaseTable:
     def holder_of(self, invocation: str, uris: Container[str]) -> LeaseHolder | None:
         """The worker with a lease on the invocation.
 
-        Only those of these deployments count: others may not serve it.
+        Only workers of the deployments in `uris` count: other workers may not serve the invocation.
         """
         return next((one for one in self.leases.get(invocation, ()) if one.uri in uris), None)
 

@@ -52,8 +52,8 @@ SOURCE_KEY: Final = "restate-node.source"
 PROGRAMS_KEY: Final = "restate-node.programs"
 """A list with the services of each `Program`, between spaces."""
 UNRELEASED_KEY: Final = "restate-node.unreleased"
-"""Like `PROGRAMS_KEY`, for the programs of an embedded application that have not run this version
-yet."""
+"""Lists the programs of an embedded application that have not run this version yet. The value has
+the same form as that of `PROGRAMS_KEY`."""
 UNCHECKED_KEY: Final = "restate-node.unchecked"
 """The services, between spaces, whose open invocations began with other code."""
 ROLLOUT_KEY: Final = "restate-node.rollout"
@@ -68,7 +68,7 @@ class WorkerRegistration:
     application: str
     version: str
     granted: frozenset[str] = frozenset()
-    """The services that its token names. It may take these from a deployment with an address."""
+    """The services that the worker's token names. It may take them over from an HTTP deployment."""
     digest: str = ""
     workers: Mapping[Key, int] = field(default_factory=dict[Key, int])
     """How many other workers are connected, by address and service."""
@@ -233,7 +233,7 @@ def use(schema: Schema, name: str, version: str, served: Mapping[str, Set[str]])
     """Make the version that an operator has chosen the current one.
 
     `served` maps each address to the services that have workers there. A service that has a worker
-    in its present version, but none in the chosen one, moves only when it gets one.
+    in its present version, but none in the chosen version, moves only when it gets a worker there.
     """
     application = application_named(schema, name)
     if application is None or version not in application.versions:

@@ -31,7 +31,10 @@ ITEMS_IN_TURN_MAX: Final = 500
 async def with_callers(
     controls: InvocationControl, action: BatchAction, rows: Sequence[ChainRow]
 ) -> dict[str, ChainRow]:
-    """These rows and those of the retained invocations above them, by id. Raises LeaderTimeout."""
+    """Read all retained callers above these invocations.
+
+    Returns their rows and `rows`, by id. Raises LeaderTimeout.
+    """
     known = {row.id: row for row in rows}
     for _ in range(DEPTH_MAX):
         above = dict.fromkeys(row.caller(action) for row in rows)

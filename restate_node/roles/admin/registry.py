@@ -262,7 +262,7 @@ class SchemaRegistry:
         return is_removed
 
     async def remove_existing(self, deployments: Sequence[str]) -> list[str]:
-        """Remove deployments in one write, and return those that existed.
+        """Remove deployments in one write, and return the ids that existed.
 
         Raises MetadataError, CodecError.
         """

@@ -108,7 +108,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
     async def create(self, new: NewSchedule) -> tuple[ScheduleView, bool]:
         """Create a schedule, and return it with whether it is new.
 
-        An equal one that exists stays as it is.
+        If an equal schedule exists, it stays as it is.
         """
         try:
             creation = creation_of(new, self.handlers, ZoneInfo, self.clock.unix_ms())
@@ -153,7 +153,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         return view_of(await self._find(name))
 
     async def pause(self, name: str) -> ScheduleView:
-        """Start no more runs, and drop those that are queued."""
+        """Start no more runs, and drop the queued runs."""
         await self._find(name)
         return view_of(_record_of(await self._change(name, Pause())))
 

@@ -1,4 +1,4 @@
-"""The writes to a stream, as they come over HTTP or over a link.
+"""Parses the requests that write to a stream, which come over HTTP or over a worker's link.
 
     POST <address of the attempt>  `_WriteRequest` as JSON ─▶ 204, or 200 if its step is cancelled
 

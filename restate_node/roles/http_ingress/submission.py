@@ -307,8 +307,9 @@ class InvocationClient:
     async def fetch(
         self, invocation: RawInvocationId, memory: Reservation, *, wait: bool
     ) -> AttachReply:
-        """As `attach`, but a stored outcome stays there until there is memory for it. The caller
-        reads a result in pieces with `read_result`.
+        """Attach to an invocation, and fetch a large outcome only after reserving memory for it.
+
+        The caller reads a result in pieces with `read_result`.
         """
         attached = await self._attach(invocation, wait=wait, stored_bytes_max=SMALL_BYTES)
         if not attached.large_outcome_bytes:
@@ -374,5 +375,5 @@ def idempotent_target(
 
 
 def workflow_target(service: str, key: str, scope: str | None = None) -> Target:
-    """The run of a workflow."""
+    """The target that names the main handler of the workflow with this key."""
     return Target(TargetKind.WORKFLOW_RUN, service, WORKFLOW_RUN_HANDLER, key, scope)

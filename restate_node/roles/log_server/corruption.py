@@ -15,8 +15,8 @@ from restate_node.runtime.watch import Watch
 logger = structlog.get_logger(__name__)
 
 ROWS_MAX: Final = 1024
-"""The most corrupted rows that are tracked. The scrubber reports further rows when these are
-restored."""
+"""The most corrupted rows that are tracked. The scrubber reports further rows once the tracked rows
+are restored."""
 ADVICE: Final = "the node restores the records from other log servers; check its disk"
 
 

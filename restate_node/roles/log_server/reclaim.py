@@ -78,7 +78,7 @@ class SpaceReclaimer:
     def note(self, deleted: DeleteRange, records: int = 0) -> None:
         """Record that these rows are deleted.
 
-        `records` counts the newly trimmed ones, if that is known.
+        `records` counts the newly trimmed records, if that is known.
         """
         if deleted.start < deleted.end:
             self._records += records

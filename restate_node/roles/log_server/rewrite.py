@@ -124,7 +124,8 @@ async def _write(copy: KeyValueStore, family: str, rows: Rows) -> None:
 def _swap(disk: Disk, writer: Writer) -> None:
     """Replace the store with the finished copy.
 
-    Of several corrupted stores in a row, the first one is kept. Raises StoreError.
+    The replaced store is kept aside, unless an earlier corrupted store is still kept. Raises
+    StoreError.
     """
     try:
         disk.rename(NEW_COPY, COMPLETE_COPY)

@@ -1,5 +1,5 @@
-"""What a metadata server is to the Raft group that holds the cluster's metadata: a voter, or a
-standby that may become one. It owns the storage and the replica.
+"""A metadata server's membership in the Raft group: it is a voter, or a standby that may become a
+voter. It owns the storage and the replica.
 
                       found                            (first node)
     AWAITING_PROVISIONING ------------------------> MEMBER
@@ -445,8 +445,9 @@ class Participant:
         return await standing_of(replica.me, replica.status, self.fabric)
 
     def plan_recovery(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
-        """The changes that `recover` would make. Raises RecoveryRefused. `copies` are those of
-        other nodes.
+        """The changes that `recover` would make.
+
+        Raises RecoveryRefused. `copies` are the metadata objects that other nodes have cached.
         """
         assert self._storage is not None
         restored = self._storage.load().raft

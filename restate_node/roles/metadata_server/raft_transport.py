@@ -102,8 +102,9 @@ class RaftTransport:
         is_current: IsCurrent,
         generations: Mapping[PlainNodeId, int],
     ) -> None:
-        """Serves the two message types until it is closed. `generations` are those of the stores
-        of other nodes that the cache may not know yet.
+        """Serves the two message types until it is closed.
+
+        `generations` has the store generations of other nodes, which the cache may not know yet.
         """
         self._me = me
         self._storage = storage
@@ -119,7 +120,8 @@ class RaftTransport:
         self._storages: dict[PlainNodeId, int] = {}
         self._addresses: dict[PlainNodeId, str] = {}
         self._replaced: dict[PlainNodeId, str | None] = {}
-        """The registered address of each sender whose last message has named another one."""
+        """The registered address of each sender whose last message has named a different
+        address."""
         self._assemblies: dict[PlainNodeId, _ReassemblyBuffer] = {}
         self._under_way: set[PlainNodeId] = set()
         self._asked: set[PlainNodeId] = set()
@@ -265,7 +267,9 @@ class RaftTransport:
         return True
 
     def _outdated_address(self, route: RaftRoute) -> str | None:
-        """The registered address of a starting sender whose message names another, final one."""
+        """The sender's registered address if its message names a different, final address;
+        otherwise None.
+        """
         registered = self._cache.address_of(route.sender)
         named = route.sender_address
         return None if named == registered or is_provisional(named, registered) else registered

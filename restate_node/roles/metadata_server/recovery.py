@@ -91,7 +91,10 @@ def replayed(restored: RestoredState, last_index: float = inf) -> MetadataKv:
 def newest_copies(
     cache: MetadataCache, copies: Mapping[MetadataKind, bytes]
 ) -> dict[MetadataKind, bytes]:
-    """This node's own copies, or the given ones where they are newer; raises RecoveryRefused."""
+    """For each metadata object, the newer of this node's cached copy and the copy in `copies`.
+
+    Raises RecoveryRefused.
+    """
     newest = {kind: cache.blob(kind) for kind in MetadataKind if cache.version_of(kind)}
     for kind, blob in copies.items():
         try:
@@ -113,7 +116,10 @@ def plan_recovery(
     now_millis: int,
     now_hlc: int,
 ) -> RecoveryPlan:
-    """The batch that makes `me` the only voter; `copies` are the newest that any node has."""
+    """Plan the write that makes `me` the only voter.
+
+    `copies` are the newest metadata objects that any node has.
+    """
     voters = recovery.voters_after(restored, me, storage_id, now_millis)
     kv = replayed(restored)
     cached = {KEY_OF[kind]: blob for kind, blob in copies.items()}

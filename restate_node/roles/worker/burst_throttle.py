@@ -1,4 +1,5 @@
-"""Lets surges into the log in portions, so that other calls stay fast.
+"""Writes bursts of timers or calls (*surges*) to the log in portions, so that other calls stay
+fast.
 
     a surge waits for room ─▶ writes a portion ─▶ the next portion follows when
                                                     ├ this one is applied, or

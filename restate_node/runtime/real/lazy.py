@@ -31,7 +31,7 @@ class Lazy(Generic[Part]):
         self._part = build() if module in sys.modules else None
 
     async def get(self) -> Part:
-        """The part. Cancellation-safe."""
+        """Return the part; the first call imports its module and builds it. Cancellation-safe."""
         if self._part is None:
             await import_in_thread(self._module)
         if self._part is None:  # Another caller may have built it meanwhile.

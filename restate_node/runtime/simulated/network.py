@@ -1,4 +1,5 @@
-"""A network in memory: the Transport port for every host, and the faults a nemesis may use.
+"""A network in memory: the Transport port for every host, and the faults that the simulator may
+inject.
 
 It carries the same frames as a real network, over connections with the guarantees of TCP
 (`connection`) and links with rules (`links`). Legal faults, and why:

@@ -1,4 +1,4 @@
-"""An object store in memory, and the faults that a nemesis may use.
+"""An object store in memory, and the faults that the simulator may inject.
 
 `SimBucket` is the service and outlives every process; `mount` gives each incarnation its
 `SimObjectStore`, the port. A request travels to the bucket, takes effect at one instant, and its
@@ -113,7 +113,7 @@ class SimBucket:
         self._link_free_at = 0.0
 
     def mount(self, incarnation: Incarnation) -> SimObjectStore:
-        """The port of one process."""
+        """Create the `ObjectStore` through which one simulated process uses this bucket."""
         return SimObjectStore(self, incarnation)
 
     def tamper(self, key: str) -> None:

@@ -1,4 +1,5 @@
-"""Users' services in memory: the ServiceTransport port, and what a nemesis may do to exchanges.
+"""Users' services in memory: the ServiceTransport port, and the faults that the simulator may
+inject into exchanges.
 
 A service is an async callable per address. It lives in the world, beside all nodes, and sees one
 call after the other as an HTTP server would: the head of a request, its body as it arrives, and a
@@ -335,7 +336,7 @@ class SimServices:
                 exchange.lose(cause, "the service closed the connection")
 
     def mount(self, incarnation: Incarnation) -> SimServiceTransport:
-        """The port for one incarnation."""
+        """Create the `ServiceTransport` through which one simulated process calls the services."""
         incarnation.at_death(lambda death: self._died(incarnation, death))
         return SimServiceTransport(self, incarnation)
 

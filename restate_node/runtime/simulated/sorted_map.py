@@ -1,4 +1,4 @@
-"""Bytes to bytes in key order: a dict for values, a sorted list for keys.
+"""A map from bytes to bytes in key order: a dict for the values, and a sorted list for the keys.
 
 A tree would be faster for millions of rows; a simulation has thousands, usually appended, and
 inserting into a list is one memory move. Every change returns what it replaced, so that a crash
@@ -44,7 +44,9 @@ class SortedMap:
         return former
 
     def rows(self, start: bytes, end: bytes, rows_max: int, *, reverse: bool) -> Iterator[Row]:
-        """The first rows of `[start, end)`, or the last ones backwards. Read at once."""
+        """Up to `rows_max` rows of `[start, end)`: from the start, or backwards from the end with
+        `reverse`. The keys are chosen at once.
+        """
         first, last = bisect_left(self._keys, start), bisect_left(self._keys, end)
         if reverse:
             keys = self._keys[max(first, last - rows_max) : last][::-1]

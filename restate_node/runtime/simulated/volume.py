@@ -1,4 +1,4 @@
-"""A data directory in memory, and the faults a nemesis may use.
+"""A data directory in memory, and the faults that the simulator may inject.
 
 `SimVolume` is the disk of one host and outlives its processes. Each process uses it through a port
 of its own (`disk`).

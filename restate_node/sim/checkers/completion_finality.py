@@ -30,7 +30,7 @@ class StageHistory:
     _lsns: list[int] = field(default_factory=list[int])
 
     def before(self, lsn: int) -> StageReached | None:
-        """The stage before this record was applied."""
+        """The last stage that the invocation has reached before the record at `lsn`."""
         if len(self._lsns) != len(self.by_lsn):
             self._lsns = sorted(self.by_lsn)
         index = bisect_left(self._lsns, lsn)

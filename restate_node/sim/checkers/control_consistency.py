@@ -72,8 +72,8 @@ def _broken_promises(history: History) -> Iterator[str]:
 def _not_made_again(history: History) -> Iterator[str]:
     """Find restarts that were wrongly refused.
 
-    Operators request them only for ended invocations. `invocation_durability` checks the new one. A
-    retention counts from the time in the record, which is the same on all replicas.
+    Operators request them only for ended invocations. `invocation_durability` checks the new
+    invocation. A retention counts from the time in the record, which is the same on all replicas.
     """
     ordered = {event.order: event for event in history.of(ControlRequested)}
     ended: dict[str, float] = {}

@@ -18,7 +18,10 @@ def find(history: History) -> Iterator[str]:
 
 
 def _operations(history: History) -> list[Operation]:
-    """The operations as called, or as completed. Without those that had no effect."""
+    """The register operations, each as completed, or as called if it never returned.
+
+    Operations that had no effect are left out.
+    """
     operations: dict[int, Operation] = {}
     for event in history.events:
         match event:

@@ -21,7 +21,8 @@ CAUGHT_UP_SECONDS_MAX = 20.0
 def find(history: History) -> Iterator[str]:
     """Find living replicas that never applied their whole log after the healing.
 
-    Those that the controller has withdrawn before, as after a move of the partition, do not count.
+    Replicas that the controller has withdrawn before, as after a move of the partition, do not
+    count.
     """
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:

@@ -14,7 +14,8 @@ Segment = tuple[int, int]
 def find(history: History) -> Iterator[str]:
     """Find records acknowledged beyond the end of their segment.
 
-    It ends at the base of the next one, or at the tail that a find-tail returned for a sealed one.
+    A segment ends at the base of the next segment, or at the tail that a find-tail returned after
+    the seal.
     """
     ends: dict[Segment, tuple[int, str]] = {}
     for chain in history.of(ChainObserved):

@@ -1,4 +1,6 @@
-"""P17: each reader of a stream ends with exactly the text of the attempts that counted."""
+"""P17: each reader of a stream ends with exactly the text of the attempts whose results were
+stored.
+"""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ class DurableState:
         return lsns[hosts - 1] if len(lsns) >= hosts else 0
 
     def durable(self, partition: int, *, lacks_space: bool) -> int:
-        """The durable point of the mode."""
+        """The LSN up to which the durability mode allows the partition's log to be trimmed."""
         archived = (self.newest if lacks_space else self.archived).get(partition, 0)
         match self.mode:
             case "snapshot-only":

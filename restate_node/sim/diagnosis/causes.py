@@ -1,4 +1,4 @@
-"""Lasting faults, each with the finding that must come first."""
+"""The lasting faults that test the diagnosis, each with the finding that it must report first."""
 
 from __future__ import annotations
 

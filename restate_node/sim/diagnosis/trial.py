@@ -186,6 +186,6 @@ async def _write(life: NodeIncarnation) -> None:
 
 
 def run_trial(seed: int, sink: Sink | None = None) -> TrialResult:
-    """The seeds take the causes in turn."""
+    """Run one seed. The seed selects the fault, so consecutive seeds cover all `CAUSES`."""
     cause = CAUSES[seed % len(CAUSES)]
     return run_to_end(lambda loop: _Trial(loop, seed, cause, sink), seed).outcome

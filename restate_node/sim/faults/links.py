@@ -42,7 +42,10 @@ def plan_cut(rng: Random, hosts: Sequence[str], budget: FaultBudget) -> tuple[Cu
 
 
 def plan_cut_alone(rng: Random, hosts: Sequence[str], seconds: float) -> tuple[CutLink, ...]:
-    """Plan, in some runs, a cut for the whole time."""
+    """Plan a cut of the link between two random hosts, for a phase without other faults.
+
+    The cut lasts for all `seconds` of that phase. Most runs get no cut: the result is then empty.
+    """
     return _sometimes(rng, hosts, 0.0, seconds)
 
 

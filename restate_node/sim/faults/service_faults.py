@@ -1,4 +1,4 @@
-"""Users' services: where they listen, how they go away and come back."""
+"""Starts the simulated services of users, and makes them fail and return."""
 
 from __future__ import annotations
 

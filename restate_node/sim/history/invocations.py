@@ -141,7 +141,7 @@ class TimerSet(Event, frozen=True):
 
 
 class TimerFired(Event, frozen=True):
-    """The timer fired. The clocks of hosts may be ahead of the time of the run by `skew`."""
+    """The timer fired. A host's clock may be up to `skew` ahead of the simulation's time."""
 
     timer: str
     due: float

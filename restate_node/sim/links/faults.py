@@ -37,7 +37,7 @@ class NetworkFault:
     restarted: str | None = None
     """This host restarts when the fault begins."""
     flaps: tuple[float, float] | None = None
-    """The seconds with the fault, and those without it, if it comes and goes."""
+    """If the fault comes and goes: for how many seconds it is present, and for how many absent."""
     reverted: str | None = None
     """The disk of this host is reverted when the fault begins. Its node must not serve again."""
 

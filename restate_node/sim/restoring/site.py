@@ -1,4 +1,7 @@
-"""One cluster of a run, with what its operators and clients do. Sites share bucket and services."""
+"""One simulated cluster with a backup, and the actions of its operators and clients.
+
+All clusters of a run share the bucket and the services.
+"""
 
 from __future__ import annotations
 

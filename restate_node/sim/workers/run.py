@@ -91,10 +91,11 @@ class _WorkersRun(HarnessRun):
         return ()
 
     def logged(self, who: str, level: str, text: str) -> None:
-        """Check a log line of a node against K4.
+        """Record a node's log line, and report a finding if it shows a needless pause.
 
-        A pause is allowed only for a move that cannot be proven: it lasts until the old version
-        returns.
+        A release with unchanged steps must cause no journal mismatch, as K4 demands. So an
+        invocation may be paused only because the new code is not proven to fit its journal. That
+        pause lasts until the old version returns.
         """
         self.shop.steps.logged(text)
         if text.startswith("invocation paused"):

@@ -70,8 +70,8 @@ class Shop:
     def application(self, on_attempt: Callable[[int, set[str]], None]) -> AsgiApplication:
         """Build the ASGI application of one process.
 
-        `on_attempt` gets how many invocations run as an attempt begins, and those that have had an
-        attempt here before.
+        `on_attempt` is called as an attempt begins. It gets the number of running invocations, and
+        the invocations that have had an attempt here before.
         """
         running, retried = Counter[str](), set[str]()
 

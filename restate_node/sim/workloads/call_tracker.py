@@ -1,4 +1,5 @@
-"""The calls of all clients without an answer, and the calls that they still want to make.
+"""Tracks the calls that clients have made without getting an answer, and the calls that they still
+want to make.
 
 A client dies with its node, but its user does not. So another client, at another node, asks again
 for the same invocation.

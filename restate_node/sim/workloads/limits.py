@@ -1,4 +1,6 @@
-"""Changes rules at one node, and asks the callers for programs in scopes."""
+"""A client that changes the rules of flow control, and asks other clients to make calls in
+scopes.
+"""
 
 from __future__ import annotations
 

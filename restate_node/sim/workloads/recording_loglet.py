@@ -19,7 +19,7 @@ from restate_node.types.messages.log import AppendStatus
 
 
 def recorded(life: NodeIncarnation, log: LogId, segment: OpenSegment) -> OpenSegment:
-    """The same segment with a loglet that records acknowledgements."""
+    """A copy of the segment whose loglet records its acknowledgements in the history."""
     loglet = cast(Loglet, RecordingLoglet(life, log, segment))
     return OpenSegment(segment.index, segment.base, loglet)
 

@@ -1,4 +1,4 @@
-"""The function behind one of Django's queues."""
+"""The task function that runs the jobs of one of Django's queues."""
 
 from __future__ import annotations
 

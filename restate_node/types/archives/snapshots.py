@@ -196,7 +196,10 @@ def parse_destination(
 
 
 def destination_of(text: str) -> SnapshotDestination:
-    """Like `parse_destination`, but the ValueError has only the remedy."""
+    """Parse the URL of a destination.
+
+    Unlike that of `parse_destination`, its ValueError has only the remedy.
+    """
     scheme, _, rest = text.partition("://")
     bucket, _, path = rest.partition("/")
     prefix = path.strip("/")

@@ -168,7 +168,7 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def hash_of(token: str) -> str:
-    """What the file keeps of a token."""
+    """The SHA-256 hash that the file of tokens stores in place of the token."""
     return f"sha256:{hashlib.sha256(token.encode()).hexdigest()}"
 
 
@@ -242,7 +242,7 @@ def _entry(number: int, written: _StoredToken) -> TokenEntry:
 
 
 def tokens_text(entries: Iterable[TokenEntry]) -> str:
-    """The file for these tokens."""
+    """Render the file of tokens with these entries."""
     return "\n".join((_HEAD, *map(_table, entries)))
 
 

@@ -255,7 +255,7 @@ UNFINISHED: Final = "unfinished invocations"
 
 
 class StoredRows(_Facts, frozen=True):
-    """An estimate for one kind of rows of one service, before compression."""
+    """The estimated size that one service's rows of one kind have before compression."""
 
     kind: str
     """`state`, `journals`, `results`, `streams`, or UNFINISHED."""
@@ -423,7 +423,7 @@ class NodeFacts(_Facts, frozen=True):
     trace_problem: str | None = None
     """Why spans do not reach their receiver."""
     stalled_workers: tuple[StalledWorker, ...] = ()
-    """The first few of those that are connected to this node."""
+    """The first few stalled workers among the workers that are connected to this node."""
     crash_loops: dict[str, int] = {}
     """The addresses of versions whose workers keep crashing, and how often they have."""
     abandoned_threads: dict[str, int] = {}

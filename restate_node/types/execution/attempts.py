@@ -26,8 +26,7 @@ PYTHON_SDK: Final = "restate-sdk-python"
 """The prefix of the version that the SDK for Python reports."""
 
 THROTTLED: Final = "the throttle worker.invoker."
-"""The prefix of the column `waits_for` for an invocation that waits for a rate limit of its
-node."""
+"""How the column `waits_for` begins while an invocation waits for its node's rate limit."""
 
 JOURNAL_MISMATCH: Final = 570
 """The SDK found that the journal does not match its code."""
@@ -150,7 +149,8 @@ class FailureCounts(msgspec.Struct, frozen=True, array_like=True):
     """The failures since the handler last added an entry. SDKs compare this with the policy of a
     step."""
     in_step: int = 0
-    """The failures in the step of the last one, or outside of steps. Users see this number."""
+    """The failed attempts in the step of the last failure, or outside of steps if it was in none.
+    Users see this number."""
 
     @property
     def attempts(self) -> int:

@@ -50,7 +50,7 @@ class BatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     deployment: str | None = None
     """Where to resume: `latest`, `keep` or an id."""
     step: str | None = None
-    """A restart keeps the steps before this one."""
+    """The name of the first step that a restart runs again. It keeps the steps before that step."""
     key: str | None = None
     """The new key of each workflow. `{key}` stands for its former key."""
 
@@ -102,7 +102,9 @@ class BatchPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PartResults(msgspec.Struct):
-    """What has become of the subjects of a part."""
+    """The outcome of applying a batch action to one `BatchPart`, a slice of the planned
+    invocations.
+    """
 
     done: int = 0
     """The number of invocations that this batch has changed, also through an earlier copy of the

@@ -1,7 +1,7 @@
 """Filters for invocations, as SQL and as tests of rows.
 
-Python, `restatectl` and the web UI use the same. Values become SQL literals here.
-Only `where` is SQL itself.
+Python, `restatectl` and the web UI use the same filters. Values become SQL literals here. Only
+`where` is SQL itself.
 """
 
 from __future__ import annotations

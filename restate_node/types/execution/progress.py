@@ -89,9 +89,8 @@ class JournalEvent(msgspec.Struct, frozen=True, array_like=True):
 
 
 COUNTS: Final = "Counts"
-"""A `JournalEvent` of this kind adds no event. It has the `FailureCounts` of the last one. Since
-format 4.
-"""
+"""A `JournalEvent` of this kind adds no event. It has the `FailureCounts` of the last event. Since
+format 4."""
 RETRY_AT: Final = "RetryAt"
 """A `JournalEvent` of this kind adds no event. It has the time at which the retry of the last
 failure is due, in milliseconds since 1970. Since format 10."""

@@ -1,4 +1,6 @@
-"""Checks and moves as JSON: the bodies and answers of the admin API, which `restatectl` uses, too.
+"""The JSON bodies of the admin API for checking new code and moving invocations to it.
+
+`restatectl` uses them, too.
 
 A check may take minutes, so it has pages. A client repeats its request with the `next` of each page
 as `after`, at any admin node, and adds the pages to a `CheckReport`.

@@ -400,8 +400,8 @@ class Schema:
     def home_of(self, service: str, handler: str) -> Deployment | None:
         """The deployment that runs accepted calls of this handler that are not pinned.
 
-        That is the latest one, unless a release of workers has dropped the handler: then it is the
-        last version that has it.
+        That is the latest deployment, unless a release of workers has dropped the handler: then it
+        is the last version that has it.
         """
         latest = self._latest.get(service)
         if (

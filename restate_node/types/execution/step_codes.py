@@ -1,4 +1,4 @@
-"""What the hooks in the Python SDK add to the service protocol.
+"""The codes that our patches of the Python SDK add to the service protocol.
 
 Applications import this module, so it MUST need only the standard library.
 """

@@ -1,4 +1,6 @@
-"""Compresses the events of a reader that has a backlog. They are ten times as large as their text.
+"""Compresses the events for a stream's reader that has a backlog.
+
+Events are ten times as large as their text.
 
 Each piece is compressed by itself. So it can be decoded at once, and a waiting reader holds no
 compressor. Applications import this module, so it MUST need only the standard library.

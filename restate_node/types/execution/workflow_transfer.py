@@ -1,4 +1,4 @@
-"""What a workflow takes along when it continues under a new key."""
+"""The data that a restarted workflow takes along to its new key."""
 
 from __future__ import annotations
 

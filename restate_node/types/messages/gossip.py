@@ -76,7 +76,10 @@ class DiskReport(Message, frozen=True):
 
 
 class NodesByDiskHealth(msgspec.Struct, frozen=True):
-    """The living nodes, by their disks. Those that report none are in neither set."""
+    """The living nodes, divided by the health of their disks.
+
+    A node that reports no health is in neither set.
+    """
 
     sound: frozenset[PlainNodeId] = frozenset()
     failing: frozenset[PlainNodeId] = frozenset()

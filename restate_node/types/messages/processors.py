@@ -104,7 +104,8 @@ class NodeState(Message, frozen=True):
     log_damage: str | None = None
     """What is corrupted in its log store, and what to do. Earlier releases ignore it."""
     unused_stores: tuple[PartitionId, ...] = ()
-    """The partitions that it does not run, but has a store of. Earlier releases ignore it."""
+    """The partitions of which the node has a store, although it does not run them. Earlier releases
+    ignore it."""
 
 
 class Assignment(Message, frozen=True):

@@ -14,7 +14,8 @@ UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """The exceptions of msgspec for malformed data. Invalid UTF-8 and deeply nested values have their
 own."""
 UNSIGNED: Final = msgspec.Meta(ge=0)
-"""Annotates a number of 64 bits in msgpack, which has no higher ones."""
+"""Annotates an unsigned 64-bit number. It needs no upper bound, because msgpack has no larger
+numbers."""
 _WRONG_CHOICE: Final = re.compile(r"Invalid (?:enum )?value .* - at `\$.*\.(\w+)`", re.DOTALL)
 
 

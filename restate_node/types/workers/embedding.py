@@ -46,7 +46,7 @@ class LocalJoinRequest(JoinRequest):
     """How a process introduces itself to an embedded node."""
 
     options: EmbeddedOptions | None = None
-    """The node's options. None keeps those of the running node, or of its last run."""
+    """The node's options. None keeps the options of the running node, or of its last run."""
     lock_inode: int = 0
     """The inode of the start lock, which tells a directory from its copy."""
     installation: tuple[str, ...] = ()

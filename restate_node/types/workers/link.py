@@ -31,8 +31,8 @@ LEASE_S: Final = 5.0
 """The time that a worker has to reconnect after its link has dropped, or after its node has started
 again."""
 REDIAL_S: Final = 9
-"""The silence after which a worker gives up a link. That is earlier than the node does, so it
-returns within its lease."""
+"""The silence after which a worker gives up a link. The node waits longer, so the worker can
+reconnect within its lease."""
 TAKE_BACK_S: Final = 2
 """On TCP, the node may reset an attempt with `LEFT` that has had no answer for so long."""
 
@@ -80,7 +80,7 @@ ADMIN: Final = "link:admin"
 LOG: Final = "link:log"
 """The request for an embedded node's log. The answer is an endless stream of JSON lines."""
 MOVE: Final = "link:move"
-"""The node asks the process to join another one. The attempts on this link may still end."""
+"""The node asks the process to join another node. The attempts on this link may still end."""
 PROBE: Final = "link:probe"
 """From either side. Any answer, also 404, shows that the other's loop has read up to here."""
 

@@ -103,8 +103,9 @@ async def act(
     dry_run: bool,
     **options: str | None,
 ) -> Report:
-    """Apply the action to all that match now. `options` are those of `BatchRequest`. Raises
-    CtlError.
+    """Apply the action to all invocations that match now.
+
+    `options` are further fields of `BatchRequest`. Raises CtlError.
     """
     if chosen == Filter():
         raise UsageError("give ids or a filter; --where true selects all invocations")

@@ -264,7 +264,10 @@ async def ask_liveness(session: Session) -> Liveness:
 
 
 def list_report(configuration: NodesConfiguration, alive: Liveness) -> Report:
-    """The nodes. Those that are down are named below the table, as scripts rely on its columns."""
+    """The report of `nodes list`.
+
+    Nodes that are down are named below the table, because scripts rely on its columns.
+    """
     nodes = [NodeRow(node, alive.get(node.id)) for node in configuration.all_nodes()]
     down = ", ".join(plain_text(row.node.id) for row in nodes if row.alive is False)
     below = notes([f"Down: {down}"] if down else [])

@@ -167,7 +167,9 @@ def servers_report(configuration: NodesConfiguration, logs: Logs) -> Report:
 
 
 def loglet_counts(node: PlainNodeId, logs: Logs) -> tuple[int, int]:
-    """Segments whose nodeset names the node, and those of them that are the tail of a log."""
+    """Count the segments whose nodeset includes the node: all of them, and the last segments of
+    logs.
+    """
     chains = logs.chains.values()
     historical = sum(node in s.params.nodeset for chain in chains for s in chain.replicated)
     tails = [chain.tail for chain in chains]

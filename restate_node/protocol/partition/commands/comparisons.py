@@ -1,4 +1,4 @@
-"""Marks where replicas compare their rows, and records the result.
+"""The commands that mark the LSN at which replicas compare their rows, and that record the result.
 
 The result is a row. So it survives restarts and changes of the leader, and a replica that gets its
 store from another one knows it, too.

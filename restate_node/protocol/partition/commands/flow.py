@@ -1,4 +1,4 @@
-"""Commands of flow control: rules change, and a pause between two attempts ends."""
+"""Commands of flow control: a change of the rules, and the end of a pause between two attempts."""
 
 from __future__ import annotations
 

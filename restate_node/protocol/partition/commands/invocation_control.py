@@ -86,7 +86,12 @@ def operate(context: ApplyContext, command: ApplyControl) -> None:
 
 
 def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
-    """Execute an operation of a batch, unless this batch or another one has done it."""
+    """Apply one operation of an operator's batch, such as a cancellation, to its invocation.
+
+    The operation is skipped if this batch has already changed the invocation. A restart or a
+    cancellation is also skipped if any other request has already restarted or stopped the
+    invocation.
+    """
     request, invocation = command.request, command.request.invocation
     record = find_invocation(context.rows, invocation)
     if record is not None and (status := _repetition(context, command, record)) is not None:

@@ -37,7 +37,7 @@ from restate_node.types.wal import Invoke
 
 
 def invoke(context: ApplyContext, command: Invoke) -> None:
-    """Begin or schedule the invocation, or join the existing one."""
+    """Begin or schedule the invocation. If its id exists already, join that invocation instead."""
     call = command.invocation
     record = read_invocation(context.rows, call.id)
     if record is not None and record.stands_for(call.random_seed):

@@ -33,7 +33,10 @@ def get_promise(
     record: InvocationRecord,
     meaning: GetPromise,
 ) -> list[Entry]:
-    """Return the outcome. If there is none, add the invocation to the waiting ones."""
+    """Return the promise's outcome as a completion.
+
+    If it has none yet, record the invocation as a waiter.
+    """
     owner = owner_of(invocation, record)
     promise = read_promise(context.rows, owner, meaning.name)
     kind = MessageType.GET_PROMISE_COMPLETION
@@ -76,7 +79,10 @@ def complete_promise(
 
 
 def settle(context: ApplyContext, owner: StateOwner, name: str, completed: PromiseRecord) -> bool:
-    """Complete a promise, and answer those that wait. False if it was completed before."""
+    """Complete a promise, and answer the invocations that wait for it.
+
+    Returns False if it was completed before.
+    """
     promise = read_promise(context.rows, owner, name)
     if promise.outcome is not None:
         return False

@@ -1,4 +1,4 @@
-"""Applies what attempts write to streams. `stream_commits` decides which text counts."""
+"""Applies what attempts write to streams. `stream_commits` decides which text is kept."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from restate_node.types.wal import UpdateDurability
 
 
 def update_durability(context: ApplyContext, command: UpdateDurability) -> None:
-    """Store the durable point. A lower one, from a leader that was late, changes nothing."""
+    """Store the durable point. A lower point, from a leader that was late, changes nothing."""
     partition = context.partition.id
     known = read_durable_point(context.rows, partition)
     if known is not None and command.durable_point <= known.lsn:

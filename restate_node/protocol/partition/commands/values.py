@@ -1,4 +1,4 @@
-"""The pieces of a large value come before the record that refers to it.
+"""Stores the pieces of a large value, which come before the record that refers to the value.
 
 sender              until that record comes, the value is held by
 a run               the row that lists the run; reports of a run that has ended are dropped

@@ -230,7 +230,10 @@ class QueueTree:
         row.is_in_line = True
 
     def following(self, parent: TreeNode, key: bytes | None) -> bytes | None:
-        """The row behind this one in the line of the parent. The first row follows None."""
+        """The key of the row that follows `key` among the parent's children.
+
+        With None, the first child's key.
+        """
         return parent.first if key is None else self.get(TreeNode, key).behind
 
     def _link(self, parent: TreeNode, before: bytes | None, behind: bytes | None) -> None:

@@ -218,7 +218,7 @@ def _of_attempts(
 ) -> _Cause:
     """The last failed attempt, as the cause of an incident.
 
-    Its event is the last one, or precedes that of the pause.
+    That attempt's event is the invocation's last event, or the last before the event of the pause.
     """
     if isinstance(end, Paused):
         record = record.with_(events=max(0, record.events - 1))

@@ -1,4 +1,4 @@
-"""Events beside a journal that the state machine writes when it pauses an invocation.
+"""The journal events that the state machine writes when it pauses an invocation.
 
 The event also contains the last failure, which the invoker has recorded. So operators can later
 read from any leader why a paused invocation made no progress.

@@ -159,7 +159,9 @@ def seen_state(
 def state_objection(
     rows: TableReader, owner: StateOwner, seen: ObservedState
 ) -> ControlStatus | None:
-    """Why a handler must not continue with what it has seen. None if it may."""
+    """Check that the object is free, and still has the state that the kept journal entries have
+    `seen`. Returns the status that refuses the restart, or None.
+    """
     if not seen:
         return None
     if read_lock(rows, owner) is not None:
@@ -182,7 +184,10 @@ def _is_same(rows: TableReader, one: bytes | None, other: bytes | None) -> bool:
 
 
 def preview(rows: TableReader, codec: JournalCodec, request: PreviewRestart) -> RestartPreview:
-    """What the partition would answer to that restart now, whatever the new key is."""
+    """Predict the partition's answer to this restart, without changing anything.
+
+    The new key of a workflow is not checked.
+    """
     try:
         return _preview(rows, codec, request)
     except MalformedMessage:

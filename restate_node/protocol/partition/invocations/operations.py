@@ -66,7 +66,7 @@ def note_operation(
 
 
 def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
-    """The invocation of the last restart."""
+    """The id of the invocation that this invocation's last restart has created, or None."""
     return record.restarted_as if isinstance(record, RestartedRecord) else None
 
 

@@ -1,4 +1,5 @@
-"""Decides which text of a stream counts (P17).
+"""Decides which text of a stream is kept, and which is taken back because its step will run again
+(P17).
 
     draft ─ its last write ─▶ whole ─ the result of its step ─▶ kept
       └─────────────────────────┴─ the next attempt, or an end without output ─▶ taken back
@@ -153,7 +154,9 @@ def _steps(
 def take_back(
     context: ApplyContext, invocation: RawInvocationId, gone: dict[bytes, Passage]
 ) -> None:
-    """Delete these passages from the stream, and add a reset row for each part that had one."""
+    """Delete these passages from the stream, and add a reset row for each part that loses a
+    passage.
+    """
     if not gone:
         return
     rows, firsts = context.rows, {passage.first for passage in gone.values()}

@@ -47,7 +47,9 @@ def stop_of(
 def marked(
     rows: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> ExtendedRecord:
-    """The same record as an `ExtendedRecord` (format 5), which also stores what has stopped it."""
+    """Convert the record to an `ExtendedRecord` (format 5), which also stores whether the
+    invocation was killed or cancelled.
+    """
     if isinstance(record, ExtendedRecord):
         return record
     return ExtendedRecord(*astuple(record), stop=stop_of(rows, invocation, record))
@@ -68,10 +70,10 @@ def ended_by(
 def with_final_stop(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> InvocationRecord:
-    """The record of an invocation that is about to fail, with whether a cancellation caused that.
+    """Note in the record of a failing invocation whether a cancellation has caused the failure.
 
-    A failure with code 409 but without a cancellation is recorded as such, so that nobody takes it
-    for one.
+    A failure with code 409 but without a cancellation is recorded as such, so that nobody mistakes
+    it for a cancellation.
     """
     if not context.has(Feature.STOPS):
         return record

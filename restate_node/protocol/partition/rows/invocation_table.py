@@ -112,8 +112,8 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
         return self.stage not in (Stage.SCHEDULED, Stage.INBOXED)
 
     def stands_for(self, random_seed: int) -> bool:
-        """Whether a submission with the same id and this seed means this invocation, not a new
-        one.
+        """Whether a submission with the same id and this seed refers to this invocation, and not to
+        a new call.
         """
         return random_seed == self.random_seed or not self.is_hidden
 
@@ -181,7 +181,7 @@ _beginning_decoder = msgspec.msgpack.Decoder(_RecordPrefix)
 
 
 def read_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
-    """The record of an invocation, also of a hidden one; None if there is none."""
+    """Read an invocation's record, even if the record is hidden. None if there is no record."""
     raw = tables.get(INVOCATION + invocation)
     return None if raw is None else decode_invocation(invocation, raw)
 
@@ -227,7 +227,7 @@ def _unreadable(invocation: RawInvocationId, error: Exception) -> Exception:
 
 
 def write_running(invocation: RawInvocationId, is_running: bool) -> Mutation:
-    """Add an invocation to those that the leader has to run, or remove it."""
+    """Add an invocation to the table of invocations that the leader has to run, or remove it."""
     return Mutation(RUNNING + invocation, b"" if is_running else None)
 
 

@@ -113,7 +113,10 @@ def read_journal(
 def write_notification(
     invocation: RawInvocationId, identity: NotificationId, index: int | None
 ) -> Mutation:
-    """Remember where a notification is: the last one, if it came more than once."""
+    """Store the journal index of a notification.
+
+    If it has come more than once, the last index counts.
+    """
     value = None if index is None else _INDEX.pack(index)
     return Mutation(NOTIFICATION + invocation + _identity(identity), value)
 
@@ -139,7 +142,10 @@ def write_passed_event(invocation: RawInvocationId, event: Invocation) -> Mutati
 
 
 def read_passed_event(tables: TableReader, invocation: RawInvocationId) -> Invocation | None:
-    """The event of `write_passed_event`, if there is one. Raises CorruptTable."""
+    """Read the hook event that `write_passed_event` has stored for this invocation, or None.
+
+    Raises CorruptTable.
+    """
     raw = tables.get(NOTIFICATION + invocation + _PASSED_EVENT)
     try:
         return None if raw is None else msgspec.msgpack.decode(raw, type=Invocation)

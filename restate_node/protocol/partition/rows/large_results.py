@@ -56,7 +56,7 @@ def without_result(key: bytes, row: bytes) -> bytes:
 
 
 def joined(key: bytes, row: bytes, result: bytes | None) -> bytes:
-    """The whole row. Raises CorruptTable."""
+    """Put a separately stored result back into its invocation's row. Raises CorruptTable."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     if result is None:
         raise CorruptTable(f"the result of {id_text(invocation)} is missing")

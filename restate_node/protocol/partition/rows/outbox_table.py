@@ -50,7 +50,7 @@ def write_message(number: int, message: OutboxMessage | None) -> Mutation:
 def messages_from(
     tables: TableReader, number: int, rows_max: int
 ) -> list[tuple[int, OutboxMessage]]:
-    """The first messages of that number or a higher one."""
+    """Read up to `rows_max` outbox messages, beginning at `number`."""
     rows = tables.scan(OUTBOX + _NUMBER.pack(number), successor(OUTBOX), rows_max=rows_max)
     return [(_number(key), _message(value)) for key, value in rows]
 
@@ -62,7 +62,10 @@ def read_message(tables: TableReader, number: int) -> OutboxMessage | None:
 
 
 def numbers_to(tables: TableReader, last: int) -> range:
-    """The numbers of the messages up to this one, which MUST have been made."""
+    """The numbers of the messages still in the outbox, up to `last`.
+
+    The message `last` MUST have been created.
+    """
     first = last + 1
     while first > 1 and tables.get(OUTBOX + _NUMBER.pack(first - 1)) is not None:
         first -= 1

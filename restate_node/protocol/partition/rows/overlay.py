@@ -1,4 +1,4 @@
-"""Changes that lie over stored rows.
+"""Uncommitted changes that reads and scans see on top of the stored rows.
 
     stored  a=1  b=2  c=3
     over         b=∅       d=4

@@ -372,7 +372,7 @@ def all_state(tables: TableReader) -> Iterator[StateEntry]:
 
 
 def read_state(tables: TableReader, owner: StateOwner, name: str) -> bytes | None:
-    """One entry; None when there is none."""
+    """Read one entry of an object's state; None if it does not exist."""
     return tables.get(owner_prefix(STATE, owner) + name.encode())
 
 

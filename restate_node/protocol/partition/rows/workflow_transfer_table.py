@@ -1,4 +1,5 @@
-"""Rows of the parts of a workflow that is on its way to a new key.
+"""Rows that hold the journal entries and promises of a workflow while a restart moves it to a new
+key.
 
     co | new invocation | former invocation | number u32      KeptPart
 

@@ -1,3 +1,4 @@
-"""The cluster controller: observes the nodes, and places logs and partitions on them. `driver` is
-its loop; the other modules are its state, and the checks of operators' changes.
+"""The cluster controller: observes the nodes, and places logs and partitions on them.
+
+`driver` is its loop; the other modules hold its state, and the checks of operators' changes.
 """

@@ -22,9 +22,9 @@ from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.processors import DetailedRunMode, ProcessorStatus
 
 APPOINTMENT_GRACE_S: Final = 1.0
-"""How long a partition without a leader waits for the appointed one."""
+"""How long a partition without a leader waits for its appointed leader."""
 TAKEOVER_GRACE_S: Final = 10.0
-"""How long an appointed node may take while the former leader still works: a busy one is slow."""
+"""How long an appointed node may take while the former leader still works: a busy node is slow."""
 
 
 class _Target(msgspec.Struct, frozen=True):

@@ -61,7 +61,8 @@ RETURN_WAIT_S: Final = 2.0
 
 NodeStates: TypeAlias = Watch[Mapping[PlainNodeId, NodeLiveness]]
 _Target: TypeAlias = Callable[[ClusterConfiguration], ClusterConfiguration]
-"""The configuration to write, given the stored one. Raises ConfigurationChanged."""
+"""Computes the configuration to write from the stored configuration. Raises
+ConfigurationChanged."""
 
 
 class ChangeRejection(msgspec.Struct, frozen=True):

@@ -30,7 +30,7 @@ REPLICATION_EVERYWHERE = "every worker"
 
 
 def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str]:
-    """The state of the partition and of the worker nodes at the time of a decision."""
+    """Describe the partition and the worker nodes as they were when a decision was taken."""
     epoch = view.epochs.get(partition)
     replication = view.table.replication
     inputs = {
@@ -98,7 +98,7 @@ def _state(view: ClusterView, partition: PartitionId, node: Node) -> str:
 
 
 def describe(decision: Decision) -> str:
-    """A decision in words."""
+    """Describe a placement decision in a short phrase, such as `N2 should lead`."""
     match decision:
         case SetInitialReplicas(wanted=wanted):
             return f"place on {nodes_text(wanted.replica_set)}"

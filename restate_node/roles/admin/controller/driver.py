@@ -146,7 +146,10 @@ class Controller:
         return self._absences.expected_back(self._options.value, self._clock.monotonic())
 
     def awaited(self) -> dict[PlainNodeId, float]:
-        """Those of `expected_back` that have replicas. Only the controller knows any."""
+        """The nodes of `expected_back` that have replicas, with their remaining seconds.
+
+        Empty unless this node is the controller.
+        """
         placed = {node for epoch in self._epochs.metadata().values() for node in latest_set(epoch)}
         return {node: left_s for node, left_s in self.expected_back().items() if node in placed}
 

@@ -101,7 +101,9 @@ class EpochCache:
     async def commit(
         self, decisions: Sequence[Placement], took_effect: Callable[[Placement], None]
     ) -> bool:
-        """Carry out decisions, reporting each that took effect; True if any did.
+        """Carry out the decisions, and call `took_effect` for each that succeeds.
+
+        Returns whether any succeeded.
 
         Raises MetadataUnavailable. Partitions that another writer has changed in between, or may
         have changed, are `outdated` afterwards.

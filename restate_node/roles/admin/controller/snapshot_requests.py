@@ -35,8 +35,9 @@ class SnapshotRequests:
         self._fabric = fabric
 
     async def create(self, partition: PartitionId, at_least: Lsn | None) -> SnapshotCreated:
-        """Take a snapshot, or return a stored one that is as new. Raises GrpcError. If the call is
-        cancelled, the leader continues.
+        """Take a snapshot, or return a stored snapshot that is new enough.
+
+        Raises GrpcError. If the call is cancelled, the leader continues.
         """
         leader = leader_of(await self._collector.settled(), partition)
         if leader is None:

@@ -178,7 +178,10 @@ class InvocationExplainer:
     async def _rows(
         self, table: SqlTable, invocation: str, columns: Sequence[str], **filters: Any
     ) -> AsyncGenerator[dict[str, Any]]:
-        """The rows of the invocation, or those of its partition that match the filters."""
+        """Read the invocation's rows of a table.
+
+        With filters, read the matching rows of its partition instead.
+        """
         raw, after = parse_id_text(invocation), b""
         read = partial(ReadRows, **(filters or {"invocation": raw}))
         while after is not None:

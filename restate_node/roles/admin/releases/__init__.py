@@ -1,4 +1,4 @@
-"""Follows the releases of applications whose workers dial in.
+"""Routes calls and moves invocations when an application of connected workers gets a new version.
 
     reconciler         sends new calls to the version that the state machine chooses
     drain              moves or pauses the invocations of versions without workers

@@ -1,4 +1,4 @@
-"""Empties the old versions of one application, in rounds.
+"""Moves the open invocations off the old versions of one application, in rounds.
 
     a service with workers    its stranded invocations in that version continue
     a service without them    a pass moves or strands its invocations in that version

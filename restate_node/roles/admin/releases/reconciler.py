@@ -1,7 +1,8 @@
-"""Sends new calls to the right version, and has the others drained.
+"""Sends new calls to the right version of each application, and starts the draining of the other
+versions.
 
-Each admin node has a reconciler, and only that of the controller acts. It stores nothing, so the
-next one can begin at any point. If two act for a moment, each decides on the stored registry.
+Each admin node has a reconciler, and only the controller's reconciler acts. It stores nothing, so
+the next one can begin at any point. If two act for a moment, each decides on the stored registry.
 
 Drives `protocol.workers.rollout`.
 """
@@ -111,7 +112,10 @@ class Reconciler:
             await asyncio.sleep(RETRY_S)
 
     async def _reroute(self, name: str) -> None:
-        """Make the changes that are due."""
+        """Send the new calls of the application `name` to the versions that its rollout chooses.
+
+        Each change is written to the registry. A failed write is logged, and followed by a pause.
+        """
         registry = self._context.registry
         changes: list[tuple[Application, str, str, bool]] = []
 

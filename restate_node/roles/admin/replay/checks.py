@@ -1,4 +1,4 @@
-"""One page of a check or of a move.
+"""Checks whether other code fits open invocations, or moves them to that code, one page at a time.
 
     schedules ─▶ open invocations, partition by partition ─▶ the newest completed ones
                  list ─▶ read the journal ─▶ replay ─▶ in a move: pin it
@@ -172,13 +172,18 @@ class ReplayChecker:
     async def check_all(
         self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
     ) -> CheckPage:
-        """All pages of a check as one. It holds the id of each invocation that does not fit."""
+        """Check the invocations against the code at `address`, page by page, and combine the
+        results. The result has the id of each invocation that does not fit.
+        """
         return await _all_pages(lambda at: self.check(address, replace(wanted, after=at), act))
 
     async def move_all(
         self, source: str, wanted: MoveInvocations, follower: MigrationCallbacks | None = None
     ) -> CheckPage:
-        """All pages of a move as one."""
+        """Move open invocations from the deployment `source` to other code.
+
+        Calls `move` for one page of invocations after another, and returns the combined results.
+        """
         return await _all_pages(lambda at: self.move(source, replace(wanted, after=at), follower))
 
     async def check(

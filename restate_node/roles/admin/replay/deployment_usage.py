@@ -1,4 +1,6 @@
-"""What needs each deployment, and which can be removed."""
+"""Finds the services, invocations and schedules that need each deployment, and the deployments that
+can be removed.
+"""
 
 from __future__ import annotations
 

@@ -36,7 +36,8 @@ from restate_node.wire.value_splitter import with_values
 ROWS_MAX: Final = 64
 COUNTS_AT_ONCE: Final = 32
 SMALL_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The size up to which journals are read side by side. Larger ones are in memory one at a time."""
+"""The size up to which journals are read side by side. Larger journals are in memory one at a
+time."""
 ENTRY_BYTES: Final = 128
 """The memory of an entry besides its payload."""
 COMPLETED: Final = STAGES[Stage.COMPLETED].text

@@ -1,8 +1,8 @@
 """Pauses the invocations that the code of their own deployment no longer fits.
 
 This is for code that changes at a fixed address, as during development. When a later change makes
-such an invocation fit again, it is resumed. One that an operator has paused stays paused. Those
-that are not proven to fit continue.
+such an invocation fit again, it is resumed. An invocation that an operator has paused stays paused.
+Invocations that are not proven to fit continue.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Sends journals to code, and stores nothing of what it answers.
+"""Replays journals against a service's code, to learn whether the code fits them.
+
+It stores none of the service's answers.
 
 The exchanges use connections of their own, so a service that hangs delays no call. Each carries
 `CHECK_HEADER`.

@@ -1,4 +1,6 @@
-"""The routes of `rest.batches`, and its selection: by SQL, or else from the rows of the leaders.
+"""The HTTP routes of `rest.batches`.
+
+They select invocations by SQL, or otherwise from the rows of the leaders.
 
 POST /internal/batches/list
 POST /internal/batches/plan

@@ -322,10 +322,8 @@ class BatchExecutor:
     ) -> set[str]:
         """The callers that a batch restart must leave alone.
 
-        One that has failed because its callee was cancelled or killed needs no repair, and only
-        gets a note. Any other still needs one, and is reported as refused.
-
-        One that has failed because of a cancellation needs no repair. Any other does.
+        A caller that has failed because its callee was cancelled or killed needs no repair, and
+        only gets a note. Any other caller still needs a repair, and is reported as refused.
         """
         callers = await with_journals(self._controls, restarts, restarts.held_back_by, callees)
         held = {id: callee for callee in callees for id in callers[callee.id]}
@@ -387,7 +385,9 @@ class BatchExecutor:
         return subject
 
     async def check_restart(self, id: str, last_entry: int) -> list[str]:
-        """Make the checks of one restart, whatever its new key is. Returns notes as in a plan."""
+        """Check whether an invocation can be restarted from `last_entry`, and return notes for the
+        operator. The new key of a workflow is not checked.
+        """
         with _reading():
             found = await self._controls.preview(parse_invocation(id), last_entry)
         if found is not None:
@@ -456,8 +456,8 @@ class BatchExecutor:
 def _needed(request: BatchRequest) -> Condition:
     """The condition for the invocations that need the action.
 
-    Without ids or a status, a batch resumes only paused invocations, and restarts only failed ones.
-    That excludes a cancelled one, whatever error it has ended with.
+    Without ids or a status, a batch resumes only paused invocations, and restarts only failed
+    invocations. That excludes a cancelled invocation, whatever error it has ended with.
     """
     action, status = request.action, request.selection.status
     needed = _RULES[action].needed

@@ -1,4 +1,4 @@
-"""About the cluster and this server: health, version, what is not supported.
+"""The routes about the cluster and this server: health, version, and unsupported features.
 
 A node does not consume Kafka; `restate-ingest` does. The two lists of Kafka objects are empty,
 so that tools can read them. All other Kafka paths answer 501 with the command.

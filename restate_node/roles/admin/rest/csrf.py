@@ -80,7 +80,7 @@ def _split(url: str) -> SplitResult | None:
 def _is_same(page: SplitResult, here: SplitResult) -> bool:
     """Whether a page has this node's host.
 
-    Proxies forward `Host` with the page's port, or without any.
+    Proxies forward `Host` with the page's port, or without a port.
     """
     default = DEFAULT_PORTS.get(page.scheme)
     return page.hostname == here.hostname and here.port in (None, page.port or default)

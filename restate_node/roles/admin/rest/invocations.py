@@ -143,7 +143,7 @@ _REFUSED: Final = {
 
 
 class InvocationController(Protocol):
-    """Acts on invocations; `roles.admin.invocation_control.InvocationControl` is one."""
+    """Acts on invocations. Implemented by `roles.admin.invocation_control.InvocationControl`."""
 
     async def control(self, request: ControlRequest) -> ControlReply: ...
 
@@ -293,7 +293,10 @@ class InvocationRoutes:
             raise ApiError(503, f"not confirmed: {unanswered}; try again") from None
 
     async def _resumed(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """The request to resume. Raises ApiError."""
+        """Build the request that resumes an invocation on the deployment that `options` chooses.
+
+        Raises ApiError.
+        """
         where = _where(options, _KEEP)
         if where == _KEEP:
             return ControlRequest(ControlAction.RESUME, invocation)

@@ -30,7 +30,7 @@ _QUESTIONS: Final = (
 
 
 def openapi_of(service: Service, ingress_endpoint: str | None) -> dict[str, Any]:
-    """The document, version 3.1."""
+    """Build the OpenAPI 3.1 document that describes how to call a service at the ingress."""
     paths: dict[str, Any] = {}
     schemas: dict[str, Any] = {"RestateError": _ERROR, "RestateInvocationTarget": _TARGET}
     for handler in service.handlers.values():
@@ -101,7 +101,9 @@ def _handler_paths(service: Service, handler: Handler) -> dict[str, Any]:
 
 
 def _in_scope(path: str, operation: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-    """The same call or send, with a scope and a limit key."""
+    """Derive the OpenAPI path and operation that make a call or send in a scope, with a limit
+    key.
+    """
     scoped = {
         **operation,
         "operationId": f"{operation['operationId']}InScope",

@@ -1,4 +1,4 @@
-"""Whether other code fits the open invocations, and what follows from that.
+"""The routes that check whether other code fits the open invocations, and that move or pause them.
 
 POST /deployments/check                         a page of a check; it stores nothing
 POST /deployments/{deployment}/move             a page of a move
@@ -140,8 +140,10 @@ class ReplayRoutes:
 
 
 def address_of_code(checks: ReplayChecker, wanted: CheckDeployment) -> DeploymentAddress:
-    """Where the code is. A registered address is called as its deployment is, unless the request
-    says how. Raises ReplayCheckError.
+    """The address of the code that a request wants to check.
+
+    A registered address is called with its deployment's settings, unless the request has its own.
+    Raises ReplayCheckError.
     """
     if sum(one is not None for one in (wanted.uri, wanted.arn, wanted.deployment)) != 1:
         text = "name the code by one of 'uri', 'arn' and 'deployment'"

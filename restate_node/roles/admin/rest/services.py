@@ -40,7 +40,7 @@ _Byte = Annotated[int, msgspec.Meta(ge=0, le=255)]
 
 
 class StatePatchSender(Protocol):
-    """Replaces the state of keys; `roles.admin.state_patch.StatePatcher` is one."""
+    """Replaces the state of keys. Implemented by `roles.admin.state_patch.StatePatcher`."""
 
     async def patch(
         self,

@@ -193,7 +193,7 @@ def _address(deployment: Deployment) -> dict[str, Any]:
 
 
 def _common_durations(durations: Mapping[str, Any]) -> dict[str, Any]:
-    """The arguments for a view, from those for `Durations`."""
+    """Convert the durations that every handler has to the names and texts that views use."""
     return {name: _text(durations[field]) for name, field in _COMMON_FIELDS}
 
 

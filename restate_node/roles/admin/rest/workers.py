@@ -1,4 +1,4 @@
-"""The workers that dial in.
+"""The routes that list connected workers, and choose which version gets new calls.
 
 GET  /workers        those of all nodes, and the versions of their applications
 POST /workers/use    choose the current version of an application

@@ -177,8 +177,8 @@ class TableScanner:
     def _one_of_each_key(self, restriction: Restriction) -> list[RecordBatch]:
         """Read all unfinished invocations, and one completed invocation for each key.
 
-        The unfinished ones come first, so that one that ends meanwhile is not missed. Raises
-        OnlyByKey.
+        The unfinished invocations are read first, so that none is missed if it ends meanwhile.
+        Raises OnlyByKey.
         """
         statuses = restriction.statuses or STATUSES[self._table.name]
         found: list[RecordBatch] = []

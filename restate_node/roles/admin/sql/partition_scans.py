@@ -1,4 +1,4 @@
-"""Passes over the rows of several partitions, page by page.
+"""Scans the rows of several partitions, page by page.
 
     PartitionScan    reads of a scan ─┬▶ page of partition 0 ─▶ rows, go on behind `after`
                                       ├▶ page of partition 1 ─▶ rows, that was the last
@@ -164,7 +164,7 @@ class SortedScan:
         first: int,
         with_ties: bool = True,
     ) -> None:
-        """`first` and `with_ties` are those of the `Restriction`."""
+        """`first` and `with_ties` have the same meaning as in `Restriction`."""
         assert reads, "a sorted scan reads something"
         self._read_page = read_page
         self._find_bounds = find_bounds
@@ -176,8 +176,8 @@ class SortedScan:
         self._first = first
         self._with_ties = with_ties
         self._portion_rows = min(first + 1, PORTION_ROWS_MAX)
-        """The rows of one portion: one more than asked, which shows the reader whether further rows
-        have the time of its last one."""
+        """How many rows a portion has: one more than asked for. The extra row shows the reader
+        whether further rows have the same time as the last wanted row."""
         share = FIRST_ROWS + first // len(reads)
         self._unopened = [replace(read, rows_max=share) for read in reads]
         self._parts: list[_PartitionCursor] = []

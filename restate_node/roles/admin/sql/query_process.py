@@ -55,7 +55,10 @@ class QueryProcesses:
         """The idle processes, each with the time since which it is idle, oldest first."""
 
     async def take(self) -> Coprocess:
-        """An idle process, or a new one. Give it back, or close it. Raises OSError."""
+        """Take an idle query process, or start a new process.
+
+        The caller gives it back, or closes it. Raises OSError.
+        """
         while self._idle:
             process, _ = self._idle.pop()
             if process.is_alive:

@@ -112,7 +112,7 @@ def _planned(context: Any, query: JsonQuery) -> Any:
 
 
 def _narrow_scans(optimized: Any, datasets: Mapping[str, TableDataset]) -> None:
-    """Let the scans read fewer rows, if those are enough."""
+    """Tell each scan if the query needs only its first rows, or only one row for each key."""
     with unless_it_fails():
         for name, first in first_rows(optimized).items():
             datasets[name].first = first

@@ -55,7 +55,7 @@ class Restriction:
     first: int = 0
     """How many rows the reader probably takes before it ends the scan; 0: all."""
     with_ties: bool = True
-    """Whether the reader also needs all rows with the time of the last of these."""
+    """Whether the reader also needs all rows that have the same time as the last wanted row."""
     scopes: frozenset[str] | None = None
     is_unscoped: bool = False
     """Only rows outside of all scopes count."""

@@ -1,4 +1,4 @@
-"""The backup at a worker node that has a destination.
+"""Runs the backup on each worker node that has a backup destination, and chooses the uploader.
 
     every few seconds:  a living worker node with a lower id answers ─yes─▶ take over its status
                                            │no

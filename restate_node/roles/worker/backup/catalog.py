@@ -37,7 +37,8 @@ from restate_node.types.messages.backups import BackupListing
 from restate_node.types.texts.time_parsing import moment_text
 
 QUESTIONS_MAX: Final = 32
-"""The most increments that are asked for one by one. With more new ones, a listing is cheaper."""
+"""The most increments that are requested one by one. If there are more new increments, a listing is
+cheaper."""
 UNREADABLE_MAX: Final = 256
 """After this many unreadable increments in a row, all earlier ones count as unreadable, too, as in
 an archive storage class."""
@@ -45,7 +46,9 @@ an archive storage class."""
 
 @dataclass(slots=True)
 class LastIncrement:
-    """The newest increment below some number that can be read, and why no newer one can."""
+    """The newest readable increment below some number, and why the newer increments are
+    unreadable.
+    """
 
     increment: Increment | None = None
     highest_number: int = 0
@@ -100,7 +103,7 @@ async def read_catalog(
 
 
 def listing_of(archive: Archive, catalog: Catalog, now_ms: int) -> BackupListing:
-    """The catalog for operators."""
+    """Summarize the catalog for operators: restorable times, gaps, full backups and corruption."""
     return BackupListing(
         archive.url,
         catalog.claim.cluster_name,
@@ -137,7 +140,10 @@ async def find_end(history: ClusterArchive, known: int = 0) -> LastIncrement:
 
 
 async def _read_on(history: ClusterArchive, end: LastIncrement) -> bool:
-    """Follow the increments after the end. Returns whether it has reached the last one."""
+    """Read the increments that follow `end`, and advance `end`.
+
+    Returns whether the last increment was reached.
+    """
     try:
         for _ in range(QUESTIONS_MAX):
             await end.read(history, end.highest_number + 1)
@@ -159,7 +165,7 @@ async def _listed_end(history: ClusterArchive, below: int | None = None) -> Last
 
 
 async def _end_before(history: ClusterArchive, series: int) -> LastIncrement:
-    """The end of the series before that one."""
+    """Find the last increment of the series that precedes `series`."""
     end = LastIncrement()
     try:
         if await end.read(history, series - 1):

@@ -1,8 +1,8 @@
-"""Deletes the files that no restore from the horizon on needs.
+"""Deletes the backup files that no restore to a time within the retention needs.
 
 The manifests of full backups go first. So an interrupted expiry leaves no backup that lacks files,
 and the next one deletes the rest. A full backup whose manifest cannot be read may be the one that
-the horizon needs, so it stays until a later one restores the horizon.
+the oldest retained time needs, so it stays until a later full backup covers that time.
 
 Drives `protocol.backup.recovery_windows`.
 """

@@ -1,4 +1,4 @@
-"""Turns the stores at a cut into those of more partitions.
+"""Splits the restored partition stores, for a restore with more partitions.
 
     deliver all outboxes, until none has a message ─▶ divide the rows of each store
 

@@ -68,7 +68,7 @@ class RestoreResult:
     """The number of rows in the full backup. All were read."""
     hashes: dict[PartitionId, RowHashes] = field(default_factory=dict[PartitionId, RowHashes])
     damages: list[str] = field(default_factory=list[str])
-    """The corruption that the restore has met, and could do without."""
+    """Descriptions of the corrupted files that the restore has met, but did not need."""
     warnings: list[str] = field(default_factory=list[str])
 
 

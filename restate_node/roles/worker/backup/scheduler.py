@@ -1,4 +1,5 @@
-"""The uploader's work on full backups: it takes those that are due, and expires old ones.
+"""The uploader's work on full backups: it takes them when they are due, and deletes them when they
+expire.
 
 Drives `protocol.backup.scheduling`.
 """
@@ -37,7 +38,8 @@ class BackupScheduler:
         self._uploader = uploader
         self._changing = asyncio.Lock()
         self._repairs = 0
-        """The number of full backups for corruption since the last one that was due by its age."""
+        """How many full backups were taken to repair corruption since the last regular full
+        backup."""
         self._repair_at_s = 0.0
 
     async def keep_full(self) -> None:

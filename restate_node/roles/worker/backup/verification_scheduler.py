@@ -1,4 +1,4 @@
-"""The uploader's proof that the newest time can be restored.
+"""Checks regularly, on the uploader, that the backup can restore the newest time.
 
     keep_checking    are all files there?              as often as their number allows
     keep_verifying   can their rows be read and replayed?   every `backup.verify-interval`
@@ -69,7 +69,7 @@ class VerificationScheduler:
             await verifications.note_damage(BackupCorruption(base.full.name, str(damage)))
 
     async def keep_verifying(self) -> None:
-        """Verify the backup whenever that is due, until cancelled."""
+        """Verify the backup each time a verification is due, until cancelled."""
         context, catalogs, failures = self._context, self._uploader.catalog, 0
         began_s = context.worker.clock.monotonic()
         while True:

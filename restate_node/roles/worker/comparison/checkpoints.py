@@ -97,8 +97,9 @@ class RowCheckpoints:
         await copy.make()
 
     async def reaching(self, lsn: Lsn) -> RowCheckpoint | None:
-        """The newest copy, once there is one of that LSN or a later one. None if that takes too
-        long, or if the replica has passed the LSN without a copy.
+        """Wait for a copy of the rows at `lsn` or later, and return the newest copy.
+
+        None if that takes too long, or if the replica has passed the LSN without a copy.
         """
 
         def is_there(copy: RowCheckpoint | None) -> bool:

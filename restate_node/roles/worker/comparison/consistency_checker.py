@@ -87,7 +87,7 @@ class ConsistencyChecker:
         self._replicas = replicas
 
     async def run(self) -> None:
-        """Compare whenever that is due, until cancelled."""
+        """Compare the replicas once per `worker.verify-interval`, until cancelled."""
         context, interval_ms = self._context, self._context.options.verify_interval_ms
         tried_ms = context.clock.unix_ms()
         while interval_ms:

@@ -497,8 +497,9 @@ class Attempt:
     # ------------------------------------------------------------ silence
 
     def _needs_wakeups(self) -> bool:
-        """Whether the SDK needs wakeups. Python's does, except in a session, which reads its input
-        in a task of its own.
+        """Whether the SDK needs wakeups.
+
+        The Python SDK needs them except in a session, which reads its input in a task of its own.
         """
         is_python = (self.server or "").startswith(PYTHON_SDK)
         return is_python and not self._destination.handler.is_session

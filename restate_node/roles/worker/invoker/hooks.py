@@ -28,7 +28,7 @@ _MAY_FAIL: Final = (Completed, Failed, Paused)
 def with_hook(
     report: AttemptProgress, target: Target, context: RunContext, *, is_on_worker: bool
 ) -> AttemptProgress:
-    """The last report of a run, with the invocation's hook if it may need one."""
+    """Add the invocation's failure hook to the last report of a run, if the run may have failed."""
     if type(report.end) is Suspended and is_on_worker:
         # A move to new code needs this wait. Rows keep it only from `Feature.LAST_WAITS` on, and
         # this form of the report raises the partition to that format.

@@ -90,7 +90,7 @@ class Invoker:
             await self._context.leases.sweep(self._process_of)
 
     async def follow_releases(self) -> None:
-        """After each registration, retry the jobs that wait for one. Runs until cancelled."""
+        """After each registration, retry the jobs that wait for new code. Runs until cancelled."""
         schema = self._context.services.schema
         revision = schema.revision
         while True:
@@ -120,7 +120,7 @@ class Invoker:
         self._slots.release(holder for _, holder in tasks.values())
 
     def queued_count(self, service: str) -> int:
-        """The number of runs of a service that wait for their turn."""
+        """How many runs of this service wait for their turn."""
         return self._queue.size_of(service)
 
     def has_room_for(self, service: str) -> bool:

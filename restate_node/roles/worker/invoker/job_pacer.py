@@ -95,8 +95,8 @@ class JobPacer:
     async def wait_for_turn(self, scope: str, *, is_running: bool) -> bool:
         """Wait until the calling run may ask for a worker. Returns whether it had to wait.
 
-        A run keeps its turn until `give_up_turn`, unless too many have one. A job that `is_running`
-        on a worker only counts.
+        A run keeps its turn until `give_up_turn`, unless too many runs have a turn. A job that
+        `is_running` on a worker does not wait, but counts against the limits.
         """
         run, line = self._join(scope)
         if run in line.passed and line.count <= (self._limits(scope).concurrency or inf):

@@ -148,9 +148,11 @@ class LeaderElector:
         await self._serve_term(_announcement(self._partition, metadata), number)
 
     async def _claim(self) -> EpochMetadata | None:
-        """The next epoch, owned by this node; None if it may not have one. Raises MetadataError,
-        CodecError. When cancelled, an epoch may be claimed that is never announced: the next claim
-        takes the epoch after it.
+        """Claim the next leader epoch for this node.
+
+        Returns None if this node is no replica of the partition. Raises MetadataError, CodecError.
+        When cancelled, an epoch may be claimed that is never announced: the next claim takes the
+        epoch after it.
         """
         claimed: EpochMetadata | None = None
 

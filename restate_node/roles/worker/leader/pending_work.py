@@ -76,7 +76,7 @@ class PendingWorkCollector:
         self._paused_queues: dict[str, int] = {}
 
     def facts(self) -> WorkFacts:
-        """What `read` has found, the oldest first."""
+        """The waiting work that `read` has found, with the longest waits first."""
         return WorkFacts(
             tuple(self._failing.values()),
             tuple(sorted(self._paused, key=lambda one: -one.for_ms)[:FACTS_MAX]),
@@ -208,7 +208,10 @@ def _oldest(
 
 
 def _holder(store: PartitionStore, invocation: RawInvocationId) -> RawInvocationId | None:
-    """The invocation that holds the key of this one, which may be this one."""
+    """The invocation that holds the lock on this invocation's key.
+
+    That may be this invocation itself.
+    """
     record = read_invocation(store.summaries, invocation)
     if record is None or not record.target.kind.is_exclusive:
         return None

@@ -1,4 +1,4 @@
-"""Finds the place in a journal for the result of a step that has outlived its attempt."""
+"""Finds the place in a journal for the result of a step that has ended after its attempt."""
 
 from __future__ import annotations
 

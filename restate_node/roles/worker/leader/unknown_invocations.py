@@ -1,4 +1,4 @@
-"""Answers questions about invocations that a leader does not know, once it is certain.
+"""Confirms that an invocation does not exist, before the leader answers that it is unknown.
 
     question ─▶ not in the tables ─▶ a record that changes nothing ─▶ in the log ─▶ applied ─▶ look
                                                                                               again

@@ -63,7 +63,7 @@ from restate_node.types.execution.rules import queue_id_text
 from restate_node.types.introspection import SYS_VQUEUE_ENTRY_STATUS, SYS_VQUEUES
 
 INBOX_SEARCHED_MAX: Final = 32
-"""How many entries of an object's inbox are searched for the first invocation of a queue."""
+"""The most inbox entries that are read to find a queue's first invocation."""
 
 _OF_ENTRIES: Final = SYS_VQUEUES.known | SYS_VQUEUE_ENTRY_STATUS.known
 _LEVELS: Final = ("Scope", "Level1", "Level2")
@@ -274,7 +274,9 @@ def _head(view: PartitionView, queue: Queue) -> tuple[RawInvocationId | None, Va
 
 
 def _waits_ms(view: PartitionView, head: RawInvocationId | None) -> Values:
-    """How long the head of a queue has waited for limits and for its object, up to now."""
+    """How long a queue's first invocation has waited so far: for limits, and for its object's
+    lock.
+    """
     ticket = None if head is None else read_ticket(view.store, head)
     if ticket is None or ticket.phase is None:
         return {}

@@ -113,8 +113,10 @@ class _TableLayout(msgspec.Struct, frozen=True):
 def read_rows(
     view: PartitionView, request: ReadRows, is_late: Callable[[], bool] = lambda: False
 ) -> Rows:
-    """A page, perhaps an empty one; raises RpcFailure for a table that no partition has. It ends
-    soon after `is_late`.
+    """Read one page of a table, which may be empty.
+
+    Reading ends soon after `is_late` returns True. Raises RpcFailure for a table that partitions do
+    not have.
     """
     kind = _KINDS.get(request.table)
     if kind is None:

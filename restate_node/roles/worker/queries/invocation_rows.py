@@ -93,7 +93,7 @@ class PartitionView(msgspec.Struct, frozen=True):
 
 
 def invocation_values(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
-    """A row of sys_invocation; None for a hidden one."""
+    """A row of sys_invocation; None if the invocation's record is hidden."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
     if record.is_hidden:
@@ -124,7 +124,7 @@ def _may_be_job(view: PartitionView, record: InvocationRecord) -> bool:
 
 
 def status_values(_: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
-    """A row of sys_invocation_status; None for a hidden one."""
+    """A row of sys_invocation_status; None if the invocation's record is hidden."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
     if record.is_hidden:
@@ -162,7 +162,7 @@ def _stored_columns(wanted: Wanted) -> list[tuple[str, _Column]]:
 
 
 def _of_caller(read: Callable[[Any], Any]) -> _Column:
-    """A column that only calls of other handlers have."""
+    """Build a column that reads the caller. It is null unless another handler has made the call."""
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
         caller = record.caller if record.origin in _OF_HANDLERS else None
@@ -172,7 +172,10 @@ def _of_caller(read: Callable[[Any], Any]) -> _Column:
 
 
 def _of_point(read: Callable[[AwaitPoint], Any]) -> _Column:
-    """A column that only suspended invocations have."""
+    """Build a column that reads what the handler awaits.
+
+    It is null unless the invocation is suspended.
+    """
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
         point = record.awaiting if record.stage is Stage.SUSPENDED else None

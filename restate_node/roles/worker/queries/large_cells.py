@@ -47,7 +47,11 @@ class LargeCell(msgspec.Struct, frozen=True):
 def cell_of(
     store: TableReader, value: bytes, *, as_text: bool = False
 ) -> LargeCell | bytes | str | None:
-    """The cell for a value that may be a reference. Bytes that are not UTF-8 have no text."""
+    """Convert a stored value to the content of an SQL cell.
+
+    A reference to a large value becomes a `LargeCell`, which is read later. With `as_text`, other
+    values are decoded as UTF-8, and become None if that fails.
+    """
     if (large := large_value_in(store, value)) is not None:
         return LargeCell(store, [large], as_text)
     return _text(value) if as_text else value

@@ -318,7 +318,7 @@ class Bootstrap:
     def _move_aside(self) -> str:
         """Move the old store away, and return a path to remove.
 
-        Of several corrupted stores in a row, the first one is kept.
+        A corrupted store is kept aside, unless an earlier corrupted store is still kept.
         """
         disk, number = self._context.disk, self._partition.id
         aside = needless = f"{self._directory.path}-replaced"

@@ -83,7 +83,10 @@ class BufferedRows:
         reverse: bool = False,
         keys_only: bool = False,
     ) -> list[tuple[bytes, bytes]]:
-        """As `KeyValueStore.scan`. Unwritten rows do not count for `bytes_max`."""
+        """Read the rows of `[start, end)`, including the changes that are not written yet.
+
+        Unwritten rows do not count for `bytes_max`.
+        """
         scan = partial(
             self._store.scan, FAMILY, bytes_max=bytes_max, reverse=reverse, keys_only=keys_only
         )

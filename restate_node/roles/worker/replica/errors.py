@@ -105,7 +105,7 @@ class RebuildRequested(Exception):
 
     @property
     def without_source(self) -> str:
-        """The refusal if there is no source."""
+        """The message that refuses to rebuild a store, because nothing can supply its rows."""
         if self.source is not None:
             lack = f"{plain_text(self.source)} has no replica of the partition that has caught up"
         elif self.is_disputed:

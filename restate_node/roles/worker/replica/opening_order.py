@@ -27,9 +27,9 @@ DEFERRED_S_MAX: Final = 0.5
 """The longest deferral of an opening: a partition that gets no leader must not keep the others
 closed."""
 ANSWER_S: Final = 0.05
-"""The pause for calls that have just got their leader. Otherwise each of their steps would wait
-for the opening of another store. A call that needs another store ends the pause.
-"""
+"""The pause before the next store is opened, so that calls to a newly opened partition can finish.
+Otherwise each of their steps would wait for the opening of another store. A call that needs another
+store ends the pause."""
 
 
 @asynccontextmanager

@@ -392,7 +392,7 @@ class PartitionProcessor:
                 await store.close()
 
     def _pause_after(self, cause: BaseException) -> float:
-        """Remember and log why a life has ended. Returns the pause before the next one."""
+        """Remember and log why the processor has failed. Returns the pause before its restart."""
         self._is_disk_at_fault = type(cause) is StoreError
         if isinstance(cause, StoreCorrupted):
             return self._pause_before_rebuild(CorruptPartitionStore(cause), str(cause))

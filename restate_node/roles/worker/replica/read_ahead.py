@@ -1,4 +1,5 @@
-"""Names the rows that a leader is about to read, so that a thread waits for the disk.
+"""Predicts the rows that a leader is about to read, so that a thread can fetch them from the disk
+first.
 
     an expiry                   the invocation and its result
     an attempt with names       those entries of the state

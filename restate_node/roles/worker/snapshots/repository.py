@@ -216,8 +216,10 @@ class SnapshotRepository:
         log_id: LogId,
         written: int = Format.FIRST,
     ) -> PublishedSnapshot:
-        """Store a snapshot, unless one that is as new is there. `written` is the newest format that
-        its rows may have. Raises ForeignSnapshot and SnapshotCorrupt without writing anything.
+        """Store a snapshot, unless the repository has an equally new snapshot.
+
+        `written` is the newest format that its rows may have. Raises ForeignSnapshot and
+        SnapshotCorrupt without writing anything.
 
         Cancelled or failed: `latest.json` is valid; uploaded files are removed where that is safe.
         """

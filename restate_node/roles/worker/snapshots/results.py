@@ -28,7 +28,10 @@ class BadSnapshot(msgspec.Struct, frozen=True):
 
 
 class DownloadedSnapshot(msgspec.Struct, frozen=True):
-    """A complete, verified snapshot in the target; `passed_over` are newer ones with corruption."""
+    """A complete, verified snapshot in the target.
+
+    `passed_over` lists the newer snapshots that were corrupted.
+    """
 
     metadata: SnapshotMetadata
     passed_over: tuple[BadSnapshot, ...]

@@ -244,7 +244,10 @@ def _difference(file: SnapshotFile, digest: ContentDigest, manifest: str) -> str
 async def side_by_side(
     items: Sequence[Item], work: Callable[[Item], Awaitable[None]], at_once_max: int = TRANSFERS_MAX
 ) -> None:
-    """Work on all items, some at a time; the first failure ends all and is raised as it is."""
+    """Run `work` on all items, at most `at_once_max` at a time.
+
+    The first failure cancels the rest, and is raised without an exception group.
+    """
     remaining = iter(items)
 
     async def worker() -> None:

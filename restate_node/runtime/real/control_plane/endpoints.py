@@ -1,4 +1,5 @@
-"""From our table of handlers to connectrpc's endpoints: deadlines, errors, compression.
+"""Adapts our gRPC handlers to connectrpc's endpoints, and adds deadlines, error statuses and
+compression.
 
     request bytes ─▶ bounded zstd | gzip | identity ─▶ message ─▶ handler ─▶ response
                                                            GrpcError ─▶ its status
@@ -182,6 +183,6 @@ def errors_answered(path: str) -> Generator[None]:
 
 
 def shortened(message: str) -> str:
-    """One line that fits into a header."""
+    """Reduce a message to one line that is short enough for a gRPC status header."""
     line = " ".join(message.split())
     return line.encode()[:STATUS_MESSAGE_BYTES_MAX].decode(errors="ignore")

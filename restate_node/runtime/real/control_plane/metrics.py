@@ -32,7 +32,10 @@ def metrics_page(registry: CollectorRegistry) -> PageHandler:
 
 
 async def joined_metrics(page: HttpReply, further: Sequence[bytes]) -> HttpReply:
-    """One page from those of several registries. The format allows one header for each family."""
+    """Merge the metrics pages of several registries into one page.
+
+    The format allows one header for each family.
+    """
     families: dict[bytes, list[bytes]] = {}
     async for body in in_turns((page.body, *further)):
         for family in (b"\n" + body.rstrip(b"\n")).split(b"\n# HELP ")[1:]:

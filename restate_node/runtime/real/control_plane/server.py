@@ -46,7 +46,7 @@ class ControlPlaneOptions:
                 raise ValueError(f"{name} must be at least 1")
 
     def of_server(self) -> HttpServerOptions:
-        """The limits of connections."""
+        """Translate these limits and timeouts into the options of the HTTP server."""
         return HttpServerOptions(
             requests_max=self.connections_max * self.concurrent_calls_max,
             keep_alive_ms=self.idle_timeout_ms,

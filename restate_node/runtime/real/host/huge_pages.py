@@ -56,7 +56,7 @@ def are_allowed(settings: Path = SETTINGS) -> bool:
 
 
 def blocks_of(maps: bytes) -> Iterator[int]:
-    """The addresses of all aligned blocks of private memory in the text of `/proc/self/maps`."""
+    """Parse `/proc/self/maps`, and yield the address of each aligned block of private memory."""
     for line in maps.splitlines():
         addresses, access, _, _, _, *name = line.split()
         if access == b"rw-p" and name in ([], [b"[heap]"]):

@@ -76,7 +76,7 @@ def _text_end(block: bytes, at: int) -> int:
 
 
 def _number(block: bytes, at: int, prefix: int) -> tuple[int, int]:
-    """The number, and the position behind it."""
+    """Decode the HPACK integer at `at`. Returns it with the position of the next byte."""
     number = block[at] & prefix
     at += 1
     if number < prefix:

@@ -63,9 +63,11 @@ UNREAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """The most bytes that a client may leave unread. Bodies wait much earlier, so only heads and
 confirmations can pile up to this."""
 JOINED_BYTES_MAX: Final = 64 * 1024
-"""The most bytes of frames that wait for the end of the turn, to leave in one write."""
+"""The most bytes that are buffered until the loop's turn ends, so that frames leave in one
+write."""
 WINDOW_BYTES: Final = 4 * GROWN_BYTES_MAX
-"""The window of the connection. Those of the streams limit the memory."""
+"""The flow-control window of the whole connection. It is the windows of the streams that limit the
+memory."""
 TABLE_BYTES_MAX: Final = 4096
 """The size limit of HPACK's table of the headers that were sent before."""
 DECODED_BYTES_MAX: Final = 4 * HEAD_BYTES_MAX

@@ -114,11 +114,12 @@ class TrafficStats:
 
 @dataclass(frozen=True, slots=True)
 class PortSharing:
-    """How a server shares its port with those of other processes."""
+    """How a server shares its port with the servers of other processes."""
 
     requests: RequestCount
     pass_on: PassOn | None = None
-    """Gets each new connection, and each plaintext one of HTTP/1.x before a further request."""
+    """Is offered each new connection, and each plaintext HTTP/1.x connection before a further
+    request."""
 
 
 @dataclass(frozen=True, slots=True)

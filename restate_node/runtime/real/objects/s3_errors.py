@@ -82,8 +82,8 @@ REASON_CHARACTERS_MAX: Final = 600
 def mapped(
     error: Exception, doing: str, table: str = SnapshotOptions.TABLE, *, has_condition: bool = False
 ) -> ObjectStoreError:
-    """The error of the port for an exception of aiobotocore, botocore, aiohttp or the system. Its
-    advice names that table of the options.
+    """Convert an exception from aiobotocore, botocore, aiohttp or the system to an
+    ObjectStoreError. Its advice names `table`, the section of the configuration to check.
     """
     if isinstance(error, ObjectStoreError):
         return error

@@ -1,4 +1,4 @@
-"""The object store that a table of the options asks for."""
+"""Opens the object store that a section of the configuration names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frees the waste in the blob files of a store.
+"""Frees the space that deleted rows take in the blob files of a store.
 
 A flush writes each long row into a blob file, and only a pointer to it into the sorted file. So
 compactions do not write such rows again. But a blob file goes only with its last row, and each
@@ -83,7 +83,7 @@ class BlobUsage(NamedTuple):
 
     @property
     def has_small_files(self) -> bool:
-        """Whether the number of files accounts for the greater part of the waste."""
+        """Whether having many files wastes more space than the deleted rows in these files."""
         return self.files * FILE_WASTE_BYTES > self.deleted_bytes
 
     @property

@@ -54,7 +54,7 @@ class ColumnFamilyScanner:
         keys_only: bool,
         cached: bool = True,
     ) -> list[tuple[bytes, bytes]]:
-        """See `KeyValueStore.scan`."""
+        """Read the rows of `[start, end)`, with the limits and options of `KeyValueStore.scan`."""
         if start >= end or (start, end) == self.exhausted:
             return []
         began_s = 0.0 if reverse else thread_time()

@@ -45,7 +45,7 @@ ARENA_BLOCKS_PER_BUFFER = 64
 WRITE_BUFFERS_MAX = 4
 WAL_BUFFERS_MAX = 4
 """The size limit of the write-ahead log, in write buffers. A log file lives as long as its least
-flushed family; above this, RocksDB flushes that one."""
+flushed family; above this, RocksDB flushes that family."""
 OPEN_FILES_MAX = 1024
 OPEN_FILES_PART = 128
 """A store keeps at most this part of the process's files open. To open a blob file again costs two
@@ -122,7 +122,7 @@ class StoreMemory:
 def rocksdb_options(
     options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode = WalRecoveryMode.WHOLE
 ) -> Options:
-    """Options of a database and of each of its column families."""
+    """Build the RocksDB options that a database and all its column families use."""
     if (options, recovery) not in memory.tuned:
         memory.tuned[options, recovery] = _tuned(options, memory, recovery)
     return memory.tuned[options, recovery]

@@ -1,4 +1,5 @@
-"""From an address to an open connection: resolve, refuse what the guard forbids, connect, TLS.
+"""Opens a connection to a service: resolves its name, refuses forbidden addresses, connects, and
+starts TLS.
 
 If there is a proxy, the node connects to it, and the proxy resolves the name.
 

@@ -59,8 +59,9 @@ _LIBRARIES: Final = frozenset({"aiohttp", "aiobotocore", "botocore", "urllib3"})
 
 
 def mapped(error: Exception, address: EndpointAddress) -> ServiceError:
-    """The error of the port for an exception of aiobotocore, botocore, aiohttp or the system;
-    a bug is raised again.
+    """Convert an exception from aiobotocore, botocore, aiohttp or the system to a ServiceError.
+
+    Any other exception is a bug, and is raised again.
     """
     answer: Any = getattr(error, "response", None)
     if isinstance(answer, dict) and "Error" in answer:

@@ -120,8 +120,8 @@ class Tunnel(Http2Connection):
         self._request(RequestHead("GET", DRAIN))
 
     def count_silence(self) -> int:
-        """How many calls in a row, before this one, have found that nothing has arrived. It pings
-        a silent worker.
+        """Count a check that found the worker silent, and return how many such checks in a row came
+        before. It pings a silent worker.
         """
         self._ping_after_silence()
         self._silences += 1

@@ -54,8 +54,9 @@ OnLost: TypeAlias = Callable[[str, str], None]
 
 @dataclass(frozen=True, slots=True)
 class PendingConnections:
-    """The accepted connections that wait for a turn of the loop, or for the first byte of TLS. With
-    one more, the one that has been silent the longest is closed.
+    """The accepted connections that wait for a turn of the loop, or for the first byte of TLS.
+
+    Above `count_max`, the connection that has been silent the longest is closed.
     """
 
     count_max: int = 4096
@@ -74,8 +75,10 @@ class Listener:
         pass_on: PassOn | None = None,
         on_lost: OnLost | None = None,
     ) -> None:
-        """Takes over the listening `sockets`, see `listen`, and begins to accept. `tls` is for
-        those with an IP address. `protocol` gets the bytes that another process has read.
+        """Takes over the listening `sockets`, see `listen`, and begins to accept.
+
+        `tls` is for the sockets with an IP address. `protocol` gets the bytes that another process
+        has read.
         """
         self._sockets = list(sockets)
         self._protocol = protocol
@@ -113,16 +116,19 @@ class Listener:
         opening.add_done_callback(self._opening.leave)
 
     def stop_accepting(self) -> None:
-        """Refuse new connections. Accept those in the backlog first: their clients may have sent a
-        request, and the kernel would reset them.
+        """Refuse new connections.
+
+        Accept the connections in the backlog first: their clients may have sent a request, and the
+        kernel would reset them.
         """
         for listening in self._sockets:
             self._accept_some(listening, self._openings_max)
         self._close_sockets()
 
     def close(self) -> None:
-        """Stop accepting connections. Accepted ones stay open, except those that have not begun
-        with TLS.
+        """Stop accepting connections.
+
+        Accepted connections stay open, unless they have not begun with TLS.
         """
         self._close_sockets()
         if self._tls is not None:

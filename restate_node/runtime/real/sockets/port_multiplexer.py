@@ -60,7 +60,8 @@ class MultiplexerOptions:
     accept_queue_max: int = 512
     """The connections that the kernel holds until the node accepts them."""
     speak_first_after_ms: int | None = None
-    """A client that has sent nothing for so long is an ordinary one, with an empty head."""
+    """A client that has sent nothing for this long is passed on like any other, with no first
+    bytes."""
 
     def validate(self) -> None:
         for name in ("unidentified_max", "identify_timeout_ms", "accept_queue_max"):
@@ -174,7 +175,7 @@ class PortMultiplexer:
                 transport.abort()
 
     def stop_accepting(self) -> None:
-        """Refuse new connections. Those that clients have opened are still passed on."""
+        """Refuse new connections. Connections that clients have opened are still passed on."""
         self._started_listener.stop_accepting()
 
     def take(self, connection: socket.socket, head: bytes) -> None:

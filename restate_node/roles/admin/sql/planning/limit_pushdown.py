@@ -33,7 +33,7 @@ _ANY: Final = re.compile(r"first_value\((\w+\.)?\w+\)|sum\((\w+\.)?retry_count\)
 
 @dataclass(frozen=True, slots=True)
 class TopN:
-    """The query needs only this many rows: the first ones by the time in this column."""
+    """The query needs only the first rows in the order of one time column."""
 
     column: str
     count: int
@@ -41,7 +41,8 @@ class TopN:
     is_filtered: bool = False
     """Whether the number counts the rows that pass a filter above the scan."""
     with_ties: bool = True
-    """Whether it needs all rows with the time of the last one, because it sorts by further keys."""
+    """Whether the query also needs all rows that tie with the last row, because it sorts by further
+    keys."""
 
 
 def first_rows(plan: Any) -> dict[str, TopN]:

@@ -154,7 +154,7 @@ def _times(expression: Expression, schema: Schema, column: str) -> Times:
 def _possible(
     expression: Expression, schema: Schema, column: str, values: frozenset[str]
 ) -> frozenset[str] | None:
-    """Those of a column's `values` that can pass the filter; None if all can.
+    """The members of `values` that can pass the filter in this column; None if all can.
 
     `values` must list every value that the column can have. Since each is tested, this also works
     for `!=` and `not in`.
