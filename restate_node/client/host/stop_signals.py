@@ -5,20 +5,26 @@ request. A subprocess that has got the same signal may fail its step before that
 handlers notes the signal at once. The handlers of uvicorn, gunicorn and `asyncio.run` keep a note
 of their own, which this module only reads.
 
-Python runs a handler only in the main thread. If the loop has another thread, a step can still fail
-in the moment between the kernel's delivery of the signal and the first line of its handler.
+Python runs a handler only in the main thread. If the loop has another thread, a step can fail
+before the first line of the handler. So `is_pending` also looks where a signal is until then:
+in the kernel, and in gunicorn's wakeup pipe. Under other hosts, a short race remains.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
 import signal
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from restate_node.client.host.recycling import RequestLimit
+
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+PIPE_BYTES_MAX: Final = 65536
+SPLICE_F_NONBLOCK: Final = 2
 
 
 class StopSignals:
@@ -43,13 +49,10 @@ class StopSignals:
 
     @staticmethod
     def is_pending() -> bool:
-        """Whether a stop signal is pending in Linux, because the main thread has not yet run to
-        take it. Check this before `has_come`.
+        """Whether a stop signal has arrived whose handler the main thread has not yet run. Only
+        Linux tells that. Check this before `has_come`.
         """
-        with suppress(OSError, IndexError, ValueError):
-            mask = Path("/proc/self/status").read_bytes().partition(b"ShdPnd:")[2].split()[0]
-            return any(int(mask, 16) >> (one - 1) & 1 for one in (signal.SIGTERM, signal.SIGINT))
-        return False
+        return _is_pending_in_kernel() or _is_in_wakeup_pipe()
 
 
 class Interrupts:
@@ -64,15 +67,53 @@ class Interrupts:
         cls.has_come |= isinstance(error, KeyboardInterrupt) or _is_counted_by_asyncio()
 
 
+def _is_pending_in_kernel() -> bool:
+    with suppress(OSError, IndexError, ValueError):
+        mask = Path("/proc/self/status").read_bytes().partition(b"ShdPnd:")[2].split()[0]
+        return any(int(mask, 16) >> (one - 1) & 1 for one in STOP_SIGNALS)
+    return False
+
+
+def _is_in_wakeup_pipe() -> bool:
+    """Whether a stop signal is in the pipe that gunicorn has given to `signal.set_wakeup_fd`.
+
+    Python writes a signal's number there at once, also while the main thread waits for the
+    interpreter's lock, or for a database.
+    """
+    package, server = _interrupt_handler()
+    pipe = getattr(server, "PIPE", ()) if package == "gunicorn" else ()
+    return bool(pipe) and any(number in STOP_SIGNALS for number in _peek(pipe[0]))
+
+
+def _peek(pipe: int) -> bytes:
+    """The bytes in a pipe, which stay there for its reader. Empty without Linux's `tee`."""
+    with suppress(ImportError, AttributeError, OSError), ExitStack() as copies:
+        import ctypes  # A Python may be built without it.
+
+        tee = ctypes.CDLL(None).tee
+        reading, writing = os.pipe()
+        copies.callback(os.close, reading)
+        copies.callback(os.close, writing)
+        size = tee(pipe, writing, ctypes.c_size_t(PIPE_BYTES_MAX), SPLICE_F_NONBLOCK)
+        return os.read(reading, size) if size > 0 else b""
+    return b""
+
+
+def _interrupt_handler() -> tuple[str, object]:
+    """The package that handles SIGINT, and the object whose method that handler is."""
+    handler = signal.getsignal(signal.SIGINT)
+    handler = inspect.unwrap(handler) if callable(handler) else handler
+    package = str(getattr(handler, "__module__", "")).partition(".")[0]
+    return package, getattr(handler, "__self__", None)
+
+
 def _is_noted_by_host() -> bool:
     """Whether the web server has recorded a stop signal.
 
     It handles both signals in one object. The SDK may wrap its handler of SIGTERM.
     """
-    handler = signal.getsignal(signal.SIGINT)
-    handler = inspect.unwrap(handler) if callable(handler) else handler
-    server = getattr(handler, "__self__", None)
-    match str(getattr(handler, "__module__", "")).partition(".")[0]:
+    package, server = _interrupt_handler()
+    match package:
         case "uvicorn":
             return getattr(server, "should_exit", False)
         case "gunicorn":
