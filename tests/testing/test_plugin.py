@@ -113,6 +113,7 @@ def test_whoever_does_not_use_it_is_left_alone(pytester: pytest.Pytester) -> Non
                 "restate_node",
                 "restate_node._compat",
                 "restate_node._compat.former_paths",
+                "restate_node._compat.moved_names",
                 "restate_node._compat.renamed_names",
                 "restate_node.import_hook",
                 "restate_node.installation",
