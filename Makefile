@@ -160,14 +160,14 @@ NO_PYTHON = echo "a node needs Python 3.11 to 3.14: install one and name it, as 
 
 $(VENV)/installed: pyproject.toml constraints.txt | $(VENV)/created
 	$(PIP_INSTALL) --editable .
-	@$(BIN)/python -m compileall -q restate_node
+	@$(BIN)/python -m compileall -q -j0 restate_node
 	@touch $@
 
 # uv is several times as fast, but it does not read the settings of pip, such as a mirror.
 $(VENV)/installed-dev: pyproject.toml constraints.txt | $(VENV)/created
 	$(PIP_INSTALL) uv
 	$(UV_INSTALL) --editable '.[dev]' || $(PIP_INSTALL) --editable '.[dev]'
-	@$(BIN)/python -m compileall -q restate_node
+	@$(BIN)/python -m compileall -q -j0 restate_node
 	@touch $@ $(VENV)/installed
 
 $(VENV)/installed-docs: $(VENV)/installed-dev

@@ -35,3 +35,18 @@ def test_an_imported_marker(tmp_path: Path, selection: str, code: int, words: st
     )
     output = done.stdout + done.stderr
     assert (done.returncode, words in output) == (code, True), output
+
+
+def test_only_the_first_cases_stay_medium(tmp_path: Path) -> None:
+    """Goal: each case runs in one of the two targets. How: select each part of five cases."""
+    (tmp_path / "test_cases.py").write_text(
+        "import pytest\n@pytest.mark.medium\n@pytest.mark.slow_after(2)\n"
+        "@pytest.mark.parametrize('n', range(5))\ndef test_case(n): pass"
+    )
+    variables = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    for selection, words in ((ONLY_MEDIUM, "2 passed, 3 deselected"), ("slow", "3 passed, 2 des")):
+        command = [sys.executable, "-m", "pytest", "-p", "tests.medium_files", "-m", selection]
+        done = subprocess.run(
+            command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True
+        )
+        assert words in done.stdout, done.stdout

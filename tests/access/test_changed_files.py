@@ -220,6 +220,7 @@ def provider() -> Iterator[tuple[str, list[bytes]]]:
         server.shutdown()
 
 
+@pytest.mark.slow
 async def test_an_identity_provider(tmp_path: Path, provider: tuple[str, list[bytes]]) -> None:
     """Goal: signed tokens work from the start, after a change of keys, and while the provider is
     down; networks need none. How: a local provider, and two members.
@@ -253,6 +254,7 @@ async def test_an_identity_provider(tmp_path: Path, provider: tuple[str, list[by
             assert await passes(new)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
     ("lines", "said"),
     [

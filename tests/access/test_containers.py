@@ -32,7 +32,7 @@ async def is_refused(node: NodeProcess, name: str) -> bool:
         return (await client.ask(node.admin, "GET /services", name)).status == 401
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_revocation_keeps_the_inode(tmp_path: Path) -> None:
     """Goal: it reaches a mount of this file. How: read through a descriptor from before."""
     write_tokens(tmp_path)

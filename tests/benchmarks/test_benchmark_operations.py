@@ -165,6 +165,7 @@ async def test_a_real_backup_is_replayed(tmp_path: Path) -> None:
     assert found.as_json()["records_per_s"] > 0 and len(found.lines()) == 2
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("what", ["copy", "hashed"])
 async def test_a_plain_copy_leaves_nothing(tmp_path: Path, what: str) -> None:

@@ -12,6 +12,7 @@ import pytest
 from restate_node.ctl.completion import VARIABLE, Shell, completion_script, shell_of
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("words", "expected"),

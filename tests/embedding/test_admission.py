@@ -104,6 +104,7 @@ async def test_a_slow_input_starts_no_further_handler(directory, gate):
         gate.set()
 
 
+@pytest.mark.slow
 @medium
 async def test_sessions_that_need_no_thread_all_begin(directory, monkeypatch):
     """Goal: although they report no input. How: a burst that awaits, and no limit for the input."""
@@ -154,6 +155,7 @@ async def test_a_backlog_keeps_its_order(directory, gate):
     assert uploads.converted == list("01234567")
 
 
+@pytest.mark.slow
 @medium
 async def test_handlers_without_threads_are_not_held(directory, gate):
     """Goal: not by each other, nor by the threads of another handler. How: they wait for each

@@ -61,7 +61,7 @@ async def test_a_codec_covers_each_path(directory):
         assert not any(b"a-private-diagnosis" in file.read_bytes() for file in files)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_connected_caller_can_have_a_codec():
     """Goal: it needs no name. Without a codec, no services are a mistake. How: build both."""
     assert not restate_node.connect(with_codec(), "http://127.0.0.1:1").runs_handlers

@@ -66,7 +66,7 @@ async def test_a_cancellation_waits_for_the_thread(directory, gate, offload):
         assert await node.client.object_call(show, "7", None) == ["asking", "booked", "released"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_step_leaves_no_reference_cycle(directory):
     """Goal: a worker spends no time on collecting its calls. How: the collector is off."""
     service, contexts = restate.Service("Short"), weakref.WeakSet()
@@ -239,7 +239,7 @@ def test_steps_use_the_executor_of_the_program(directory, new_loop):
         assert runner.run(names(concurrency=2)) == {"restate_node step"}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_steps_leave_a_thread_of_the_executor_free(directory, gate):
     """Goal: the program's own work does not wait. How: more steps than its three threads."""
     jobs, begun = restate.Service("Jobs"), []
@@ -258,7 +258,7 @@ async def test_steps_leave_a_thread_of_the_executor_free(directory, gate):
         gate.set()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_hung_threads_count_against_concurrency(directory, gate, monkeypatch, caplog):
     """Goal: it is a hard limit. How: a step loses its race against a timer, and goes on."""
     monkeypatch.setattr(attempt_runner, "GRACE_S", 0)
@@ -281,7 +281,7 @@ async def test_hung_threads_count_against_concurrency(directory, gate, monkeypat
     assert len(begun) == 2
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog):
     """Goal: within a bound, and `doctor` names their handler. How: kill two rounds of hung jobs."""
     monkeypatch.setattr(attempt_runner, "GRACE_S", 0)
@@ -310,7 +310,7 @@ async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog):
         await node.idle()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_cancellation_may_overtake_its_step(directory, gate):
     """Goal: after `cancel_timeout_s`. How: only the clean-up ends steps that hold all threads."""
     video, begun = restate.Service("Video"), []

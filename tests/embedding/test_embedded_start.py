@@ -101,7 +101,7 @@ with embedding as node:
     assert await run_program(directory, rest) == "restart the node"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_the_sources_are_read_while_the_node_starts(directory: Path) -> None:
     """Goal: the digest of a large project does not delay the node. How: the read of the program's
     file and the node's first `bind` wait for each other, at a pipe.

@@ -87,6 +87,7 @@ def test_refused_handlers(function, expected):
         block_of(function)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("function", "warns"),

@@ -111,6 +111,7 @@ def run(
         simulate(seed, main)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("ends", [("n1", "n2"), ("n2", "n3")])
 def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
@@ -233,6 +234,7 @@ def test_a_node_with_a_needed_copy_is_not_demoted() -> None:
 # ---------------------------------------------------------------- health
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(("sends", "receives"), [(False, False), (True, False), (False, True)])
 def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> None:

@@ -213,6 +213,7 @@ def test_a_damaged_replica_waits_for_a_choice_during_a_difference() -> None:
     run(scenario)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("interval_ms", [3000, 0])
 def test_leaders_compare_by_themselves(interval_ms: int) -> None:

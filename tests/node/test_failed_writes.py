@@ -21,6 +21,7 @@ def fail_log_store(machine) -> None:
     machine.node.parts.log_server.server.writer.fail(StoreError("Input/output error"))
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("fault", ["sync_error_probability", "write_error_probability"])
@@ -46,6 +47,7 @@ def test_nodes_without_healthy_peers_exit(nodes: int, fault: str) -> None:
     testing.run(story, seed=1)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("second", ["fails", "dies"])
 def test_a_node_stays_only_while_its_peers_suffice(second: str) -> None:

@@ -222,6 +222,7 @@ def test_the_fields_and_a_second_pause() -> None:
     testing.run(scenario)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_exactly_once_although_leaders_die(seed: int) -> None:

@@ -189,6 +189,7 @@ def test_without_peers_a_new_replica_is_parked_and_displaces_none() -> None:
     run(scenario)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(("partitions", "is_trimmed"), [(2, True), (1, False)])
 def test_a_cluster_trims_only_behind_enough_replicas(partitions: int, is_trimmed: bool) -> None:

@@ -66,6 +66,7 @@ async def edit_first_node(world: NodeWorld, at: str, **changes: object) -> None:
     await world.run(at, world.nodes[at].client.update(NODES_CONFIGURATION_KEY, edit))
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 def test_an_older_copy_forms_no_majority_with_a_node_that_was_away(seed: int) -> None:

@@ -135,6 +135,7 @@ async def kill_during_writes(world: NodeWorld, victim: str, at: str) -> asyncio.
 # ---------------------------------------------------------------- replication
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("lowered", [1, 2])
 def test_a_replication_above_the_living_nodes_is_refused_and_can_be_undone(lowered: int) -> None:
@@ -187,6 +188,7 @@ def test_a_log_does_not_move_to_a_nodeset_that_needs_a_dead_node() -> None:
     run(scenario)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_three_copies_on_three_nodes_continue_with_two(victim: int) -> None:
@@ -240,6 +242,7 @@ def test_old_records_get_their_copies(trim_point: int) -> None:
 # ---------------------------------------------------------------- retirement
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("copies", [1, 2])
 def test_the_first_node_retires_during_writes(copies: int) -> None:
@@ -264,6 +267,7 @@ def test_the_first_node_retires_during_writes(copies: int) -> None:
     run(scenario, copies)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("nodeset_size", [2, 3])
 def test_a_node_that_is_gone_retires(nodeset_size: int) -> None:
@@ -313,6 +317,7 @@ def test_a_refusal_and_a_dry_run_change_nothing() -> None:
 # ---------------------------------------------------------------- the vote
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("loss", ["wiped", "rolled back", "only metadata rolled back"])
 def test_a_repair_restores_the_vote(loss: str) -> None:

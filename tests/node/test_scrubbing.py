@@ -100,6 +100,7 @@ async def reported(world: NodeWorld, name: str) -> str | None:
     return (await world.run(name, call)).log_damage
 
 
+@pytest.mark.slow_after(2)
 @pytest.mark.medium
 @pytest.mark.parametrize("is_running", [True, False])
 @pytest.mark.parametrize("chosen", [slice(3, 9), slice(-2, None), slice(None)], ids=str)
@@ -189,6 +190,7 @@ def test_damaged_seals_leave_the_store_as_it_is() -> None:
     run(scenario)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("renames", [0, 1, 2])
 def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatch) -> None:
@@ -218,6 +220,7 @@ def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatc
     run(scenario)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("interval_ms", [2000, 0])
 def test_the_scrubber_finds_damage_in_a_partition_store(interval_ms: int) -> None:

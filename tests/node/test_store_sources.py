@@ -56,6 +56,7 @@ def sources(site: Site) -> list[int | None]:
     return [one.transfer and one.transfer.source for one in statuses]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("is_downloading", [False, True])
 def test_peers_replace_a_silent_repository(is_downloading: bool) -> None:

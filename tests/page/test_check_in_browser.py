@@ -22,6 +22,7 @@ def check(page: Page, address: str) -> None:
     press(page, "Check")
 
 
+@pytest.mark.slow
 def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None:
     """Goal: a deployment offers the check, which links to a misfit and runs no step. How: the
     same code, an address without a service, and code with another step.
@@ -53,6 +54,7 @@ def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None
     see(page, "Done: 1 moved, 0 do not fit.")
 
 
+@pytest.mark.slow
 def test_pages_add_up(page: Page, node: NodeProcess) -> None:
     """Goal: the view asks until the last page, and a failure stays text. How: two made pages."""
     misfit = {"cause": "raises", "now": "the code raises an error", "detail": MARKUP}

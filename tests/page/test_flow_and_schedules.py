@@ -20,6 +20,7 @@ def stored(node: NodeProcess, name: str) -> Any:
     return json.loads(http(f"{node.admin}/schedules/{name}")[1])
 
 
+@pytest.mark.slow
 def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
     """Goal: the view shows what a rule holds back, and a change or a pause has its effect."""
     auth(page, node, "flow?name=bank")

@@ -54,6 +54,7 @@ def test_a_failing_call_stands_out_and_a_kill_is_no_failure(page: Page, node: No
     expect(page.locator("tbody tr")).to_have_count(1)
 
 
+@pytest.mark.slow
 def test_of_two_calls_the_failing_one_is_named(page: Page, node: NodeProcess) -> None:
     """Goal: the sentence does not stop at the first call, and only the second row is amber."""
     faults["max"] = "no credit"
@@ -109,6 +110,7 @@ def test_a_service_translates_its_own_format(page: Page, node: NodeProcess) -> N
     expect(card(page, "Output")).to_contain_text(f"c8 02 01As stored, because {MARKUP}")
 
 
+@pytest.mark.slow
 def test_internal_steps_are_folded(page: Page, node: NodeProcess) -> None:
     """Goal: bookkeeping does not fill the timeline. How: metadata with names and a prefix."""
     auth(page, node, f"invocations/{send(node, 'Cart/ola/tidy')}")
@@ -126,6 +128,7 @@ def test_a_mismatch_shows_its_differences(page: Page, node: NodeProcess) -> None
     assert line == "[570 Journal mismatch] Difference: name: reserve != screen"
 
 
+@pytest.mark.slow
 def test_failures_are_counted_for_each_step(page: Page, node: NodeProcess) -> None:
     """Goal: sentence and timeline. How: three failures in one step, and two in the next."""
     auth(page, node, f"invocations/{send(node, 'Payment/refund')}")

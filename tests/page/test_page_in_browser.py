@@ -154,6 +154,7 @@ def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     see(page, "wait for each other")
 
 
+@pytest.mark.slow
 def test_a_wait_for_a_limit_is_explained(page: Page, node: NodeProcess) -> None:
     """Goal: the sentence names the limit, also behind a key, and leads to its rule."""
     limit(node, "mail", rate={"count": 1, "per": "hour"})
@@ -228,6 +229,7 @@ def test_state_is_edited_in_its_scope(page: Page, node: NodeProcess) -> None:
     expect(page.locator(".entry pre").last).to_have_text("2")
 
 
+@pytest.mark.slow
 def test_a_stale_edit_is_refused(page: Page, node: NodeProcess) -> None:
     """Goal: no edit overwrites a handler's write, whether that comes before or after the click."""
 

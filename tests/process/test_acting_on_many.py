@@ -124,6 +124,7 @@ def test_failures_are_restarted_once_each(invocations: Invocations, node: NodePr
     assert runs["post", "other"] == 1
 
 
+@pytest.mark.slow
 def test_a_restart_that_fails_is_restarted(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: only the last of a chain. A missing step is an error, and a number names a step."""
     [first] = failing(node, "full", "b")

@@ -149,6 +149,7 @@ def test_a_cancelled_chain_undoes_its_work(invocations: Invocations, node: NodeP
     assert invocations("restart", "--service", "Trips")["matched"] == 0
 
 
+@pytest.mark.slow
 def test_a_failed_chain_is_restarted_once(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: one charge, whether the caller or the callee is restarted first. A call is a step, and
     the plan names the steps that ran after it.
@@ -168,6 +169,7 @@ def test_a_failed_chain_is_restarted_once(invocations: Invocations, node: NodePr
     assert [done.count(one) for one in ("reserved bob", "charged bob", "charged cy")] == [1, 1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("customer", "handlers"),
     [("kept", "place take"), ("early", "take place"), ("keyed", "place take")],

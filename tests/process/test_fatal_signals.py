@@ -29,6 +29,7 @@ def test_a_node_prints_its_stacks(tmp_path: Path) -> None:
     assert "real/loop.py" in node.log.read_text("utf-8").partition("Segmentation fault")[2]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("code", "is_enabled"),

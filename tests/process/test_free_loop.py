@@ -178,6 +178,7 @@ def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
     assert copies(node, 3, lambda: check_call(node, "Large/take", VALUE, b"true")) <= 3
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
     ("path", "body", "expected"),
     [

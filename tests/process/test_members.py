@@ -139,6 +139,7 @@ def assert_lines_name_their_node(node: NodeProcess) -> None:
             assert re.fullmatch(own, name), line
 
 
+@pytest.mark.slow
 def test_mistakes_stop_the_start(tmp_path: Path) -> None:
     """Goal: one line that says what to change. How: options, and a port in use."""
     command = ["restate-node", "--base-dir", str(tmp_path), "--members"]

@@ -174,6 +174,7 @@ def quick_exports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "20")
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize("scheme", ["http", "otlp+http", "otlp+http+json"])
 def test_spans_arrive(tmp_path: Path, scheme: str) -> None:
     """Goal: a call is one tree that reaches into the service. How: each protocol."""

@@ -75,7 +75,7 @@ def test_the_sample_backup_is_restored(tmp_path: Path, nodes: list[NodeProcess])
     assert "nothing was changed" in node.ctl("restore", "--from", url).refused()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_drill_needs_no_cluster(tmp_path: Path) -> None:
     """Goal: the command restores into real stores, and reads them. How: a backup of 0.3.0."""
     unpack("format-3-killed", tmp_path)

@@ -232,6 +232,7 @@ def cancellation(shop: Shop, name: str) -> None:
         assert shop.outcome(invocation)[0] == 409
 
 
+@pytest.mark.slow_after(3)
 @pytest.mark.parametrize(
     "event",
     [early_refusal, refusal_of_a_large_request, missing_handler, large_answer, cancellation],

@@ -51,6 +51,7 @@ def test_wrong_values(tmp_path: Path, key: str, words: str) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["wrong.toml"]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
     ("content", "words"),
     [
@@ -86,6 +87,7 @@ def test_unknown_keys_warn_with_the_nearest(tmp_path: Path) -> None:
 PORTS = ("bind-port", "admin.bind-port", "ingress.bind-port")
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize("taken", PORTS)
 def test_ports_in_use(tmp_path: Path, taken: str) -> None:
     """Goal: found before the data directory exists. How: listen on the port ourselves."""
@@ -175,6 +177,7 @@ def test_a_broken_marker(stopped: NodeProcess, tmp_path: Path) -> None:
     assert ".cluster-marker" in refused(node)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
     ("fields", "needed"),
     [
@@ -202,6 +205,7 @@ MARKER_OF_RESTATE = (
 )
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize("name", [".cluster-marker", "db/CURRENT"])
 def test_a_directory_of_restates_own_server(tmp_path: Path, name: str) -> None:
     """Goal: a user who only swaps the image learns how to move. How: files of that server."""

@@ -47,6 +47,7 @@ def test_a_start_has_few_lines(tmp_path: Path, count: int) -> None:
         assert "blocked" not in "\n".join(lines)
 
 
+@pytest.mark.slow
 def test_a_log_of_json_is_nothing_else(tmp_path: Path) -> None:
     """Goal: a collector can parse each line. How: a wrong directive, a start, and a second
     process that finds the port in use.

@@ -98,6 +98,7 @@ def query(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
     return eventually(rows, 60, sql, [node])[0]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 def test_everything_of_format_1_is_there(opened: NodeProcess) -> None:
     """Goal: an upgrade loses nothing. How: compare state, statuses and outcomes with the list that
@@ -120,6 +121,7 @@ def test_everything_of_format_1_is_there(opened: NodeProcess) -> None:
     assert http(f"{opened.ingress}/restate/workflow/Flow/w1/attach") == (200, b'"flow of Ada"')
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "without"), [("format-2-stopped", ""), ("format-2-killed", "data/n1/db")]

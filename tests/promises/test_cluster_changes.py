@@ -130,6 +130,7 @@ def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     assert calm.shown("restatectl config get") == before
 
 
+@pytest.mark.slow
 def test_provision_refuses_other_values(calm: OperatedCluster) -> None:
     """Goal: a script does not take an existing cluster for the one that it asks for. How: the
     cluster's own number of partitions, and another."""
@@ -169,6 +170,7 @@ def test_growing_from_one_node(single: OperatedCluster) -> None:
     single.write("without the first")
 
 
+@pytest.mark.slow
 def test_log_servers_become_read_write_by_themselves(calm: OperatedCluster) -> None:
     """Goal: a new log server needs no operator. How: one that cannot create its log store has
     joined and stays provisioning; without the obstacle it becomes read-write on its next start."""

@@ -63,6 +63,7 @@ def test_six_states(servers: OperatedCluster) -> None:
     wait_for_nodesets(servers, EVERYBODY)
 
 
+@pytest.mark.slow
 def test_two_spellings(servers: OperatedCluster) -> None:
     """Goal: the page's command and its present name do the same. How: one sets read-only, the other
     read-write, for one node and for two, by number and by id; each says what it did."""
@@ -76,6 +77,7 @@ def test_two_spellings(servers: OperatedCluster) -> None:
     assert "Node N2 storage-state updated from read-write to read-write\n" in again
 
 
+@pytest.mark.slow
 def test_logs_leave_a_read_only_server(servers: OperatedCluster) -> None:
     """Goal: the control plane empties a server, warns when little is left, and refuses to break the
     logs. How: N1 of three becomes read-only, then N2 is to; writes never stop, and N1 returns."""

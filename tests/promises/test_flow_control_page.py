@@ -43,7 +43,7 @@ def post(node: NodeProcess, path: str, body: object = None) -> int:
     return http(f"{node.admin}/{path}", json.dumps(body).encode())[0]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_first_limit(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: the walk works, and SQL shows its rules and its queue. How: paste it, then query."""

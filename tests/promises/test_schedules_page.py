@@ -43,7 +43,7 @@ def test_the_commands(started: Started) -> None:
     assert line.endswith("there is no schedule 'often'")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_routes(started: Started) -> None:
     """Goal: the statuses are those of the page. How: the life of one schedule, with mistakes."""
     shell, ports = started

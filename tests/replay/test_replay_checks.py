@@ -192,6 +192,7 @@ def broken(status: int | None, content_type: bytes, body: bytes) -> Any:
 V7 = b"application/vnd.restate.invocation.v7"
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("answer", "detail"),

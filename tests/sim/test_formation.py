@@ -82,6 +82,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow_after(3)
 @pytest.mark.medium
 @pytest.mark.parametrize("case", CASES)
 def test_one_cluster_comes_of_it(case: str) -> None:
@@ -92,6 +93,7 @@ def test_one_cluster_comes_of_it(case: str) -> None:
 FURTHER_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 30)]
 
 
+@pytest.mark.slow_after(3)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", [*range(10), *FURTHER_SEEDS, 72, 200, 259, 331, 397, 491])
 def test_one_cluster_whatever_the_addresses(seed: int) -> None:

@@ -108,7 +108,7 @@ def test_a_handler_that_breaks_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> 
     assert len(findings) == 3 and "ValueError('unexpected')" in findings[0]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_change_that_nobody_can_satisfy_must_be_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: the operator notices that a node says yes to everything. How: one that does."""
 

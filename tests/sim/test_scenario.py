@@ -52,6 +52,7 @@ def test_a_seed_has_one_scenario_and_seeds_have_all() -> None:
     assert 1 <= len(beyond) <= 30 and not any(scenario.has_operator for scenario in beyond)
 
 
+@pytest.mark.slow
 def test_every_scenario_is_a_valid_configuration() -> None:
     """Goal: nodes start. How: the options' own rules."""
     for seed in SEEDS:

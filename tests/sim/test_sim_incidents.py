@@ -18,7 +18,7 @@ from restate_node.sim.incidents.run import IncidentResult, run_incident
 from restate_node.sim.mutants.automation import MECHANISMS, new_connections_are_tested
 from tests.sim.test_sim_links import DROP, REJECT, links
 
-medium, slow = pytest.mark.medium, pytest.mark.slow
+slow = pytest.mark.slow
 EXPIRED = FAULTS["certificates expire"]
 
 
@@ -72,14 +72,9 @@ def for_five_seconds(blocked: str, rule: FirewallRule) -> Fault:
     return fault
 
 
-@pytest.mark.parametrize(
-    ("blocked", "rule"),
-    [
-        pytest.param(blocked, rule, marks=medium if (index, rule) == (0, REJECT) else slow)
-        for index, blocked in enumerate(["1>3 2>3", "3>1 3>2", "2>1 3>1", "1>2 1>3", "1>2 2>1"])
-        for rule in (REJECT, DROP)
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", [REJECT, DROP])
+@pytest.mark.parametrize("blocked", ["1>3 2>3", "3>1 3>2", "2>1 3>1", "1>2 1>3", "1>2 2>1"])
 def test_a_fault_of_five_seconds_repeats_no_step(blocked: str, rule: FirewallRule) -> None:
     """Goal: nor does it fail a call. How: a node's port, its own connections, or one link."""
     result = run_incident(1, for_five_seconds(blocked, rule), EVENTS["alone"])

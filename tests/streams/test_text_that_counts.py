@@ -285,6 +285,7 @@ TEXTS = {
 }
 
 
+@pytest.mark.slow_after(5)
 @pytest.mark.medium
 @pytest.mark.parametrize("body", TEXTS)
 async def test_all_readers_end_with_the_same_text(restate, body: Any) -> None:
@@ -322,6 +323,7 @@ async def test_a_reader_sees_a_retry(restate) -> None:
     ]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(nodes=3)
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3", "application"])

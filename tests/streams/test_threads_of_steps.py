@@ -88,6 +88,7 @@ def events_of(node: Any, step: Callable[..., Any]) -> list[Any]:
     return list(node.stream(node.client.service_send(ask, step.__name__).invocation_id))
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize("step", TEXTS)
 def test_a_step_writes_from_other_threads(node: Any, step: Callable[..., Any]) -> None:
     """Goal: any thread and any loop may write for a step. How: a table."""

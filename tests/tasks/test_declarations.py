@@ -73,6 +73,7 @@ async def test_a_rollback_ends_the_newer_schedule(world, node, order):
     assert await schedules(node) == ({"Jobs/mail": "active"} if order == "stop" else {})
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize("former", [{}, {"rate": "100/second"}], ids=["no limit", "higher"])
 @with_caller
 async def test_a_restart_releases_nothing(world, node, former, monkeypatch):
@@ -107,6 +108,7 @@ async def test_a_removed_rate_frees_the_backlog(world, node):
     await asyncio.gather(*(job.aresult(1) for job in backlog))
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.usefixtures("both_forms")
 @pytest.mark.parametrize("former", [invoice, mail], ids=["new task", "first limit"])
 @with_caller

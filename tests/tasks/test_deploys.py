@@ -291,6 +291,7 @@ async def test_a_stop_waits_longer_for_jobs(world, node, monkeypatch, caplog):
     assert f"{long.id} of Jobs/mail" in line
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.usefixtures("both_forms")
 @pytest.mark.parametrize("version", ["v1", "v2"])
 @with_caller
@@ -427,6 +428,7 @@ async def test_a_new_field_of_a_result(world, node):
     assert await (await task.adelay()).aresult(3) == [before(a=1)]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.usefixtures("both_forms")
 @pytest.mark.parametrize("is_known", [True, False], ids=["no worker", "new task"])
 @with_caller

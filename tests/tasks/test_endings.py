@@ -50,6 +50,7 @@ def test_a_job_ends_as_the_manual_says(driver_of, host: Host, ending: Ending, ki
     assert driver_of(host).outcomes(kind, ending, rounds) == [expected(kind, ending)] * rounds
 
 
+@pytest.mark.slow_after(7)
 @pytest.mark.medium
 @pytest.mark.parametrize("kind", Kind)
 @pytest.mark.parametrize("ending", [Ending.BLOCK_ENDS_JOB_RAISES, Ending.GROUP_SIGTERM])

@@ -34,6 +34,7 @@ UNDONE = {
 }
 
 
+@pytest.mark.slow_after(2)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_random_week(seed: int) -> None:

@@ -209,7 +209,7 @@ async def test_async_jobs_keep_their_loop(directory: Path) -> None:
         assert sample.loops_in_process.delay().result() == (1, 1)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_process_takes_further_jobs(directory: Path) -> None:
     """Goal: only a sound one does, and the time limit or the death of its guard still ends it.
     How: compare process ids.

@@ -60,7 +60,7 @@ async def test_a_stop_repeats_no_job_that_forbids_it(directory: Path) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_name_cron_and_time_zone_reach_the_schedule(directory: Path) -> None:
     """Goal: the next job runs at nine in Tokyo, under the given name."""
     jobs = Tasks("Jobs")

@@ -56,6 +56,7 @@ async def assert_cancelled(job) -> None:
         await job.aresult(1)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.usefixtures("both_forms")
 @with_caller
 async def test_a_retry_keeps_its_time(world, node):

@@ -12,6 +12,7 @@ from tests.testing.applications import Seen, app, counter, greeter
 from tests.waiting import until
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(nodes=3, seeds=range(5))
 async def test_the_leader_is_killed_in_mid_handler(restate: Cluster) -> None:
@@ -30,6 +31,7 @@ async def test_the_leader_is_killed_in_mid_handler(restate: Cluster) -> None:
     assert await restate.call("Counter/ann/add", 1) == 6
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=(7, 8))
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3"])
@@ -89,6 +91,7 @@ async def test_the_network_is_cut(restate: Cluster) -> None:
     assert await restate.call("Counter/ann/add", 1) == 1
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(3))
 async def test_time_stands_still_while_the_network_is_cut(restate: Cluster) -> None:
@@ -119,6 +122,7 @@ async def test_time_stands_still_while_the_network_is_cut(restate: Cluster) -> N
         begin = restate.time.now() + timedelta(hours=1)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(4))
 async def test_calls_that_lose_their_leader_are_not_overtaken(restate: Cluster) -> None:
@@ -152,6 +156,7 @@ async def test_a_slow_service(restate: Cluster) -> None:
     assert (restate.time.now() - before).total_seconds() >= 600
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(nodes=3, partitions=3, seeds=(1,))
 @pytest.mark.parametrize("away_s", [0, 12])

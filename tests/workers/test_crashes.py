@@ -202,6 +202,7 @@ async def test_an_orderly_stop_is_no_crash(lab, first):
     assert "attempt failed" not in {line["event"] for line in log}
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("with_node", [False, True])
 @in_lab

@@ -156,6 +156,7 @@ def audited(log: list[Any], what: str) -> list[Any]:
     return [one for one in log if one["event"] == "audit" and one["what"] == what]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
@@ -197,6 +198,7 @@ def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
     assert [one["target"] for one in audited(log, "remove_version")] == ["connect://shop/v1"]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("rescue", ["v1", "v3"])
 def test_misfits_are_paused_once_and_go_on(rescue: str, log: list[Any]) -> None:

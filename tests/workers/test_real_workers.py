@@ -183,7 +183,7 @@ async def test_the_log_tells_of_the_return(site: Site, caplog: pytest.LogCapture
         await until(lambda: "the link to the cluster is open again" in caplog.messages)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 async def test_a_lazy_block_raises_in_its_requests(site: Site, tmp_path: Path) -> None:
     """Goal: it begins without a cluster, and serves without a call once it is admitted."""

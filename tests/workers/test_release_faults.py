@@ -43,6 +43,7 @@ def test_a_rollback_is_retried_with_pauses(monkeypatch, failing) -> None:
     run(story)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("fault", ["full", "hung"])
 def test_calls_return_from_a_version_that_was_registered_too_late(monkeypatch, fault) -> None:

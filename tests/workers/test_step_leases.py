@@ -44,6 +44,7 @@ async def test_a_failing_step_spares_its_neighbour(lab):
     assert lab.events == ["ask ended", "charge ended", "closed"]
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("fault", ["reset", "stop", "kill", "cut"])
 @in_lab

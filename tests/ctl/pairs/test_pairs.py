@@ -73,6 +73,7 @@ def _case(first, second):
     return pytest.param(first, second, marks=speed, id=f"{first[:70]} | {second[:70]}")
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(("first", "second"), [_case(*pair) for pair in PAIRS])
 def test_two_commands_at_once(first, second, player):
     """Goal: the outcome is that of one order. Otherwise a command has failed with a reason, and has

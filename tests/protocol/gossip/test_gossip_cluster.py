@@ -60,6 +60,7 @@ def test_restarted_node_is_alive_at_once(seed: int) -> None:
         assert cluster.run_until(cluster.all_alive, 1000) <= 500
 
 
+@pytest.mark.slow_after(4)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("count", SIZES)
@@ -204,6 +205,7 @@ def test_stuttering_node_still_notices_a_death(seed: int) -> None:
     assert cluster.state(1, 3) is NodeLiveness.DEAD
 
 
+@pytest.mark.slow_after(3)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("count", (3, 5, 7))

@@ -9,6 +9,7 @@ from tests.protocol.log.loglet_world import World
 TURNS = 250
 
 
+@pytest.mark.slow_after(10)
 @pytest.mark.medium
 @pytest.mark.parametrize("decade", range(30))
 def test_promises_hold_under_faults(decade: int) -> None:

@@ -189,6 +189,7 @@ def test_a_changed_rate_acts_at_once() -> None:
 LEVELS = {None: ["s"], "a": ["s", "s/a"], "a/x": ["s", "s/a", "s/a/x"], "b": ["s", "s/b"]}
 
 
+@pytest.mark.slow_after(4)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(12))
 def test_random_histories(seed: int) -> None:

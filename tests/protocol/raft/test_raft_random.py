@@ -291,6 +291,7 @@ def run(seed: int, steps: int) -> Chaos:
     return chaos
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "block", [0, 1, 2, *(pytest.param(n, marks=pytest.mark.slow) for n in range(3, 10))]

@@ -58,6 +58,7 @@ def counted(
     return sorted(found)
 
 
+@pytest.mark.slow_after(5)
 @pytest.mark.medium
 @pytest.mark.parametrize(("name", "day"), [(z, day) for z, days in CHANGES.items() for day in days])
 def test_moments_are_those_of_a_count_by_minutes(name: str, day: str) -> None:

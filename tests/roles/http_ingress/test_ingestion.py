@@ -110,6 +110,7 @@ def small_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ingest, "CHUNK_CALLS_MAX", 4)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(app=APP, nodes=3)
 @pytest.mark.parametrize("after_s", [0.0005, 0.002, 0.01])
@@ -133,6 +134,7 @@ async def test_two_streams_while_the_leader_dies(restate: Cluster, after_s: floa
     await check_once_and_in_order(restate, 40)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.restate(app=APP, nodes=3)
 @pytest.mark.parametrize("after_s", [0.001, 0.003])

@@ -124,6 +124,7 @@ class Trouble:
         volume.faults = DiskFaults()
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 3))])
 def test_compare_and_swap_is_linearizable(seed: int) -> None:

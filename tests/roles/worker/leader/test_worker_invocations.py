@@ -154,6 +154,7 @@ def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
     run(main, seed)
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 def test_a_waiting_handler_is_suspended_and_woken(seed: int) -> None:
     """Goal: a long sleep holds no connection, ends in time, and not before. How: sleep an hour

@@ -146,6 +146,7 @@ def seed(request, monkeypatch) -> int:
     return request.param
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.medium
 def test_the_index_agrees_with_the_rows(seed: int) -> None:
     """Goal: a list or a count from the index is that of a scan, whatever happened. How: random

@@ -96,6 +96,7 @@ JOINS = [
 ]
 
 
+@pytest.mark.slow_after(10)
 @pytest.mark.medium
 @pytest.mark.parametrize("sql", LISTS + COUNTS)
 async def test_a_query_answers_the_same_with_an_index(sql: str) -> None:

@@ -57,6 +57,7 @@ def search(store: PartitionStore, request: ReadRows) -> list[str]:
     return sorted(str(row) for row in rows if row[1].startswith(request.key_prefix))
 
 
+@pytest.mark.slow_after(2)
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(8))
 def test_a_search_finds_what_a_scan_finds(seed: int) -> None:

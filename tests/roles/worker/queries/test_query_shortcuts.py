@@ -38,8 +38,8 @@ async def plain_context(leaders: Leaders) -> Any:
     return context
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
 async def test_generated_queries_answer_as_without_shortcuts(seed: int) -> None:
     """Goal: no shortcut changes an answer, or fails a query. How: random queries over random
     invocations with many equal times, answered by the engine and by DataFusion alone.
