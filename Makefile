@@ -40,7 +40,7 @@ cluster: $(VENV)/installed ## three nodes on this machine, data in ./cluster-dat
 node: $(VENV)/installed ## one of these three again, after it was killed: make node N=2
 	@exec $(BIN)/restate-node --config config/three-nodes/node-$(N).toml --base-dir $(BASE_DIR) $(ARGS)
 
-test: style ## before a commit, in about five minutes: lint, types, layers, quick tests
+test: style ## before a commit, in five to ten minutes: lint, types, layers, quick tests
 ifeq ($(ARGS),)
 	@$(MAKE) --no-print-directory -j2 test-quick test-sources
 else
