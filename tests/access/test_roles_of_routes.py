@@ -110,7 +110,11 @@ def test_each_route_declares_its_role() -> None:
         AdminRoute("GET", "/new", headers, "Without a role")  # type: ignore[call-arg]
 
 
-@pytest.fixture(scope="module", params=[1, 2], ids=["one member", "two members"])
+@pytest.fixture(
+    scope="module",
+    params=[1, pytest.param(2, marks=pytest.mark.slow)],
+    ids=["one member", "two members"],
+)
 def node(request: pytest.FixtureRequest, tmp_path_factory: Any) -> Iterator[NodeProcess]:
     admin_paths()  # The simulator needs its own event loop.
     directory = tmp_path_factory.mktemp("roles")

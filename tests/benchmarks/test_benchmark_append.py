@@ -129,7 +129,7 @@ def cases_of(*arguments: str) -> list[dict]:
     return json.loads(done.stdout)["cases"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_case_of_the_readme_runs() -> None:
     """Goal: the first benchmark that a newcomer starts works. How: briefly, on its three nodes."""

@@ -13,7 +13,7 @@ from tests.page.shop import PEAR, call, failing_checkout, faults, send
 from tests.page.steps import MARKUP, auth, card, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 def test_values_show_without_a_click(page: Page, node: NodeProcess) -> None:
@@ -27,7 +27,6 @@ def test_values_show_without_a_click(page: Page, node: NodeProcess) -> None:
     expect(card(page, "Input")).to_contain_text("The first 4 KiB of 2.3 MiB")
 
 
-@pytest.mark.slow
 def test_a_failing_call_stands_out_and_a_kill_is_no_failure(page: Page, node: NodeProcess) -> None:
     """Goal: the row of a call has its callee's failure; a killed one is counted apart."""
     checkout = failing_checkout(node, "jo", "card expired")
@@ -54,7 +53,6 @@ def test_a_failing_call_stands_out_and_a_kill_is_no_failure(page: Page, node: No
     expect(page.locator("tbody tr")).to_have_count(1)
 
 
-@pytest.mark.slow
 def test_of_two_calls_the_failing_one_is_named(page: Page, node: NodeProcess) -> None:
     """Goal: the sentence does not stop at the first call, and only the second row is amber."""
     faults["max"] = "no credit"
@@ -63,7 +61,6 @@ def test_of_two_calls_the_failing_one_is_named(page: Page, node: NodeProcess) ->
     expect(page.locator(".row.warn .subject")).to_have_text(["Payment/charge"])
 
 
-@pytest.mark.slow
 def test_a_long_journal_keeps_its_input_and_numbers(page: Page, node: NodeProcess) -> None:
     """Goal: of 602 entries the last 500 are shown, each with its own number and value."""
     auth(page, node, f"invocations/{send(node, 'Cart/ned/count', 600)}")
@@ -72,7 +69,6 @@ def test_a_long_journal_keeps_its_input_and_numbers(page: Page, node: NodeProces
     expect(page.locator(".step").first).to_have_text("102setcounted102")
 
 
-@pytest.mark.slow
 def test_the_list_has_a_time_range(page: Page, node: NodeProcess) -> None:
     """Goal: filters apply without a button, and both kinds of range are part of the address."""
     call(node, "Cart/lea/add", PEAR)
@@ -93,7 +89,6 @@ def test_the_list_has_a_time_range(page: Page, node: NodeProcess) -> None:
     check_views(page, node, {f"invocations?created={quote(MARKUP)}": "is no time range"})
 
 
-@pytest.mark.slow
 def test_a_service_translates_its_own_format(page: Page, node: NodeProcess) -> None:
     """Goal: users write and read JSON, and see the bytes if the service cannot translate them."""
     barcodes.register(node)
@@ -110,7 +105,6 @@ def test_a_service_translates_its_own_format(page: Page, node: NodeProcess) -> N
     expect(card(page, "Output")).to_contain_text(f"c8 02 01As stored, because {MARKUP}")
 
 
-@pytest.mark.slow
 def test_internal_steps_are_folded(page: Page, node: NodeProcess) -> None:
     """Goal: bookkeeping does not fill the timeline. How: metadata with names and a prefix."""
     auth(page, node, f"invocations/{send(node, 'Cart/ola/tidy')}")
@@ -128,7 +122,6 @@ def test_a_mismatch_shows_its_differences(page: Page, node: NodeProcess) -> None
     assert line == "[570 Journal mismatch] Difference: name: reserve != screen"
 
 
-@pytest.mark.slow
 def test_failures_are_counted_for_each_step(page: Page, node: NodeProcess) -> None:
     """Goal: sentence and timeline. How: three failures in one step, and two in the next."""
     auth(page, node, f"invocations/{send(node, 'Payment/refund')}")

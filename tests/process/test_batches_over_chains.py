@@ -16,7 +16,7 @@ from tests.process.sdk_services import serve_here
 from tests.process.test_acting_on_many import Invocations, invocations
 
 assert ctl and invocations  # fixtures
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 HOUR = timedelta(hours=1)
 done: list[str] = []
@@ -149,7 +149,6 @@ def test_a_cancelled_chain_undoes_its_work(invocations: Invocations, node: NodeP
     assert invocations("restart", "--service", "Trips")["matched"] == 0
 
 
-@pytest.mark.slow
 def test_a_failed_chain_is_restarted_once(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: one charge, whether the caller or the callee is restarted first. A call is a step, and
     the plan names the steps that ran after it.
@@ -169,7 +168,6 @@ def test_a_failed_chain_is_restarted_once(invocations: Invocations, node: NodePr
     assert [done.count(one) for one in ("reserved bob", "charged bob", "charged cy")] == [1, 1, 1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("customer", "handlers"),
     [("kept", "place take"), ("early", "take place"), ("keyed", "place take")],
@@ -221,7 +219,6 @@ def test_a_workflow_continues_with_open_waits(invocations: Invocations, node: No
     assert done.count("packed") == 1
 
 
-@pytest.mark.slow
 def test_the_caller_of_a_failed_workflow(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: the plan does not count on the caller to run it again, and its remedy works."""
     declined.add("dee")

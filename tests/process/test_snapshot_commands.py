@@ -45,7 +45,7 @@ def listed(node: NodeProcess, partition: int) -> list[dict[str, Any]]:
     return node.ctl_json("snapshots", "list", str(partition))["snapshots"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_snapshots_from_birth_to_damage(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: create, list, verify and retention agree with the directory; a log is trimmed on
     request; a position that is not reached and a damaged file are said and fail. How: one node,

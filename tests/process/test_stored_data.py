@@ -239,7 +239,7 @@ def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
             assert any(former.items() <= version.items() for version in versions), former
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
 def test_everything_of_format_7_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.7.0. How: as above."""

@@ -18,7 +18,7 @@ from restate_node.wire.pb.common_pb2 import NodeId
 from tests.process.node_processes import http
 from tests.promises.operations_cluster import OperatedCluster
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 WRONG, REFUSED = 2, 1
 """Exit codes: of a command line that means nothing, of a request that cannot be met."""

@@ -12,7 +12,7 @@ from tests.process.node_processes import eventually, guarded
 from tests.promises.operations_cluster import NODES, OperatedCluster
 from tests.promises.page_tables import members, table
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 TWO = "{node: 2}"
 RAISE = "restatectl config set --log-replication 2 --partition-replication 2"
@@ -79,7 +79,6 @@ def _read(descriptor: int) -> bytes:
         return b""
 
 
-@pytest.mark.slow
 def test_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
     """Goal: nothing changes before a user has seen the plan and confirmed it. How: on a terminal
     answer no, with `--log-replication 3`; then without any input; then yes, and watch the logs and
@@ -108,7 +107,6 @@ def test_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
     trio.settle().write("after")
 
 
-@pytest.mark.slow
 def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     """Goal: an operator's mistake cannot stop a log. How: more copies than nodes, invalid values, a
     change of the fixed number of partitions; nothing may change."""
@@ -130,7 +128,6 @@ def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     assert calm.shown("restatectl config get") == before
 
 
-@pytest.mark.slow
 def test_provision_refuses_other_values(calm: OperatedCluster) -> None:
     """Goal: a script does not take an existing cluster for the one that it asks for. How: the
     cluster's own number of partitions, and another."""
@@ -170,7 +167,6 @@ def test_growing_from_one_node(single: OperatedCluster) -> None:
     single.write("without the first")
 
 
-@pytest.mark.slow
 def test_log_servers_become_read_write_by_themselves(calm: OperatedCluster) -> None:
     """Goal: a new log server needs no operator. How: one that cannot create its log store has
     joined and stays provisioning; without the obstacle it becomes read-write on its next start."""

@@ -13,7 +13,7 @@ from tests.process.node_processes import run
 from tests.promises.operations_cluster import LOGS, NODES, PARTITIONS, SERVERS, OperatedCluster
 from tests.promises.page_tables import members, table
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 ROLES = "admin | http-ingress | log-server | metadata-server | worker"
 EVERYBODY = ["N1", "N2", "N3"]
@@ -33,7 +33,6 @@ def test_status_is_one_overview(calm: OperatedCluster) -> None:
     assert counts == {"LEADER": 2, "FOLLOWER": 2, "NODESET-MEMBER": 6, "SEQUENCER": 2}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("option", ["--address", "--addresses", "--server", "-s"])
 def test_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None:
     """Goal: the page's option and its other names. How: each names one node, alone behind the
@@ -46,7 +45,6 @@ def test_addresses_in_every_spelling(calm: OperatedCluster, option: str) -> None
         assert [row["NODE"] for row in table(outcome.out, NODES)] == EVERYBODY
 
 
-@pytest.mark.slow
 def test_addresses_of_sockets_and_variables(calm: OperatedCluster) -> None:
     """Goal: a node is reached without a port, and without an option. How: its Unix socket; the
     variable; and an address without a listener, which the error must name."""

@@ -9,10 +9,8 @@ from restate_node.sim.restoring.__main__ import main
 from restate_node.sim.restoring.run import prove_seed, run_seed
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "seed", [pytest.param(1, marks=pytest.mark.slow), pytest.param(2, marks=pytest.mark.slow), 3]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_restored_bank_has_its_money(seed: int) -> None:
     """Goal: B1 to B5 hold. How: whole runs; leaders upload in the second, and the third has
     large values.

@@ -23,7 +23,7 @@ from restate_node.sim.mutants.demotions import MUTANTS
 THREE, FIVE = host_names(3), host_names(5)
 DROP, REJECT, DROP_NEW = FirewallRule
 MEMBERS = {f"{host}b": (host, 2) for host in THREE}
-medium, slow = pytest.mark.medium, pytest.mark.slow
+slow = pytest.mark.slow
 
 
 def links(text: str) -> tuple[tuple[str, str], ...]:
@@ -47,7 +47,7 @@ WHOLE_HOST = NetworkFault(
     ("fault", "unhealthy"),
     [
         pytest.param(CANNOT_CALL, ["n2"], id="cannot call", marks=slow),
-        pytest.param(PORT_CLOSED, ["n1"], id="port closed", marks=medium),
+        pytest.param(PORT_CLOSED, ["n1"], id="port closed", marks=slow),
         pytest.param(LARGE_LOST, ["n3"], id="large packets lost", marks=slow),
         pytest.param(STATEFUL, ["n3"], id="only new connections blocked", marks=slow),
         pytest.param(JUMBO_LOST, ["n1"], id="jumbo frames lost", marks=slow),

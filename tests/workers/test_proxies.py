@@ -24,7 +24,7 @@ from tests.workers.shop_app import Steps
 from tests.workers.test_real_workers import Site, site
 
 assert site  # a fixture
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 NGINX = """
 daemon off; master_process off; pid nginx.pid; events {{}}
@@ -81,7 +81,6 @@ async def serves(site: Site, address: str) -> None:
         assert await node.request("POST", "/Shop/echo", large := "x" * 3_000_000) == large
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "/restate"])
 @pytest.mark.parametrize("name", PROXIES)
 async def test_reverse_proxies(site: Site, tmp_path: Path, name: str, prefix: str) -> None:
@@ -94,7 +93,6 @@ async def test_reverse_proxies(site: Site, tmp_path: Path, name: str, prefix: st
     assert name != "nginx" or token("shop") not in (tmp_path / "access.log").read_text()
 
 
-@pytest.mark.slow
 async def test_a_proxy_without_backends(site: Site, tmp_path: Path) -> None:
     """Goal: its 404 is an outage, and no wrong address. How: nginx restarts without the route."""
     (port,) = free_ports(1)
