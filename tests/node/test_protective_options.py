@@ -29,6 +29,24 @@ def test_each_spelling_of_a_rate_is_read(rates: tuple[str, ...], expected: Rate)
         assert (loaded.warnings, loaded.notices) == ((), ())
 
 
+@pytest.mark.parametrize(
+    ("key", "rare", "usual"),
+    [
+        (QUERIES, '["5/s", 3]', '{rate = "5/s", capacity = 3}'),
+        ("worker.invoker.action-throttling", '["5/s", 3, 4]', '{rate = "5/s", capacity = 3}'),
+        ("worker.invoker.invocation-throttling", '["1/m", 9]', '{rate = "1/m", capacity = 9}'),
+        ("listen-mode", "{tcp = {}}", '"tcp"'),
+        ("admin.listen-mode", "{unix = {}}", '"unix"'),
+        ("ingress.listen-mode", "{unix = {}}", '"unix"'),
+    ],
+)
+def test_the_rare_forms_of_restates_parser_are_read(key: str, rare: str, usual: str) -> None:
+    """Goal: each means what its usual form does. How: in a file, and in a variable."""
+    expected = load(f"{key} = {usual}").options
+    variable = "RESTATE_" + key.upper().replace(".", "__").replace("-", "_")
+    assert load(f"{key} = {rare}").options == load("", {variable: rare}).options == expected
+
+
 def test_caps_are_read() -> None:
     """Goal: also the extremes that Restate accepts. How: a file, and a variable."""
     text = """
@@ -70,6 +88,8 @@ def test_each_spelling_of_a_retention_is_read(texts: tuple[str, ...], expected_m
             (f"{QUERIES}.rate", rate, 'such as "100/s"')
             for rate in ('"0/s"', '"1.5/s"', '"5/d"', '"5/"', '"4294967296/s"', "true", "[5]")
         ),
+        (QUERIES, '["5/s"]', f"[{QUERIES}]"),
+        ("admin.listen-mode", "{unix = {}, tcp = {}}", "all, tcp, unix"),
         (f"{QUERIES}.capacity", "3", 'such as rate = "100/s"'),
         (f"{QUERIES}.capacity", "0", "at least 1"),
         *(

@@ -11,7 +11,7 @@ from difflib import get_close_matches
 from functools import cache, reduce
 from typing import Any, cast
 
-from restate_node.node.config.restate_keys import FORMER_TABLES, RENAMED
+from restate_node.node.config.restate_keys import FORMER_TABLES, RENAMED, respelled
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import Setting, secrets, walk
 
@@ -52,8 +52,9 @@ def leaves(tree: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any]]
     An option's value may itself be a table.
     """
     options = known_keys() | RENAMED.keys()
-    for written, value in tree.items():
+    for written, raw in tree.items():
         key = path + kebab(written)
+        value = respelled(key, raw)
         if isinstance(value, dict) and key not in options:
             yield from leaves(cast("dict[str, Any]", value), key + ".")
         else:

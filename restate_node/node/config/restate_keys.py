@@ -92,6 +92,24 @@ REFUSED: Final = {
     ),
 }
 _SWITCHED_OFF: Final = (None, False, "", "false", "off", "[]", "{}")
+_THROTTLES: Final = (
+    "admin.query-engine.rate-limiting",
+    "worker.invoker.action-throttling",
+    "worker.invoker.invocation-throttling",
+)
+
+
+def respelled(key: str, raw: Any) -> Any:
+    """Convert the rare forms that Restate's parser accepts to the usual ones: the list
+    `["5/s", 3]` for the table of a throttle, and `{unix = {}}` for a `listen-mode`.
+    """
+    match raw:
+        case [_, _, *_] if key in _THROTTLES:
+            return {"rate": raw[0], "capacity": raw[1]}
+        case {} if key.endswith("listen-mode") and list(raw.values()) == [{}]:
+            return next(iter(raw))
+        case _:
+            return raw
 
 
 def renamed(key: str, raw: Any) -> tuple[str, Any]:
