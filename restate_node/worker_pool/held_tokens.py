@@ -42,6 +42,9 @@ class HeldTokens:
         self._on_arrival = on_arrival
         self._now_s = asyncio.get_running_loop().time
         self._held = deque[tuple[float, Token]]()
+        self._late_claims = 0
+        """The number of claims whose token has expired. They get no second one before their grant:
+        otherwise a frozen node would use up the tokens of the requests behind them."""
 
     @property
     def is_waiting(self) -> bool:
@@ -61,19 +64,31 @@ class HeldTokens:
             self.add(self._throttle.give_back)
         return True
 
+    def acquire_for_claim(self, unanswered: int) -> bool:
+        """Take the token for one more claim, beside the `unanswered` ones. Returns False, and
+        waits, if it is lacking.
+        """
+        return self.acquire(self._needed_by(unanswered) + 1)
+
     def spend(self) -> None:
         """Use the oldest token for a start."""
         self._held.popleft()
 
-    def keep(self, count: int) -> None:
-        """Give back all tokens but `count`."""
-        self._drop_expired()
-        while len(self._held) > count:
+    def keep_for(self, unanswered: int) -> None:
+        """Give back all tokens but those of the `unanswered` claims."""
+        needed = self._needed_by(unanswered)
+        while len(self._held) > needed:
             self._held.pop()[1]()
+
+    def _needed_by(self, unanswered: int) -> int:
+        self._drop_expired()
+        self._late_claims = min(self._late_claims, unanswered)
+        return unanswered - self._late_claims
 
     def _drop_expired(self) -> None:
         while self._held and self._now_s() - self._held[0][0] > HELD_S_MAX:
             self._held.popleft()
+            self._late_claims += 1
 
     def _arrived(self) -> None:
         self.add(self._throttle.give_back)

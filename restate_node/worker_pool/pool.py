@@ -200,10 +200,15 @@ class WorkerPool:
 
     def waiting_suspects(self, uri: str) -> int:
         """How many attempts of this node wait for isolation."""
+        return sum(map(len, self._queues_of_suspects(uri)))
+
+    def suspects_wait_for_token(self, uri: str) -> bool:
+        """Whether the throttle keeps an attempt that waits for isolation from a worker."""
+        return any(queue.waits_for_token for queue in self._queues_of_suspects(uri))
+
+    def _queues_of_suspects(self, uri: str) -> list[WaitQueue]:
         queues = self._queues.items()
-        return sum(
-            len(queue) for wanted, queue in queues if wanted.is_isolated and wanted.uri == uri
-        )
+        return [queue for wanted, queue in queues if wanted.is_isolated and wanted.uri == uri]
 
     def _all_groups(self) -> Iterator[WorkerGroup]:
         yield from self.local.groups

@@ -228,7 +228,7 @@ class WaitQueue:
 
     def _claim_enough(self) -> None:
         while self._waiters and (source := next_source(self._sources.values(), len(self._waiters))):
-            if self._tokens and not (source.is_full or self._tokens.acquire(self._asked + 1)):
+            if self._tokens and not (source.is_full or self._tokens.acquire_for_claim(self._asked)):
                 break
             claim = source.holder.claim(self._wanted, partial(self._changed, source))
             source.claims[claim] = None
@@ -238,7 +238,7 @@ class WaitQueue:
                 if source.claims:
                     source.cancel_claims()
         if self._tokens is not None:
-            self._tokens.keep(self._asked)
+            self._tokens.keep_for(self._asked)
 
     @property
     def _asked(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from itertools import pairwise
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import restate
@@ -13,6 +14,7 @@ from restate_node.types.nodes import Role
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.throttling import ThrottlingOptions
 from restate_node.types.options.worker import WorkerOptions
+from restate_node.worker_pool.relay import RelayedRequest
 from tests.waiting import until
 from tests.workers.test_caps import records, send
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
@@ -42,8 +44,9 @@ class Starts:
 
         return restate.app([service])
 
-    async def open(self, rate: str, nodes: int = 1) -> None:
-        invoker = InvokerOptions(invocation_throttling=ThrottlingOptions(rate=rate, capacity=1))
+    async def open(self, rate: str, nodes: int = 1, capacity: int = 1) -> None:
+        throttling = ThrottlingOptions(rate=rate, capacity=capacity)
+        invoker = InvokerOptions(invocation_throttling=throttling)
         await self.world.cluster(worker=WorkerOptions(invoker=invoker))
         if nodes == 2:
             await self.world.restart("node-2", roles=(Role.HTTP_INGRESS,))
@@ -102,6 +105,51 @@ def test_calls_that_wait_for_a_busy_worker_pay_once(nodes: int) -> None:
         await starts.send("Fast", 24)
         gaps = await starts.gaps(30)
         assert 0.9 < min(gaps) <= max(gaps) < 1.1
+
+    run(story)
+
+
+@pytest.mark.slow
+def test_a_frozen_node_holds_up_only_the_calls_that_have_asked_it() -> None:
+    """Goal: the others get the rate. How: both nodes have a worker, and node-2 answers no claim,
+    but is not declared dead.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        starts = Starts(world)
+        await starts.open("30/m", nodes=2)
+        await starts.connect("Shop")
+        await world.connect(starts.app("Shop", busy_s=3), "node-1", name="shop")
+        with patch.object(RelayedRequest, "_report") as unanswered:
+            await starts.send("Shop", 10)
+            await asyncio.sleep(21)
+        assert 0 < unanswered.call_count < 5
+        assert len(starts.times) == 10 - unanswered.call_count
+
+    run(story)
+
+
+@pytest.mark.slow
+def test_a_crash_suspect_that_waits_for_a_token_stays_isolated() -> None:
+    """Goal: its wait for isolation does not time out at the throttle. How: three calls share two
+    crashes, and the next token is due long after that timeout.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        starts = Starts(world)
+        await starts.open("20/h", capacity=3)
+        worker = await starts.connect("Shop", busy_s=10)
+        await starts.send("Shop", 3)
+        for count in (3, 6):
+            await starts.gaps(count)
+            await asyncio.sleep(1)
+            worker.kill()
+            worker = await starts.connect("Shop", busy_s=10)
+        await asyncio.sleep(100)
+        pool = world.nodes["node-1"].workers
+        (uri,) = pool.worker_counts()
+        assert pool.waiting_suspects(uri) == 9 - len(starts.times) > 0
+        await until(lambda: len(starts.times) == 9, 400)
 
     run(story)
 

@@ -288,13 +288,16 @@ class Dispatcher:
 async def _unless_moving(
     seconds: float, pool: WorkerPool, uri: str, service: str
 ) -> AsyncGenerator[None]:
-    """Time out if the queue of crash suspects has workers, but has not moved for `seconds`."""
+    """Time out if the queue of crash suspects has not moved for `seconds`, although it has workers
+    and no throttle holds it back.
+    """
     loop = asyncio.get_running_loop()
 
     def tick(still_s: float, before: int) -> None:
         nonlocal timer
         waiting = pool.waiting_suspects(uri)
-        if waiting < before or not pool.has_workers(uri, service):
+        is_held_back = not pool.has_workers(uri, service) or pool.suspects_wait_for_token(uri)
+        if waiting < before or is_held_back:
             still_s = 0
         if still_s >= seconds:
             limit.reschedule(loop.time())
