@@ -6,6 +6,7 @@ A row names the former module by the path that it has today.
 from typing import Final
 
 MOVED_NAMES: Final = {
+    "node.config.model.NodeSettings": "node.config.files.NodeSettings",
     "node.context.ComposedNode": "node.context.NodeContext",
     "node.core.BaseNode": "node.core.NodeCore",
     "node.hosted_roles.OpenLogServer": "node.hosted_roles.log_server.LogServerRole",

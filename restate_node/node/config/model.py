@@ -1,17 +1,18 @@
 """The options of a node as one typed model of pydantic-settings.
 
-    classes of `types.options` ─▶ NodeSettings ─┬▶ merges and validates the sources ─▶ NodeOptions
-                                                └▶ the JSON Schema of a file
+    classes of `types.options` ─▶ settings_model ─┬▶ merges and validates the sources ─▶ NodeOptions
+                                                  └▶ the JSON Schema of a file
 
 The model has the tables and keys of a file. Each field has the type, the default and the bounds
 that its option declares. `values.parse` adds the spellings that pydantic cannot know.
 
-Importing this module is slow, so `loading` does that only when it loads a configuration.
+Importing pydantic is slow, so `loading` imports this module only when it loads a configuration.
+Building all fields is slow, too, so the model for loading has only the keys that are written.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
 from typing import Annotated, Any, Final
 
@@ -54,18 +55,24 @@ class _Settings(BaseSettings):
         return tuple(InitSettingsSource(settings_cls, nested(values)) for values in ranked)
 
 
-def _fields(defaults: object, path: str = "") -> Iterator[tuple[str, Any]]:
+def settings_model(keys: Collection[str]) -> type[BaseSettings]:
+    """Build the model that has the options with these dotted keys."""
+    return create_model("NodeSettings", __base__=_Settings, **dict(_fields(NodeOptions(), keys)))
+
+
+def _fields(defaults: object, keys: Collection[str], path: str = "") -> Iterator[tuple[str, Any]]:
     """The name and the definition of each field for an option class, whose keys follow `path`."""
     for entry in entries(type(defaults)):
         key, about, default = path + entry.key, entry.about, getattr(defaults, entry.name)
         name, text = key.rpartition(".")[2], about.documentation
         if isinstance(about, Setting):
-            field = Field(description=text, ge=about.minimum, le=about.maximum)
-            yield name, (Annotated[entry.annotation, field, _validator(key, entry)], default)
+            if key in keys or entry.key == "type":  # `_validate` reads it for its neighbours.
+                field = Field(description=text, ge=about.minimum, le=about.maximum)
+                yield name, (Annotated[entry.annotation, field, _validator(key, entry)], default)
         elif about.prefix:
-            yield from _fields(default, f"{key}-")
-        else:
-            fields = dict(_fields(default, f"{key}."))
+            yield from _fields(default, keys, f"{key}-")
+        elif any(one.startswith(f"{key}.") for one in keys):
+            fields = dict(_fields(default, keys, f"{key}."))
             table = create_model(key.replace(".", "_"), __config__=_CONFIG, **fields)
             yield name, (table, Field(default_factory=table.model_construct, description=text))
 
@@ -98,19 +105,17 @@ def _validate(
     return value
 
 
-NodeSettings: Final = create_model(
-    "NodeSettings", __base__=_Settings, **dict(_fields(NodeOptions()))
-)
-
-
 def load_options(sources: Sources) -> NodeOptions | dict[str, str]:
     """The options that the sources give, or else the remedy for each key with a wrong value."""
     arguments: dict[str, Any] = {"sources": sources}
+    keys = sources.written().keys()
     try:
-        settings = NodeSettings(**arguments)
+        settings = settings_model(keys)(**arguments)
     except ValidationError as error:
         return dict(_remedy(one["loc"], one.get("ctx", {})) for one in error.errors())
-    return mapped(NodeOptions(), lambda key, _, __: attrgetter(key)(settings))
+    return mapped(
+        NodeOptions(), lambda key, _, default: attrgetter(key)(settings) if key in keys else default
+    )
 
 
 def _remedy(location: tuple[str | int, ...], context: dict[str, Any]) -> tuple[str, str]:
