@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -141,9 +142,15 @@ async def read_last_key(ctx: restate.ObjectContext, _: int) -> bool:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with watched(tmp_path_factory.mktemp("free-loop")) as started:
+        yield started
+
+
+@contextmanager
+def watched(directory: Path) -> Iterator[NodeProcess]:
     """One node with 2 GB whose loop is watched closely, and its service."""
     started = NodeProcess(
-        tmp_path_factory.mktemp("free-loop"),
+        directory,
         "watched",
         ["default-num-partitions = 2", 'log-filter = "info,restate_node.node.process=debug"'],
         program=("python", str(Path(watched_node.__file__))),
@@ -186,7 +193,6 @@ def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
         pytest.param("Large/step", b"0", b"true", id="step"),
         pytest.param("Kept/a/call", b"0", b"true", id="call"),
         pytest.param("Large/send", b"%d" % CALLS, b"true", id="many calls", marks=pytest.mark.slow),
-        pytest.param("Kept/c/fill", b"5000", b"true", id="long journal", marks=pytest.mark.slow),
     ],
 )
 def test_calls_leave_the_loop_free(
@@ -196,6 +202,15 @@ def test_calls_leave_the_loop_free(
     the node's own count of stalls, before and after a call.
     """
     check_free(node, lambda: check_call(node, path, body, expected))
+
+
+@pytest.mark.slow
+def test_a_long_journal_leaves_the_loop_free(tmp_path: Path) -> None:
+    """Goal and method: as above, on a node of its own. A partition with large values reads a whole
+    journal to delete it, which `docs/contributing/mechanisms.md` lists as a pause.
+    """
+    with watched(tmp_path) as node:
+        check_free(node, lambda: check_call(node, "Kept/c/fill", b"5000", b"true"))
 
 
 @pytest.mark.slow
