@@ -24,7 +24,7 @@ _WITH_REASONS: Final = tuple(
         "bifrost",
         "cluster",
         "fabric",
-        "node.boot",
+        "node.start.join",
         "roles.admin.controller",
         "roles.log_server",
         "roles.metadata_server",

@@ -68,6 +68,7 @@ class LogFilter:
 def parse_log_filter(text: str) -> tuple[LogFilter, tuple[str, ...]]:
     """The filter, and a warning for each directive that it ignores."""
     levels: dict[str, int] = {}
+    written: dict[str, int] = {}
     complaints: list[str] = []
     for directive in filter(None, (part.strip() for part in text.split(","))):
         if directive.startswith("restate") and "=" not in directive:
@@ -79,12 +80,12 @@ def parse_log_filter(text: str) -> tuple[LogFilter, tuple[str, ...]]:
                 "or part=level, such as restate=debug"
             )
         else:
-            module, *moved = _modules(name)
-            levels = dict.fromkeys(moved, _LEVELS[level.lower()]) | levels
-            levels[module] = _LEVELS[level.lower()]
+            levels[_modules(name)[0]] = written[name] = _LEVELS[level.lower()]
     if not levels:
         return parse_log_filter(DEFAULT)[0], tuple(complaints)
-    return LogFilter(levels), tuple(complaints)
+    longest_last = sorted(written, key=len)
+    moved = {one: written[name] for name in longest_last for one in _modules(name)[1:]}
+    return LogFilter(moved | levels), tuple(complaints)
 
 
 def _is_name(name: str) -> bool:
@@ -92,7 +93,10 @@ def _is_name(name: str) -> bool:
 
 
 def _modules(name: str) -> list[str]:
-    """Map a name to our loggers. A module inside a part of Restate selects the whole part."""
+    """Map a name to our logger, followed by the moved modules whose former names began with it.
+
+    A module inside a part of Restate selects the whole part.
+    """
     name = name.replace("::", ".")
     part = _PARTS.get(name.partition(".")[0])
     return [part] if part else current_paths(name)

@@ -18,7 +18,9 @@ from restate_node._compat.former_paths import PACKAGE, current_path
 from restate_node._compat.moved_modules import MOVED
 from restate_node._compat.moved_names import MOVED_NAMES
 from restate_node._compat.renamed_names import RENAMED
+from restate_node.runtime.log_buffer import _WITH_REASONS
 from restate_node.runtime.log_filter import parse_log_filter
+from restate_node.types.execution.step_codes import is_own_file
 from tests.process.released import RELEASES, classes_of, modules_of
 from tests.tidy.sources import ROOT, everything, imported, of_package
 
@@ -253,6 +255,28 @@ def test_a_log_filter_may_name_a_former_path(former: str, logger: str) -> None:
     selected, _ = parse_log_filter(f"warn,{PACKAGE}{former}=debug")
     assert selected.admits(PACKAGE + logger, logging.DEBUG)
     assert not selected.admits(PACKAGE + "bifrost.log", logging.DEBUG)
+
+
+@pytest.mark.parametrize(
+    "directives",
+    ["disk=off disk_space=info", "disk_space=info disk=off", "disk=off disk=info"],
+)
+def test_the_longest_former_prefix_decides(directives: str) -> None:
+    """Goal: or else the last one, as for today's names. How: two fit a moved module."""
+    selected, _ = parse_log_filter(",".join(f"{PACKAGE}node.{one}" for one in directives.split()))
+    assert selected.admits(PACKAGE + "node.health.disk_space_monitor", logging.INFO)
+
+
+def test_the_log_buffer_names_todays_loggers() -> None:
+    """Goal: a move takes no reason out of a support bundle. How: ask for each one's path."""
+    assert [one for one in _WITH_REASONS if import_module(one).__name__ != one] == []
+
+
+def test_tracebacks_skip_the_frames_that_run_a_step() -> None:
+    """Goal: they begin at the user's code. How: the files of those frames, also of 0.10.0."""
+    modules = "client.steps.loop_hooks", "sdk.step_function", "tasks.handler"
+    files = [str(import_module(PACKAGE + one).__file__) for one in modules]
+    assert all(map(is_own_file, [*files, "/lib/restate_node/application/steps/loop_hooks.py"]))
 
 
 @pytest.mark.parametrize("module", ["reports", "decision_recorder"])
