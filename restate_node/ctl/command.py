@@ -154,7 +154,7 @@ def deliver(report: Report, settings: Settings) -> None:
 
 
 def emit(text: str, *, to_stderr: bool = False) -> None:
-    """Write and flush, so that questions appear and closed pipes are noticed: StdoutClosed."""
+    """Write and flush, so that prompts appear at once. Raises StdoutClosed on a broken pipe."""
     stream = sys.stderr if to_stderr else sys.stdout
     try:
         stream.write(text)

@@ -44,7 +44,10 @@ class StrayCancellation(RuntimeError):
 
 
 async def step_result(step: RunningStep, action: Function, serde: Any) -> bytes:
-    """Run the step, or let its host join the one that runs. Raises its error."""
+    """Run the step, and return its serialized result. Raises the step's exception.
+
+    If the attempt's host is already running this step, wait for that execution instead.
+    """
     is_async = inspect.iscoroutinefunction(action)
     work = partial(_work, step, action, serde, is_async)
     host = step.attempt.host

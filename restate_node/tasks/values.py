@@ -148,8 +148,8 @@ class Signature:
     def check(self, arguments: EncodedArguments) -> None:
         """Raise TypeError if the arguments do not fit. Warn of a field that a model would drop.
 
-        The field may be one that a deploy adds, or one that it removes. So the `extra` of the
-        Pydantic model decides whether the job runs.
+        An unknown field may come from newer or from older code, so it is no error by itself. A
+        Pydantic model with `extra="forbid"` rejects the field, and the job then waits.
         """
         args, kwargs = self.decode(arguments)
         with suppress(TypeError, ValueError):

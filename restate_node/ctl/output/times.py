@@ -46,8 +46,10 @@ class TimeStyle:
     now_ms: int
 
     def moment(self, unix_ms: int, *, is_planned: bool = False, is_precise: bool = False) -> str:
-        """A moment in milliseconds since 1970. Only a planned one can lie in the future: for
-        others, that means that clocks differ.
+        """Format a Unix timestamp in milliseconds.
+
+        The human format shows a future time as "in …" only with `is_planned`. Otherwise it assumes
+        clock skew, and shows an age of zero.
         """
         words = precise if is_precise else spoken
         match self.format:

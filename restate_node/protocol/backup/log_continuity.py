@@ -37,6 +37,6 @@ def new_records(position: LogPosition, delivery: RecordRun | TrimGap) -> RecordR
 
 
 def position_after(run: RecordRun) -> LogPosition:
-    """The position of the last record."""
+    """The backup's position once `run` is uploaded: the LSN and CRC-32 of its last record."""
     (last,) = deque(records.iterate(run.batch.body), maxlen=1)
     return LogPosition(Lsn(run.first + run.batch.count - 1), crc32(last))

@@ -55,7 +55,10 @@ Handlers: TypeAlias = Callable[[str, str, bytes], ResolvedHandler]
 
 
 class CatchUpInProgress(Exception):
-    """The update would lose missed moments. It is possible when they have had their runs."""
+    """An update of a schedule's times is refused, because it would drop missed runs.
+
+    Retry the update when the schedule has caught up.
+    """
 
 
 def creation_of(new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int) -> Create:

@@ -110,8 +110,10 @@ def is_fallback(schema: Schema, service: str, *, is_starting: bool) -> bool:
 def rule_changes(
     service: str, tasks: Mapping[str, Declaration], book: RuleBook, *, holds_back: bool
 ) -> tuple[dict[str, PutRule], tuple[str, ...]]:
-    """The rules that differ from the declarations, and the tasks for which `holds_back` keeps
-    stricter limits.
+    """Compute the rule updates that apply the tasks' declared limits.
+
+    With `holds_back`, limits are only tightened. Returns the updates by task, and the tasks that
+    therefore keep stricter limits than they declare.
 
     A task that no longer has limits keeps a disabled rule, or an old caller would create it again.
     A task that is gone keeps its rule, since an older version may still run its backlog.

@@ -85,7 +85,7 @@ class DeploymentAddress:
 
 
 def address_of_deployment(known: Deployment) -> DeploymentAddress:
-    """How a registered deployment is asked."""
+    """The URI, HTTP version, headers and AWS role for requests to a registered deployment."""
     use_http_11 = known.http_version is HttpVersion.HTTP_11 and not known.is_function
     return DeploymentAddress(
         known.uri, use_http_11, known.additional_headers, known.assume_role_arn

@@ -52,8 +52,9 @@ class LoopBudget:
         self._spent_s += seconds
 
     async def run(self, step: Callable[[], Result], now_s: Callable[[], float]) -> Result:
-        """Run a step of unknown length when some budget is left. Nothing runs between its end and
-        the caller.
+        """Wait until some budget is left, call `step`, and charge its duration to the budget.
+
+        Does not yield to the event loop between the end of `step` and the return.
         """
         if self._spent_s > PARTITIONS_TURN_S_MAX:
             await self.room_for(0)

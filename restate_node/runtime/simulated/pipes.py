@@ -43,7 +43,7 @@ class SimPipe:
 
 
 def accept_links(transport: Transport, new_link: Callable[[], LinkConnection]) -> None:
-    """Give each connection to the transport's address a link."""
+    """Accept connections on the transport, and create a link for each with `new_link`."""
     transport.accept(lambda connection: SimPipe(new_link()).opened(connection))
 
 

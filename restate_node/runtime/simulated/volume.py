@@ -279,7 +279,7 @@ class SimVolume:
         return min(options.sync_seconds_min + extra, options.sync_seconds_max) + self.slow_seconds
 
     async def probe(self) -> None:
-        """The fastest sync that the disk can do now. Raises StoreError."""
+        """Simulate a sync of minimum latency, plus any slowdown or stall. Raises StoreError."""
         await asyncio.sleep(self.options.sync_seconds_min + self.slow_seconds)
         await asyncio.sleep(self.stalled_until - asyncio.get_running_loop().time())
         if self.sync_breaks():

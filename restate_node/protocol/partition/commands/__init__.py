@@ -1,1 +1,4 @@
-"""What each command of the log does to the rows of a partition. Each module ends with its table."""
+"""Applies the commands of the log to the rows of a partition.
+
+A module's `COMMANDS` maps each of its command types to the function that applies it.
+"""

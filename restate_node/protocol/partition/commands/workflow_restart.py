@@ -1,12 +1,13 @@
-"""Continues a workflow that has ended under a new key, which may belong to another partition.
+"""Restarts a completed workflow under a new key, which may belong to another partition.
 
     former key    Restart ─▶ TransferWorkflowPart …, ContinueWorkflow ─┐
     new key                   ┌─ begins, unless the key is taken ◀─────┘
     former key                └▶ WorkflowContinued ─▶ the link, and the operator's answer
 
 Each entry and each promise travels in a message of its own. So no record grows with the journal,
-and the outbox sends large values along. The last message creates the invocation with its journal,
-state, promises and stream in one transaction. `journal_prefix` says which entries are kept.
+and the outbox sends the pieces of a large value ahead of the message that refers to it. The last
+message creates the invocation with its journal, state, promises and stream in one transaction.
+`journal_prefix` says which entries are kept.
 """
 
 from __future__ import annotations

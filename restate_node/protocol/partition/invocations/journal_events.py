@@ -125,7 +125,11 @@ def write_retry_time(
 def wait_before_stranding(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, now_ms: int
 ) -> CountedEvent | None:
-    """The failure before the events of `paused_as_stranded`, if its retry is not due yet."""
+    """The failed attempt whose retry delay was running when the invocation was paused for lack of
+    a worker. None if there is no such attempt, or its retry is due by `now_ms`.
+
+    Skips the last two events, which come from `paused_as_stranded`.
+    """
     event = last_event(tables, invocation, record.with_(events=max(0, record.events - 2)))
     if event is None or event.kind != TRANSIENT_ERROR:
         return None

@@ -335,7 +335,10 @@ class InvocationRoutes:
         return standing
 
     def _find(self, standing: PinnedService, where: str) -> Deployment:
-        """The deployment that is meant, if it has the service; raises ApiError."""
+        """Look up the deployment that `where` names: "keep" (the pinned one), "latest" or an id.
+
+        Raises ApiError if it does not exist or does not expose the invocation's service.
+        """
         schema, service = self._schema.value, standing.service
         name = standing.deployment if where == _KEEP else where
         found = schema.deployments.get(name or "")

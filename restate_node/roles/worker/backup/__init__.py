@@ -1,23 +1,18 @@
-"""Backup and restore of the whole cluster. `types.archives.backups` explains their words.
+"""Backup and restore of the whole cluster. `types.archives.backups` defines the terms.
 
-archive, catalog                                       the files at a destination; they need only an
-                                                       object store
-agent, uploader, ownership                             each worker node with a destination; the one
-                                                       of
-                                                       them that writes
-increments, versions                                   what the uploader writes every few seconds
-record_files, distributed_upload                       its records; leaders upload them if they are
-                                                       many
-scheduler, full_backups, expiry                        what it writes and deletes every day
-checkpoints                                            a leader's part in a full backup and in a
-                                                       drill
-verification_scheduler, inventory, verification_store  how the uploader finds corruption, and where
-                                                       that
-                                                       is kept
-workspace, spool, offline_store                        a directory, with records and stores in it
-reconstruction, replay_job                             from the files back to stores at a consistent
-                                                       cut
-restore, repartitioning                                from these stores to those of a new cluster
-verification, restore_drill                            trials of that
-control_plane                                          for operators
+archive, catalog                   access the files at a destination; need only an object store
+agent, ownership                   choose the uploader among worker nodes; claim the destination
+uploader                           runs on the one node that writes the backup
+increments, versions               upload new records, schemas and rule books every few seconds
+record_files                       reads the logs into the record files of an increment
+distributed_upload                 spreads a large upload over the partition leaders
+scheduler, full_backups, expiry    take full backups when they are due, and delete expired files
+checkpoints                        uploads a leader's store for a backup, or hashes it for a drill
+verification_scheduler, inventory  check regularly for corrupt or missing files
+verification_store                 keeps the results of these checks in the metadata store
+workspace, spool, offline_store    hold downloaded records and stores in a local directory
+reconstruction, replay_job         replay records onto a full backup, up to a consistent cut
+restore, repartitioning            turn the rebuilt stores into those of a new cluster
+verification, restore_drill        test that a backup can be restored
+control_plane                      serves the gRPC API for operators
 """

@@ -120,8 +120,10 @@ class Spool(SpooledRecords):
         await self._store.compact()  # Otherwise each of its copies would do that.
 
     def missing(self, what: str) -> BackupError:
-        """The error for a record that is needed. It is no CorruptBackup, because an earlier full
-        backup would need the same records.
+        """Build the error for a record that the restore needs and the backup lacks.
+
+        It is not a CorruptBackup: falling back to an earlier full backup would not help, because
+        that needs the same records.
         """
         good = self._last_good
         has_time = good is not None and good.number > self._full_last

@@ -373,7 +373,7 @@ class SnapshotRepository:
         partition: PartitionId,
         uploaded_bytes: int,
     ) -> PublishedSnapshot | None:
-        """The result, if nothing remains to be written."""
+        """The result of publishing if `latest` has this snapshot or a newer one; otherwise None."""
         if latest is None:
             return None
         if snapshot in latest.retained:  # a former put happened, only its answer was lost
