@@ -1,10 +1,13 @@
-"""Tasks that wait until something has changed. All of them wake up together, and look again."""
+"""Ways to wait that asyncio lacks, or that differ between the versions of Python."""
 
 from __future__ import annotations
 
 import asyncio
 from asyncio import get_running_loop
 from collections.abc import Awaitable
+from typing import TypeVar
+
+Result = TypeVar("Result")
 
 
 class Waiters:
@@ -52,3 +55,14 @@ async def wait_at_most(seconds: float, waiting: Awaitable[object]) -> None:
     except asyncio.CancelledError:
         if not limit.expired() or task.cancelling() > cancellations:
             raise
+
+
+async def shielded(future: asyncio.Future[Result]) -> Result:
+    """The result of `future`. Cancelling the caller does not cancel the future.
+
+    Use it in place of `asyncio.shield` if the future can fail. From Python 3.14 on, `shield` logs
+    an error that follows the caller's cancellation, even if other code handles that error.
+    """
+    if not future.done():
+        await asyncio.wait([future])
+    return future.result()

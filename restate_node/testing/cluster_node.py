@@ -21,6 +21,7 @@ from restate_node.client.api.client import SdkResponse
 from restate_node.client.api.node import EmbeddedNode
 from restate_node.client.api.open_nodes import LoopNode, test_clusters
 from restate_node.roles.http_ingress.responses import failure_answer, status_answer
+from restate_node.runtime.waiters import shielded
 from restate_node.sdk import python_sdk
 from restate_node.testing.client import Client, _invocations
 from restate_node.testing.errors import NotFound, NotPossible, NotRegistered
@@ -73,7 +74,7 @@ class ClusterNode:
         earlier = list(takewhile(lambda task: task is not own, self._deferred))
         for task in earlier:
             try:
-                await asyncio.shield(task)
+                await shielded(task)
             finally:
                 if task.done():
                     self._deferred.pop(task, None)

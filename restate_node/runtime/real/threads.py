@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
+from restate_node.runtime.waiters import shielded
+
 Result = TypeVar("Result")
 
 
@@ -44,7 +46,7 @@ async def finish(work: Awaitable[Result]) -> Result:
     running = asyncio.ensure_future(work)
     running.add_done_callback(forget)
     try:
-        return await asyncio.shield(running)
+        return await shielded(running)
     except asyncio.CancelledError:
         await asyncio.wait([running])
         raise

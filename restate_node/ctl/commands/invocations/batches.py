@@ -20,6 +20,7 @@ from restate_node.ctl.commands.invocations.selection import Filter
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Report
+from restate_node.runtime.waiters import shielded
 from restate_node.types.execution.batches import (
     APPLY_PATH,
     PLAN_PATH,
@@ -186,7 +187,7 @@ async def _send(
             part = BatchPart(action, totals.plan.batch, some, request.deployment)
             sending = asyncio.create_task(_send_part(session, totals, part))
             try:
-                await asyncio.shield(sending)
+                await shielded(sending)
             except asyncio.CancelledError:
                 with suppress(CtlError, TimeoutError):
                     await asyncio.wait_for(sending, LAST_ANSWER_S_MAX)

@@ -100,6 +100,7 @@ from restate_node.runtime.real.rocksdb.options import (
 from restate_node.runtime.real.rocksdb.prefetch import Prefetcher
 from restate_node.runtime.real.rocksdb.sync_watermark import SyncWatermark
 from restate_node.runtime.real.threads import finish, forget
+from restate_node.runtime.waiters import shielded
 
 logger = structlog.get_logger(__name__)
 
@@ -386,7 +387,7 @@ class RocksStore:
         """Sync the log, if any; release files and lock. Idempotent; continues if cancelled."""
         if self._closing is None:
             self._closing = asyncio.ensure_future(self._close())
-        await asyncio.shield(self._closing)
+        await shielded(self._closing)
 
     async def reopen(self) -> None:
         """Close, and open what the files hold; blocks. Raises StoreError, and is closed then."""
@@ -421,7 +422,7 @@ class RocksStore:
     async def _in_thread(self, work: Callable[[], None]) -> None:
         self._check_open()
         # Shielded: `close` must know of threads that outlive their caller.
-        await asyncio.shield(self._start_thread(work))
+        await shielded(self._start_thread(work))
 
     def _start_thread(self, work: Callable[[], None]) -> asyncio.Future[None]:
         running = asyncio.get_running_loop().run_in_executor(_THREADS, copy_context().run, work)

@@ -69,6 +69,7 @@ from restate_node.runtime.services import (
     ServiceError,
 )
 from restate_node.runtime.timeouts import Timeouts
+from restate_node.runtime.waiters import shielded
 
 BURST_BYTES_MAX: Final = 64 * 1024
 """What one stream sends before the next has its turn."""
@@ -209,7 +210,7 @@ class Http2Connection(asyncio.Protocol):
         may begin with a pause; no other connection is opened meanwhile.
         """
         # Shielded, because a caller that goes away must not take the result from the connection.
-        await asyncio.shield(self._ready)
+        await shielded(self._ready)
         # The connection may have closed after the settings. The pool would then never remove it.
         if self._loss is not None:
             raise self.peer.unreachable(self._loss.cause, self._loss.detail)

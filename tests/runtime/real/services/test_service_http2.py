@@ -459,9 +459,9 @@ async def test_garbage_in_an_exchange() -> None:
 
 
 @limited
-async def test_silent_peers() -> None:
-    """Goal: every wait has a timeout. How: one peer accepts and stays silent. Another is silent
-    after its settings, and is pinged.
+async def test_silent_peers(caplog: pytest.LogCaptureFixture) -> None:
+    """Goal: every wait has a timeout, and asyncio logs no traceback for it. How: one peer accepts
+    and stays silent. Another is silent after its settings, and is pinged.
     """
     options = ServiceTransportOptions(connect_timeout_ms=100)
     async with scripted_server(b"", then="stay") as uri, transport(options) as client:
@@ -473,6 +473,7 @@ async def test_silent_peers() -> None:
         with pytest.raises(ExchangeBroken, match="ping") as broken:
             await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
         assert broken.value.cause is FailureCause.TIMEOUT
+    assert [record.message for record in caplog.records if record.name == "asyncio"] == []
 
 
 @limited
