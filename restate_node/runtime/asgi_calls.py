@@ -19,7 +19,7 @@ HEADERS_CACHED_MAX: Final = 64
 
 
 def why_no_application(given: object) -> str | None:
-    """Why the object cannot be called as an ASGI application, and what to use instead."""
+    """Explain why `given` is not an ASGI application, and what to use. None if it is one."""
     advice = "use what `restate.app([…])` of the SDK returns"
     if inspect.ismodule(given):
         name = given.__name__

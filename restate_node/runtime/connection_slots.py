@@ -20,7 +20,7 @@ Connection = TypeVar("Connection", bound=Hashable)
 
 
 class ConnectionSlots(Generic[Connection]):
-    """The open connections of one kind. Each change costs the same, however many there are."""
+    """Tracks the open connections of one kind, busy or idle. Each update takes constant time."""
 
     def __init__(self, slots_max: int) -> None:
         assert slots_max > 0
@@ -41,7 +41,10 @@ class ConnectionSlots(Generic[Connection]):
         return len(self._idle) + len(self._busy) > self._slots_max
 
     def take(self, connection: Connection) -> Connection | None:
-        """Admit a new, idle connection. Returns the one that the caller must close for it."""
+        """Admit a new, idle connection.
+
+        If all slots are taken, returns the longest idle connection, which the caller must close.
+        """
         longest = next(iter(self._idle), None) if len(self) >= self._slots_max else None
         if longest is not None:
             self.leave(longest)

@@ -14,7 +14,7 @@ Result = TypeVar("Result")
 
 
 async def run_steps(steps: Steps[Result]) -> Result:
-    """Return the result. Other tasks run between the steps."""
+    """Run a computation to its end, and return its result. Other tasks run between its steps."""
     try:
         while True:
             next(steps)
@@ -24,7 +24,10 @@ async def run_steps(steps: Steps[Result]) -> Result:
 
 
 def start_steps(tasks: TaskCenter, name: str, steps: Steps[None]) -> None:
-    """Run the first step now, and any others in a task. For callers that cannot wait."""
+    """Start a computation for a caller that cannot await it.
+
+    The first step runs at once, and any further steps run in a background task.
+    """
     try:
         next(steps)
     except StopIteration:

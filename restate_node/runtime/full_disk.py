@@ -18,9 +18,9 @@ FULL_PAUSE_S: Final = 1.0
 
 
 async def when_there_is_space(attempt: Callable[[], Result]) -> Result:
-    """Repeat the attempt while it raises StoreFull. Other exceptions propagate.
+    """Call `attempt` and return its result, retrying as long as it raises StoreFull.
 
-    Cancellation between two attempts leaves nothing changed.
+    Other exceptions propagate. Cancellation between two attempts leaves nothing changed.
     """
     is_first = True
     while True:

@@ -93,9 +93,10 @@ def _is_name(name: str) -> bool:
 
 
 def _modules(name: str) -> list[str]:
-    """Map a name to our logger, followed by the moved modules whose former names began with it.
+    """The logger names that a name in a filter directive selects.
 
-    A module inside a part of Restate selects the whole part.
+    These are our logger of that name, then the moved modules whose former names began with it. A
+    module inside a component of Restate selects the whole component.
     """
     name = name.replace("::", ".")
     part = _PARTS.get(name.partition(".")[0])

@@ -107,7 +107,7 @@ class LogQueue(io.StringIO):
                 self.dropped_audit_records += line.is_audit
 
     def report_drops(self) -> None:
-        """Log the counts, if they have grown."""
+        """Log the number of dropped lines, if it has grown since the last report."""
         if self._report is not None and self.dropped > self._reported:
             self._reported = self.dropped
             self._report(self.dropped, self.dropped_audit_records)

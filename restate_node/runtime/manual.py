@@ -177,8 +177,10 @@ def find(wanted: str) -> tuple[str, str]:
 
 
 def _printed(link: re.Match[str], page: str) -> str:
-    """A link of `page` with a topic as its target. A link to a file that is not installed becomes
-    text, with the file's path in the repository. Code stays as it is.
+    """Rewrite a Markdown link on `page` so that its target is a topic of the manual.
+
+    A link to a file that is not installed becomes text, with the file's path in the repository.
+    Code stays as it is.
     """
     label, path, anchor = link.groups()
     if label is None:

@@ -106,7 +106,10 @@ class MemoryBudget:
         return self._taken_bytes + size_bytes <= self._bytes_max
 
     def _may_exceed(self, share: Reservation) -> bool:
-        """True for one share at a time: the first that asks when the budget is used up."""
+        """Whether this reservation may exceed the budget.
+
+        Only one reservation at a time may: the first that asks when the budget is used up.
+        """
         if self._exempt is None:
             self._exempt = share
         return self._exempt is share
@@ -117,7 +120,7 @@ class MemoryBudget:
 
 
 class Reservation:
-    """The share of the memory budget that one request or run holds."""
+    """The share of the memory budget that one request or one running invocation holds."""
 
     __slots__ = ("_budget", "is_waiting", "payload_bytes", "size_bytes")
 

@@ -1,4 +1,4 @@
-"""The numbers that the components of one node record when something happens.
+"""The metrics that the components of one node record: counters and summaries.
 
     meters.counts[metrics.ATTEMPTS, "started", partition] += 1
     meters.summaries[metrics.ATTEMPT_DURATION].observe(seconds)
@@ -40,7 +40,10 @@ class Meters:
         self._handlers: set[tuple[str, str]] = set()
 
     def service(self, name: str) -> str:
-        """The label of a service. Users choose these names, so their number needs a bound."""
+        """The metric label for a service: its name, or `OTHER` beyond `NAMES_MAX` services.
+
+        Users choose these names, so the number of labels needs a bound.
+        """
         if name not in self._services:
             if len(self._services) >= NAMES_MAX:
                 return OTHER
@@ -48,7 +51,7 @@ class Meters:
         return name
 
     def handler(self, service: str, handler: str) -> tuple[str, str]:
-        """The labels of a handler, with the same bound."""
+        """The metric labels for a service and its handler: `OTHER` beyond `NAMES_MAX` handlers."""
         names = service, handler
         if names not in self._handlers:
             if len(self._handlers) >= NAMES_MAX:

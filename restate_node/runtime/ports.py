@@ -1,4 +1,4 @@
-"""The world, as seen by a node: time, network, disk, objects.
+"""The interfaces (ports) through which a node uses time, network, disk and object stores.
 
 A node is decisions (`protocol/`) and thin drivers around them; whatever it wants from outside it
 asks through one of these ports. Each has exactly two implementations that pass the same contract
@@ -64,7 +64,7 @@ class CertificateRefused(Unreachable):
 
 
 class FrameReceiver(Protocol):
-    """What a transport calls back. Both methods run on the loop and must not block."""
+    """The callbacks of a transport's connection. Both run on the loop and must not block."""
 
     def frames_received(self, frames: Sequence[bytes]) -> None:
         """Complete frames, in order, that arrived together."""
@@ -95,7 +95,8 @@ class FrameConnection(Protocol):
         ...
 
     async def drained(self) -> None:
-        """Wait until the backlog is below its low-water mark or the connection is closed.
+        """Wait until the send buffer is below its low-water mark or the connection is closed.
+
         Cancellation-safe.
         """
         ...
@@ -119,7 +120,7 @@ class FrameLimits:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """How this machine reaches an address."""
+    """The network route from this machine to an address."""
 
     source: str
     """The IP address from which it connects."""
@@ -168,7 +169,7 @@ class StoreFull(StoreError):
 
 
 class StoreBusy(StoreError):
-    """The store asks for a pause (compaction is behind). Nothing was written; retry later."""
+    """A write was refused because compaction is behind. Nothing was written; retry later."""
 
 
 class StoreLocked(StoreError):
@@ -215,9 +216,10 @@ class KeyValueStore(Protocol):
 
     @property
     def lost_writes(self) -> bool:
-        """Whether the disk has lost writes that were synced before this opening.
+        """Whether the disk has lost writes that were synced before the store was opened.
 
-        Each later opening reports it again, until the owner has written and synced.
+        The loss is reported again each time the store is opened, until the owner has written and
+        synced.
         """
         ...
 
@@ -251,8 +253,9 @@ class KeyValueStore(Protocol):
         ...
 
     async def prefetch(self, family: str, keys: Sequence[bytes]) -> bool:
-        """A hint that these rows will be read next. If the disk may be needed for that, the caller
-        waits for it here, and the loop does not. Returns whether it has waited. Raises StoreError.
+        """Read these rows ahead, so that reading them next does not block the loop on the disk.
+
+        This is only a hint. Returns whether it had to wait. Raises StoreError.
         """
         ...
 
@@ -294,14 +297,17 @@ class KeyValueStore(Protocol):
         ...
 
     async def checkpoint(self, path: str) -> None:
-        """A copy of the store as it is, as files in a new directory of the same disk, which
-        `Disk.open_store` can open after a rename. Nothing may be at `path`. Raises StoreError.
+        """Copy the current state of the store into a new directory on the same disk.
+
+        `path` must not exist. After a rename, `Disk.open_store` can open the copy. Raises
+        StoreError.
         """
         ...
 
     async def close(self) -> None:
-        """Release the files and the lock. Unsynced writes of a store with a log are flushed, unless
-        a write has failed.
+        """Close the store, and release its files and its lock.
+
+        A store with a write-ahead log first flushes its unsynced writes, unless a write has failed.
         """
         ...
 
@@ -373,8 +379,9 @@ class Disk(Protocol):
         ...
 
     async def reserve(self, path: str, size_bytes: int) -> None:
-        """Make a file that occupies this much space and holds nothing. Raises StoreError, and
-        StoreFull: then there is no file.
+        """Reserve disk space by creating a placeholder file of `size_bytes`.
+
+        Raises StoreError, or StoreFull, which leaves no file.
         """
         ...
 
@@ -415,7 +422,7 @@ class Disk(Protocol):
         ...
 
     def read_pieces(self, path: str) -> Pieces:
-        """A file of any size. Raises StoreError at the first piece or later."""
+        """Read a file of any size in chunks. Raises StoreError at the first chunk or later."""
         ...
 
     async def in_thread(self, work: Callable[[], Result]) -> Result:
@@ -441,7 +448,10 @@ class ObjectStoreError(Exception):
 
 
 class ObjectStoreUnavailable(ObjectStoreError):
-    """No answer, or one that may be better later: retry. A write may have happened."""
+    """The object store did not answer, or reported a temporary error.
+
+    The caller may retry. A write may have happened.
+    """
 
 
 class ObjectStoreDenied(ObjectStoreError):
@@ -479,7 +489,7 @@ class IfMatches:
 
 @dataclass(frozen=True, slots=True)
 class Unconditional:
-    """Put over whatever is there."""
+    """Put the object, and overwrite any existing one."""
 
 
 PutCondition: TypeAlias = IfAbsent | IfMatches | Unconditional

@@ -15,16 +15,17 @@ from typing import Protocol
 
 
 class ChildProcess(Protocol):
-    """One process, from its start to its end."""
+    """A handle on one child process of the node."""
 
     @property
     def address(self) -> str:
-        """Where the parent's transport reaches it."""
+        """The address at which the parent's transport reaches this child."""
         ...
 
     async def run(self) -> str:
-        """Wait until the process ends, and return how. Call it once. Cancellation asks the process
-        to stop, and kills it if that takes too long.
+        """Wait until the process ends, and return a description of its exit. Call it once.
+
+        Cancellation asks the process to stop, and kills it if that takes too long.
         """
         ...
 

@@ -34,7 +34,7 @@ class RequestSigner(Protocol):
 
     @property
     def public_key(self) -> str | None:
-        """As SDKs are given it. None if requests are not signed."""
+        """The public key in the form that SDKs accept. None if requests are not signed."""
         ...
 
     def headers(self, path: str, key: str = "") -> Headers:
@@ -71,7 +71,7 @@ def key_id(public_key: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """What a token is for: a path, and the key of an object, or empty."""
+    """The claims of a request's JWT: the path, the object's key (or empty), and the validity."""
 
     path: str
     key: str
@@ -80,8 +80,9 @@ class Claims:
 
 
 def signed_token(key_name: str, claims: Claims, sign: Callable[[bytes], bytes]) -> str:
-    """Sign a token with the named key. It is valid for as long before now as after, because clocks
-    differ.
+    """Build a JWT, and sign it with the named key.
+
+    Its validity extends as far into the past as into the future, to allow for clock skew.
     """
     now_seconds, valid_seconds = claims.now_seconds, claims.valid_seconds
     header = {"typ": "JWT", "alg": "EdDSA", "kid": key_name}

@@ -108,7 +108,7 @@ def _authorization(parts: SplitResult) -> str:
 
 
 def without_credentials(text: str) -> str:
-    """A URL for logs and messages: without user, password and query. Other texts stay."""
+    """Strip user, password and query from a URL, for logs and messages. Other text is unchanged."""
     return re.sub(r"(?<=://)[^/]*@|\?.*", "", text) if "://" in text else text
 
 
@@ -135,9 +135,7 @@ def _ipv4_inside(number: IPv6Address) -> Iterator[IPv4Address]:
 
 
 def is_listed(host: str, entries: Iterable[str]) -> bool:
-    """Whether a list such as NO_PROXY names a host: by its address, by a network, by a domain that
-    it is in, or as `*`.
-    """
+    """Whether a list such as NO_PROXY matches the host: by address, network, domain or `*`."""
     found = [entry.strip().strip("[]").lower() for entry in entries]
     try:
         number = ip_address(host)

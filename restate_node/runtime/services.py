@@ -86,7 +86,7 @@ def address_of(deployment: registered.Deployment) -> EndpointAddress:
 
 
 class DispatchInfo(msgspec.Struct, frozen=True):
-    """What the pool of workers must know of an attempt whose steps may outlive it."""
+    """The facts by which the worker pool dispatches an attempt whose steps may outlive it."""
 
     partition: int
     epoch: int
@@ -179,7 +179,7 @@ class ServiceError(Exception):
 
 
 class ServiceUnreachable(ServiceError):
-    """The service did not see the request, or says that it did nothing with it: repeat it."""
+    """The service did not get the request, or says it did not process it. A retry is safe."""
 
 
 class ExchangeBroken(ServiceError):
@@ -193,21 +193,23 @@ class Exchange(Protocol):
     """One request and its response. One task sends, one (the same or another) receives."""
 
     def send(self, data: bytes) -> None:
-        """Queue bytes of the request body; what is queued in one turn of the loop leaves together.
+        """Queue bytes of the request body. This MUST NOT be called after `finish`.
 
-        After the end of the exchange, whichever way, the bytes vanish: `receive` tells why.
-        MUST NOT follow `finish`.
+        Bytes queued in one turn of the loop are sent together. Once the exchange has ended for any
+        reason, the bytes are dropped, and `receive` tells why.
         """
         ...
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes queued by `send` that the peer's flow control has not let out yet."""
+        """The number of bytes that `send` has queued and the peer's flow control holds back."""
         ...
 
     async def drained(self) -> None:
-        """Wait until the backlog is below its low-water mark or the exchange is over. Over HTTP,
-        a refusal also ends the wait. Cancellation-safe; never raises an error of the exchange.
+        """Wait until the send buffer is below its low-water mark or the exchange is over.
+
+        Over HTTP, a refusal also ends the wait. Cancellation-safe; never raises an error of the
+        exchange.
         """
         ...
 
@@ -223,9 +225,9 @@ class Exchange(Protocol):
         ...
 
     async def receive(self) -> bytes:
-        """The next bytes of the response body, b"" at its end; waits for the head by itself.
+        """The next bytes of the response body, or b"" at its end. It first waits for the head.
 
-        Raises ServiceUnreachable or ExchangeBroken. Taking bytes lets the peer send as many more.
+        Raises ServiceUnreachable or ExchangeBroken. Reading bytes lets the peer send as many more.
         Cancellation-safe: no byte is lost.
         """
         ...
@@ -248,10 +250,10 @@ class ServiceTransport(Protocol):
     """Exchanges with services; connections are pooled below it."""
 
     def open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
-        """Begin an exchange; returns when it has a slot on a connection.
+        """Begin an exchange, and return once a connection has capacity for it.
 
-        Raises ServiceUnreachable. The identity headers of the cluster are added here, signed over
-        `head.path`. Cancellation-safe: nothing was sent then.
+        It adds the cluster's identity headers, signed over `head.path`. Raises ServiceUnreachable.
+        Cancellation-safe: a cancelled call has sent nothing.
         """
         ...
 
@@ -276,10 +278,10 @@ async def fetch(
     *,
     body_bytes_max: int,
 ) -> BufferedResponse:
-    """One request and its whole response, for small things such as discovery.
+    """Send one request, and read its whole response. For small ones, such as discovery.
 
-    Raises ServiceUnreachable, and ExchangeBroken also for a body above `body_bytes_max`. No timeout
-    of its own: wrap it in one, cancellation aborts the exchange.
+    Raises ServiceUnreachable or ExchangeBroken, the latter also for a body above `body_bytes_max`.
+    The caller must set a timeout; cancellation aborts the exchange.
     """
     exchange = await transport.open(address, head)
     try:

@@ -75,7 +75,7 @@ class Summary:
             self._settle(STRIDE)
 
     def age(self) -> None:
-        """Begin a window, and drop the oldest."""
+        """Start a new time window for the quantiles, and drop the oldest window."""
         self._settle()
         self._windows.append(_RecentValues())
 

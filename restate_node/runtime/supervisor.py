@@ -37,16 +37,17 @@ class ChildState(Enum):
 
 
 class SupervisedProcess(Protocol):
-    """One process, from its start to its end."""
+    """The interface of a child process that a `Supervisor` watches."""
 
     async def run(self) -> str | None:
-        """Wait until the process ends. Returns how, or None if its owner expected that.
-        Cancellation stops the process.
+        """Wait until the process ends, and return a description of its exit.
+
+        Returns None if its owner expected the exit. Cancellation stops the process.
         """
         ...
 
     async def check(self) -> ChildState:
-        """Wait until the next check is due, and make it: together within `CHECK_S_MAX`."""
+        """Wait for the next health check, and run it. Both together take at most `CHECK_S_MAX`."""
         ...
 
     def kill(self) -> None:
@@ -64,7 +65,10 @@ class Supervisor:
         self._failed_starts = 0
 
     async def keep(self, start: Callable[[], Awaitable[SupervisedProcess | None]]) -> None:
-        """Run one child after another, until `start` returns None. It may raise OSError."""
+        """Start a child with `start`, and restart it whenever it ends, until `start` returns None.
+
+        `start` may raise OSError, and is then retried.
+        """
         while True:
             self._failed_starts += 1  # until the child serves
             try:

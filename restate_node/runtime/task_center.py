@@ -35,7 +35,7 @@ STAGE_SECONDS_MIN: Final = 0.2
 
 
 class FailurePolicy(Enum):
-    """What an exception that leaves a task means."""
+    """How the node reacts when a task ends with an exception."""
 
     SHUT_DOWN = "shut down"
     """The node cannot work without the task, and stops with this cause."""
@@ -120,9 +120,10 @@ class TaskCenter:
         activity: Coroutine[Any, Any, Any],
         on_done: Callable[[asyncio.Task[Any]], None] | None = None,
     ) -> asyncio.Task[Any]:
-        """Start an activity. Refused (cancelled at once) when its stage is stopping already.
+        """Start a coroutine as a task of the node.
 
-        `on_done` acts like a done callback of the task, and costs less.
+        The task is cancelled at once if the shutdown has reached its stage. `on_done` acts like a
+        done callback of the task, and costs less.
         """
         loop = self._loop = self._loop or asyncio.get_running_loop()
         task = loop.create_task(activity, name=name)
@@ -158,11 +159,11 @@ class TaskCenter:
         last: TaskKind = TaskKind.BACKGROUND,
         before_stage: Callable[[int], None] | None = None,
     ) -> None:
-        """Stop the tasks, stage by stage, up to the stage of `last`; calls `before_stage` ahead of
-        each. A further call continues with the next stage.
+        """Stop the tasks, one shutdown stage at a time, up to the stage of `last`.
 
-        Call it from outside of the tasks. A stage may use all the time that is left; when none is,
-        each later stage still gets `STAGE_SECONDS_MIN`.
+        `before_stage` is called ahead of each stage. A further call continues with the next stage.
+        Do not call it from one of the tasks. A stage may use all the time that is left; when none
+        is, each later stage still gets `STAGE_SECONDS_MIN`.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s

@@ -58,7 +58,7 @@ match."""
 
 
 class LineFormat(Enum):
-    """How a line looks."""
+    """The output format of log lines."""
 
     PRETTY = "pretty"
     COMPACT = "compact"
@@ -102,7 +102,7 @@ def configure(
 
 
 def change_filter(admitted: LogFilter) -> None:
-    """Replace the filter of `configure`, also for the loggers in use. Otherwise, do nothing."""
+    """Replace the log filter, also for the loggers in use. No effect without `configure`."""
     admission = structlog.get_config()["processors"][0]
     if not isinstance(admission, _FilterProcessor):
         return
@@ -114,8 +114,9 @@ def change_filter(admitted: LogFilter) -> None:
 
 
 def name_node(name: Callable[[], str], member: int | None = None) -> None:
-    """Name the node of this process in all further lines, whichever task or thread logs them.
-    Without `configure`, as where simulated nodes share a process, do nothing.
+    """Add the node's name to all further log lines, whichever task or thread logs them.
+
+    It has no effect if `configure` was not called, as when simulated nodes share a process.
     """
     for processor in structlog.get_config()["processors"]:
         if isinstance(processor, _NodeProcessor):
@@ -124,7 +125,7 @@ def name_node(name: Callable[[], str], member: int | None = None) -> None:
 
 
 def log_queue() -> LogQueue | None:
-    """The output of `configure`, if that is a queue."""
+    """The queue to which `configure` directs the log, or None if the output is no queue."""
     logger = structlog.get_config()["logger_factory"]()
     return logger.queue if isinstance(logger, _OutputLogger) else None
 
@@ -216,7 +217,7 @@ class _NodeProcessor:
 
 
 def _logger_class(admission: _FilterProcessor) -> Any:
-    """Loggers that skip a frequent line below the filter before they build its event."""
+    """Create a logger class that drops filtered debug and info lines before building events."""
     unfiltered: Any = structlog.make_filtering_bound_logger(logging.NOTSET)
 
     class Logger(unfiltered):

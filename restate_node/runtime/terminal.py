@@ -40,7 +40,7 @@ _PLAIN: Final = {
 
 
 def visible(text: str) -> str:
-    """The text on one line, without anything that a terminal obeys."""
+    """Escape line breaks and control characters, so that the text prints safely on one line."""
     return _OBEYED.sub(lambda found: _SHORT.get(found[0]) or _escape(found[0]), text)
 
 

@@ -19,7 +19,7 @@ OnExpiry: TypeAlias = Callable[[], None]
 class Timeouts:
     """Schedules callbacks with cheap timeouts.
 
-    A callback has at most one timeout, and identifies it.
+    The callback is the key of its timeout, so each callback has at most one.
     """
 
     __slots__ = ("_is_sweep_due", "_loop", "_new", "_timers")

@@ -61,9 +61,9 @@ class Tracer(Protocol):
 
     @property
     def is_paused(self) -> bool:
-        """Whether the receiver fails, so that spans would be dropped.
+        """Whether tracing is paused because exports fail, so that spans would be dropped.
 
-        Callers then act as without a tracer.
+        Callers then act as if there were no tracer.
         """
         ...
 
@@ -86,6 +86,10 @@ class Tracer(Protocol):
 
 
 def enter_trace(tracer: Tracer, parent: SpanContext | None, bits: int) -> SpanContext:
-    """The first span in the cluster: below the client's, or in a new trace. Takes 128 bits."""
+    """Create the context of a trace's first span in this cluster.
+
+    The span is a child of the client's span `parent`, or starts a new trace. `bits` supplies 128
+    bits for the ids.
+    """
     trace_id, state = (hex_id(bits, 32), "") if parent is None else (parent.trace_id, parent.state)
     return SpanContext(trace_id, hex_id(bits >> 64, 16), tracer.samples(trace_id, parent), state)

@@ -18,9 +18,9 @@ its slot to the next one."""
 
 
 class TransferLimiter:
-    """Limits the pieces that move at a time, and gives slots in order.
+    """Limits how many pieces of large values are transferred at a time, in order of arrival.
 
-    A node has one for clients' requests, and one for the rest.
+    A node has one limiter for clients' requests, and one for all other transfers.
     """
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class TransferLimiter:
 
     @asynccontextmanager
     async def slot(self) -> AsyncGenerator[None]:
-        """Move one piece within this context. Cancellation-safe."""
+        """Hold a concurrency slot for the transfer of one piece. Cancellation-safe."""
         await self._slots.acquire()
         with ExitStack() as held:
             held.callback(self._slots.release)

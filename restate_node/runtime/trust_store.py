@@ -27,7 +27,7 @@ def with_usual_trust(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 def client_context(ca_file: str | None = None) -> ssl.SSLContext:
-    """A context that trusts the file; without one, the system or `SSL_CERT_FILE`."""
+    """A client TLS context that trusts `ca_file`, or else the system's CAs or `SSL_CERT_FILE`."""
     with _for_openssl(ca_file) as path:
         return with_usual_trust(ssl.create_default_context(cafile=path))
 

@@ -39,10 +39,10 @@ class Waiters:
 
 
 async def wait_at_most(seconds: float, waiting: Awaitable[object]) -> None:
-    """Wait until `waiting` ends or the time is over. The caller checks what has happened.
+    """Await `waiting` for at most `seconds`, without raising at the timeout.
 
-    It also serves a task that cleans up after its cancellation. Before Python 3.11.3, the timeout
-    of such a task raises CancelledError.
+    The caller checks what has happened. This also works in a task that cleans up after its
+    cancellation, where a timeout raises CancelledError before Python 3.11.3.
     """
     task, limit = asyncio.current_task(), asyncio.timeout(seconds)
     assert task is not None

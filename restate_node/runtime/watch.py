@@ -44,7 +44,7 @@ class Watch(Generic[T]):
                 waiter.set_result(None)
 
     async def changed(self, since: int) -> T:
-        """Return once the revision is above `since`. Cancellation-safe: nothing is consumed."""
+        """Wait until the revision exceeds `since`, and return the value. Cancellation-safe."""
         await first_change((self, since))
         return self.value
 
@@ -90,7 +90,7 @@ def revisions(*watches: Watch[Any]) -> list[tuple[Watch[Any], int]]:
 
 
 async def first_change(*seen: tuple[Watch[Any], int]) -> None:
-    """Return once one of the watches has changed since it had that revision. Cancellation-safe."""
+    """Wait until any watch has changed since the revision paired with it. Cancellation-safe."""
     for watch, since in seen:
         if watch.revision > since:
             return

@@ -33,7 +33,7 @@ KINDS_MAX: Final = 32
 
 
 class Pipe(Protocol):
-    """What a link needs of its connection. A transport of asyncio has it."""
+    """The connection that a link writes to. An asyncio transport satisfies this interface."""
 
     def write(self, data: bytes, /) -> None: ...
 
@@ -48,7 +48,10 @@ class LinkConnection(asyncio.Protocol):
     """One end of a link."""
 
     def __init__(self, serve: Callable[[LinkConnection, LinkStream], None]) -> None:
-        """`serve` gets each stream that the other side opens, once its head is there."""
+        """Create a link.
+
+        `serve` is called for each stream that the other side opens, once its head has arrived.
+        """
         self._serve = serve
         self._loop = asyncio.get_running_loop()
         self._pipe: Pipe | None = None
@@ -75,7 +78,7 @@ class LinkConnection(asyncio.Protocol):
 
     @property
     def silences(self) -> int:
-        """The calls of `count_silence` since something has arrived."""
+        """How often `count_silence` was called since the link last received data."""
         return self._silences
 
     def attach(self, pipe: Pipe) -> None:
@@ -92,7 +95,7 @@ class LinkConnection(asyncio.Protocol):
         return stream
 
     def count_silence(self) -> int:
-        """Count one check for silence, and return how many in a row have found nothing received.
+        """Record a liveness check, and return how many checks in a row found no new data.
 
         Silence is counted in checks instead of time, so a caller whose own loop was blocked does
         not blame the other side.
@@ -103,7 +106,10 @@ class LinkConnection(asyncio.Protocol):
         return self._silences - 1
 
     def close(self, reason: str = "") -> None:
-        """Send what the pipe takes at once, and break all streams with that reason. Idempotent."""
+        """Close the link, and fail all its streams with `reason`. Idempotent.
+
+        Queued bytes are sent only if the pipe accepts them at once.
+        """
         pipe = self._pipe
         self._flush()
         self._end(reason)

@@ -60,8 +60,9 @@ async def answer_with(
     stream: LinkStream,
     headers: Iterable[tuple[str, str]] = (),
 ) -> None:
-    """Let the application answer, with these further headers. Raises what it raises. The caller
-    MUST then abort the stream.
+    """Serve the request on `stream` with an ASGI application, adding `headers` to its response.
+
+    The application's exceptions propagate. The caller MUST abort the stream afterwards.
     """
     request = _ServedRequest(stream, headers)
     await application(scope, request.receive, request.send)
@@ -70,7 +71,7 @@ async def answer_with(
 
 
 class _ServedRequest:
-    """A stream, from the view of an ASGI application."""
+    """Adapts a link stream to ASGI's `receive` and `send`."""
 
     __slots__ = ("_headers", "_is_read", "_stream")
 

@@ -29,7 +29,10 @@ _HALF_WINDOW_BYTES: Final = WINDOW_BYTES // 2
 
 
 class FrameKind(IntEnum):
-    """The numbers never change: workers and nodes of different releases use them."""
+    """The types of the frames on a link.
+
+    The numbers never change, because workers and nodes of different releases use them.
+    """
 
     HEAD = 0
     """JSON: method, path and headers, or status and headers."""
@@ -103,12 +106,12 @@ class LinkStream:
                 raise
 
     def note(self, text: str) -> None:
-        """Send a note. It overtakes a body that waits for credit."""
+        """Send an out-of-band text. It overtakes body data that waits for flow-control credit."""
         if not self.is_over:
             self._write(FrameKind.NOTE, text.encode())
 
     def send(self, data: bytes, *, is_last: bool = False) -> None:
-        """Queue bytes of the body. After the end of this direction they vanish."""
+        """Queue bytes of the body. They are dropped if the body or the stream has ended."""
         if self.is_finished or self.is_over:
             return
         if self._unsent or (credit_bytes := self._credit_bytes - len(data)) < 0:
@@ -124,12 +127,12 @@ class LinkStream:
         self.send(b"", is_last=True)
 
     async def drained(self) -> None:
-        """Wait until all that was queued has left, or the stream is over."""
+        """Wait until all queued bytes are written to the link, or the stream has ended."""
         while self._unsent:
             await self._changes.wait()
 
     def abort(self, reason: str = "") -> None:
-        """Forget the stream, and inform the other side. Idempotent."""
+        """Reset the stream: end it here, and notify the other side. Idempotent."""
         if not self.is_over:
             self._write(FrameKind.RESET, reason.encode(errors="replace")[:REASON_BYTES_MAX])
             self.is_aborted = True
@@ -173,7 +176,7 @@ class LinkStream:
         return b"".join(self._unread) if self._has_all else None
 
     async def started(self) -> list[Any]:
-        """The head of the other side. Raises StreamBroken."""
+        """Wait for the head that the other side sends, and return it. Raises StreamBroken."""
         while not self.head:
             if self.is_over:
                 raise StreamBroken

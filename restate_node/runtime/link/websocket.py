@@ -103,7 +103,10 @@ class WebSocketPipe(asyncio.Protocol):
     """The node's end: the protocol of a transport, and the `Pipe` of its link."""
 
     def __init__(self, transport: asyncio.Transport, link: LinkConnection, refusal: bytes) -> None:
-        """`refusal` is the response to any request but the upgrade of a worker."""
+        """Attach a WebSocket on `transport` to the link.
+
+        `refusal` is the HTTP response to any request other than a worker's upgrade request.
+        """
         self._transport = transport
         self._link = link
         self._refusal = refusal

@@ -84,10 +84,7 @@ class LazyCredentials:
             return await found.get_frozen_credentials()
 
     async def renew(self) -> bool:
-        """Search for other credentials, because the service refuses these.
-
-        False if there are none.
-        """
+        """Look for new credentials after AWS has refused the current ones. False if none exist."""
         async with self._searching:
             former = self._found
             if former is None:
@@ -105,7 +102,7 @@ class LazyCredentials:
         return (await self.get_frozen_credentials()).account_id
 
     def get_deferred_property(self, name: str) -> Callable[[], None]:
-        """botocore's own way to the account id; aiobotocore replaces it by the one above."""
+        """A stub for botocore's lookup of the account id. aiobotocore uses `get_account_id`."""
         del name
         return lambda: None
 
@@ -135,8 +132,8 @@ class LazyCredentials:
 def _as_retrieval_error() -> Generator[None]:
     """Turn botocore's plain exceptions into CredentialRetrievalError.
 
-    It raises RuntimeError for credentials that arrive expired, and others for a
-    `credential_process` that is missing or prints something else.
+    botocore raises RuntimeError for credentials that arrive expired. It raises other exceptions if
+    a `credential_process` is missing or prints no credentials.
     """
     from botocore import exceptions  # pyright: ignore[reportMissingTypeStubs]
 
@@ -165,7 +162,10 @@ def open_session(profile: str | None) -> Session:
     credentials = LazyCredentials(searching.get_component("credential_provider").load_credentials)
 
     async def on_answer(response: Any, attempts: int, **_: Any) -> float | None:
-        """Seconds to the next attempt; None: there is none."""
+        """The delay before a retry, or None.
+
+        It retries once, if refused credentials were renewed.
+        """
         code = response[1].get("Error", {}).get("Code") if response else None
         if code in EXPIRED | REVOKED and attempts == 1 and await credentials.renew():
             return 0.0
@@ -194,6 +194,9 @@ def client_config(**options: Any) -> Any:
 
 
 def region_of(environment: Mapping[str, str], profile: Mapping[str, Any]) -> str | None:
-    """The AWS region: the first of the variables and the profile that is not empty."""
+    """The AWS region from `AWS_REGION`, else `AWS_DEFAULT_REGION`, else the profile.
+
+    An empty value counts as unset.
+    """
     names = ("AWS_REGION", "AWS_DEFAULT_REGION")
     return next(filter(None, map(environment.get, names)), None) or profile.get("region") or None

@@ -27,9 +27,9 @@ Result = TypeVar("Result")
 
 
 class AwsThread:
-    """Runs clients of AWS on a thread.
+    """A thread with its own event loop for AWS clients.
 
-    It starts with the first activity, so a node that does not use AWS has none.
+    It starts on first use, so a node that does not use AWS has no such thread.
     """
 
     def __init__(self, name: str) -> None:
@@ -38,7 +38,7 @@ class AwsThread:
         self._ended: Future[None] = Future()
 
     def start(self, activity: Coroutine[Any, Any, Result]) -> Future[Result]:
-        """Run an activity on the thread. If the future is cancelled, the activity is, too."""
+        """Schedule a coroutine on the thread. Cancelling the returned future cancels it."""
         if self._loop is None:
             self._loop = self._started()
         return asyncio.run_coroutine_threadsafe(activity, self._loop)

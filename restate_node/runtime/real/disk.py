@@ -64,8 +64,11 @@ class RealDisk:
         *,
         direct_io: bool = True,
     ) -> None:
-        """`memory` is shared by the stores opened here, `throttle` by the transfers; give one of
-        each to several disks of a process. Without `direct_io`, all stores use the page cache.
+        """Open the data directory `base`, and create it if it is missing.
+
+        The stores of this disk share `memory`, and its file transfers share `throttle`. Several
+        disks of one process should get the same two objects. Without `direct_io`, all stores use
+        the page cache.
         """
         self._base = base.absolute()
         self._direct_io = direct_io

@@ -1,4 +1,4 @@
-"""How files are written: directories durably, and pieces in calls of at most `WRITE_BYTES_MAX`.
+"""Creates directories durably, and writes files in calls of at most `WRITE_BYTES_MAX`.
 
 For a call of 2 MiB a file system with large folios (ext4 since Linux 6.16, xfs) takes 2 MiB of
 memory in one block, and blocks of that size are what the kernel of a virtual machine gives back to

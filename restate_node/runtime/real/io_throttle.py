@@ -57,10 +57,10 @@ class IoThrottle:
         self._own_work_until = 0.0
 
     def observe(self, computed: Callable[[], float] | None = None) -> None:
-        """Measure whether the node is busy.
+        """Measure whether the node is busy. It is cheap: call it before each file transfer.
 
-        Call this before the first piece of a file; it is cheap. `computed` returns how long the
-        loop has computed. Without it, the calling thread is that of the loop.
+        `computed` returns the CPU time of the event loop. Without it, the caller must be on the
+        loop's thread.
         """
         if self._computed is None:
             self._computed = computed or _clock_of_this_thread()
@@ -74,7 +74,7 @@ class IoThrottle:
                 self._rest(size_bytes / BUSY_BYTES_PER_S_MAX)
 
     def synced(self) -> None:
-        """Count a sync of a log. Several threads at the same moment may count as one."""
+        """Count one sync of a log. Simultaneous calls from several threads may count as one."""
         self._syncs += 1
 
     def _node_is_busy(self, computed: Callable[[], float]) -> bool:
@@ -96,8 +96,8 @@ class IoThrottle:
 def _clock_of_this_thread() -> Callable[[], float]:
     """The CPU clock of the calling thread.
 
-    On macOS it is that of the process, which also counts the transfers. That only makes them rest
-    more often.
+    On macOS it is the clock of the whole process, which also counts the file transfers. That only
+    makes the transfers pause more often.
     """
     if sys.platform == "darwin" or not hasattr(time, "pthread_getcpuclockid"):
         return time.process_time

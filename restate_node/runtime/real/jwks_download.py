@@ -48,8 +48,10 @@ async def download_key_set(url: str) -> bytes:
 
 
 def redirected(url: str, location: str) -> str:
-    """The next address. Raises ValueError unless it has the same host and port, or goes from http
-    to https on the same host.
+    """Resolve a redirect from `url` to `location`, and return the new URL.
+
+    Raises ValueError unless the redirect keeps the host and port, or goes from http to https on the
+    same host.
     """
     target = urljoin(url, location)
     old, new = urlsplit(url), urlsplit(target)

@@ -44,7 +44,10 @@ class JwtVerifier:
     def __init__(
         self, options: JwtOptions, key_set: bytes, on_unknown_key: Callable[[], None] = lambda: None
     ) -> None:
-        """An empty `key_set` was not fetched yet. Raises ValueError, and its kind NoUsableKey."""
+        """Parse the provider's key set. An empty `key_set` means that it was not fetched yet.
+
+        Raises ValueError, or its subclass NoUsableKey.
+        """
         self._options = options
         self._on_unknown_key = on_unknown_key
         listed = _listed(key_set) if key_set else []
@@ -123,7 +126,7 @@ def _listed(key_set: bytes) -> list[dict[str, Any]]:
 
 
 def _keys(listed: list[dict[str, Any]], algorithms: tuple[str, ...]) -> Iterator[jwt.PyJWK]:
-    """Each key for signatures, once for each algorithm that it fits. Others are left out."""
+    """Yield each signature key once for each algorithm that it fits. Other keys are skipped."""
     for written in filter(_is_for_verifying, listed):
         public = {part: written[part] for part in (*_PUBLIC_PARTS, "kid") if part in written}
         for algorithm in algorithms:

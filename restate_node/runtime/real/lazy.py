@@ -1,4 +1,4 @@
-"""Parts of a node that no call needs: gRPC, the metrics, and the admin API with the web UI.
+"""Lazy loading for the parts that calls do not need: gRPC, metrics, admin API and web UI.
 
 Their modules take a fifth of the start. So each is imported when its first request arrives, or
 else when the node serves. A thread imports them, and the loop keeps running.
@@ -23,7 +23,7 @@ async def import_in_thread(module: str) -> None:
 
 
 class Lazy(Generic[Part]):
-    """A part that is built once, for its first use. `build` imports the module."""
+    """A component that is built once, on first use. `build` imports its module."""
 
     def __init__(self, module: str, build: Callable[[], Part]) -> None:
         self._module = module

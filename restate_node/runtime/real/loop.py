@@ -155,9 +155,10 @@ class LoopWatchdog:
             self._timer.cancel()
 
     def paused_share(self) -> float:
-        """The share of the `PAUSES_SPAN_S` before the last pause in which the loop was stopped.
+        """The fraction of time that the event loop was recently paused.
 
-        It is 0 if that pause is older than this span, or if there were only a few pauses.
+        It covers the `PAUSES_SPAN_S` before the last pause. It is 0 if that pause is older than
+        this span, or if there were only a few pauses.
         """
         pauses = self._pauses
         if len(pauses) < PAUSES_MIN or pauses[-1][0] < time.monotonic() - PAUSES_SPAN_S:
@@ -172,7 +173,7 @@ class LoopWatchdog:
             self._pauses.popleft()
 
     def _schedule(self, loop: asyncio.AbstractEventLoop) -> float:
-        """Begin an interval, and return the time of its start."""
+        """Schedule the next tick, and return the current time."""
         self._used_s = time.thread_time()
         now, delay = time.monotonic(), self._options.tick_ms / 1000
         self._due = now + delay
@@ -180,7 +181,10 @@ class LoopWatchdog:
         return now
 
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Measure one interval. The next begins first, so that no time lies between them."""
+        """Measure how late this tick is, and report a stall.
+
+        The next tick is scheduled first, so that no time goes unmeasured.
+        """
         due, used_s, late_ms_max = self._due, self._used_s, self._options.late_ms_max
         late_ms = (self._schedule(loop) - due) * 1000
         used_ms = (time.thread_time() - used_s) * 1000

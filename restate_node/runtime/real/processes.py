@@ -44,8 +44,10 @@ class RealProcesses:
         data_plane: DataPlane,
         stop_timeout_s: float = 2.5,
     ) -> None:
-        """`module` runs as `__main__`, and gets `settings` from `InheritedState.receive`. A child
-        that is asked to stop is killed after `stop_timeout_s`.
+        """Prepare for `count` child processes, each of which runs `module` as `__main__`.
+
+        A child gets `settings` from `InheritedState.receive`. A child that is asked to stop is
+        killed after `stop_timeout_s`.
         """
         self._stop_timeout_s = stop_timeout_s
         self._module = module
@@ -115,7 +117,7 @@ class _RealChild:
 
 @dataclass(frozen=True, slots=True)
 class InheritedState:
-    """What a child gets from its parent."""
+    """The settings and shared resources that a child process inherits from its parent."""
 
     settings: Any
     number: int
@@ -134,8 +136,9 @@ class InheritedState:
         return cls(settings, number, RequestCount(slots, number), SocketChannel(end))
 
     async def serve(self, data_plane: DataPlane, take_client: TakeClient | None = None) -> None:
-        """Take the connections that the parent passes on. When it ends, end this process at once,
-        so that its clients turn to other nodes.
+        """Accept the connections that the parent passes on.
+
+        When the parent ends, this process exits at once, so that its clients turn to other nodes.
         """
         await self.channel.serve(data_plane, take_client)
         os._exit(1)
@@ -181,9 +184,10 @@ class RealCoprocess:
 
 
 def _ended() -> ProcessEnded:
-    """The error for a coprocess that has ended.
+    """Build the error for a coprocess that has ended, naming an upgrade as the cause if any.
 
-    It runs the installed release, which may not understand this one's messages.
+    A coprocess runs the installed release, which may not understand the messages of the release
+    that this process runs.
     """
     return ProcessEnded(reason) if (reason := why_outdated()) else ProcessEnded()
 
@@ -196,10 +200,10 @@ def _interpreter(
     *,
     is_detached: bool = False,
 ) -> subprocess.Popen[bytes]:
-    """Start a Python process with this one's module path.
+    """Start a Python process that runs `module`, with the `sys.path` of this process.
 
-    Ctrl-C does not reach a detached one. It starts with SIGHUP blocked: that signal is meant for
-    the first member, and would end a child that has no handler for it yet.
+    Ctrl-C does not reach a detached child. The child starts with SIGHUP blocked: that signal is
+    meant for the first member, and would end a child that has no handler for it yet.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     try:

@@ -66,7 +66,7 @@ class _Known:
 
 
 class _LastAnswer(list[AddressInfo]):
-    """What a caller gets instead of the result of `lookup`, which is slow or has failed."""
+    """The cached addresses that a caller gets while the DNS `lookup` is slow or has failed."""
 
     def __init__(self, known: _Known, query: _Query, lookup: _Lookup) -> None:
         super().__init__(known.addresses)
@@ -75,8 +75,10 @@ class _LastAnswer(list[AddressInfo]):
 
 
 class _Recheck:
-    """Repeats a lookup until the name servers answer, and closes the connections to addresses that
-    the answer lacks. It ends early if no connection is left. Only its next callback keeps it alive.
+    """Retries a DNS lookup, and then closes the connections to addresses that are outdated.
+
+    It retries until the name servers answer, or no connection is left. Only its next callback keeps
+    this object alive.
     """
 
     def __init__(self, last: _LastAnswer) -> None:
@@ -148,9 +150,8 @@ def close_if_outdated(
 ) -> None:
     """Close a connection later if it was opened to addresses that turn out to be outdated.
 
-    This applies only if `found` was a cached answer. `close` is then called as soon as the name
-    servers give one that lacks any of `ips`. `close` MUST NOT refer to the connection, which is
-    held weakly.
+    This applies only if `found` was a cached answer. `close` is then called as soon as a fresh DNS
+    answer lacks any of `ips`. `close` MUST NOT refer to the connection, which is held weakly.
     """
     if isinstance(found, _LastAnswer):
         key = asyncio.get_running_loop(), found.query
@@ -174,11 +175,11 @@ async def connect_to_host(
     connect: Callable[[str, int], Awaitable[Connection]],
     lookup_timeout_s: float | None = None,
 ) -> Connection:
-    """Call `connect` with each IP address of the host, until one accepts. Raises UnicodeError, or
-    an OSError with the reasons of all.
+    """Call `connect` with each IP address of the host, until one accepts.
 
-    A silent address goes to the end of the queue, because a firewall may drop all of IPv6. The
-    caller limits the total time.
+    An address that does not answer is retried after the others, because a firewall may drop all of
+    IPv6. The caller limits the total time. Raises UnicodeError, or an OSError with the reasons of
+    all failures.
     """
     errors: list[OSError] = []
     try:

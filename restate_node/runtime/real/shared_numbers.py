@@ -18,7 +18,7 @@ class RealSharedNumbers:
     """The numbers that a host's members share, as one process sees them."""
 
     def __init__(self, descriptor: int) -> None:
-        """`descriptor` is that of the shared file, which may be empty at first."""
+        """Use the shared file with this descriptor. The file may be empty at first."""
         self._descriptor = descriptor
 
     def change(self, index: int, changed: Callable[[int], int]) -> int | None:

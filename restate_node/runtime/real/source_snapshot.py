@@ -42,8 +42,9 @@ class _SnapshotLoader(SourceFileLoader):
         self._source = self.get_data(path)
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """Load a module's code, and then compare its file, to notice a replacement in between,
-        too.
+        """Load a module's code, from the source snapshot if its file has been replaced.
+
+        The file is compared after loading, so that a replacement during the load is noticed too.
         """
         with suppress(OSError, SyntaxError, EOFError):  # The file is missing, or half written.
             code = super().get_code(fullname)

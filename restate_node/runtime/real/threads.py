@@ -16,17 +16,19 @@ Result = TypeVar("Result")
 async def finish_in_thread(
     work: Callable[[], Result], threads: ThreadPoolExecutor | None = None
 ) -> Result:
-    """The result of `work` on one of `threads`, or of the loop's own.
+    """Run `work` in the pool `threads`, or in the loop's default pool, and return its result.
 
-    Cancelled, it waits for the thread all the same: a file must not be closed, and its number given
-    to another file, while a thread still reads from it.
+    If cancelled, it still waits for the thread: a file must not be closed, and its descriptor
+    reused, while a thread still reads from it.
     """
     return await finish(asyncio.get_running_loop().run_in_executor(threads, work))
 
 
 async def in_own_thread(work: Callable[[], Result], name: str) -> Result:
-    """The result of `work`, which may never end. It waits for no other work, and neither a
-    cancellation nor the end of the process waits for it.
+    """Run `work` on a new daemon thread, and return its result. For work that may never end.
+
+    It queues behind no other work, and neither a cancellation nor the end of the process waits for
+    it.
     """
     outcome = Future[Result]()
     outcome.set_running_or_notify_cancel()
@@ -42,7 +44,7 @@ async def in_own_thread(work: Callable[[], Result], name: str) -> Result:
 
 
 async def finish(work: Awaitable[Result]) -> Result:
-    """The result of `work`. A cancellation reaches only the caller, after `work` has ended."""
+    """Await `work`, shielded from cancellation. A cancellation is raised after `work` has ended."""
     running = asyncio.ensure_future(work)
     running.add_done_callback(forget)
     try:

@@ -8,7 +8,10 @@ from typing import Any
 
 
 def shuffle(batch: list[Any], rng: Random) -> None:
-    """Shuffle the handles. Within a process that `keeps_order`, only timers change their order."""
+    """Shuffle the ready callbacks in place.
+
+    In a process that `keeps_order`, all callbacks except timers keep their relative order.
+    """
     kept = [
         handle
         for handle in batch

@@ -33,7 +33,7 @@ def encode_rows(image: StoreImage) -> bytes:
 
 
 def decode_rows(path: str, content: bytes, image: StoreImage) -> None:
-    """Fill an empty image, durably; raises StoreError."""
+    """Load a checkpoint's rows into an empty store image, as durable rows. Raises StoreError."""
     body = content[_HEADER_BYTES:]
     if content[:_HEADER_BYTES] != _MAGIC + xxhash.xxh3_64_digest(body):
         raise StoreError(f"{path}: corrupt file {CHECKPOINT_FILE}; remove the directory")

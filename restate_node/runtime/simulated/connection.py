@@ -154,7 +154,7 @@ class SimConnection:
     # ------------------------------------------------------------ receiving
 
     def arrive(self, segment: Segment) -> None:
-        """Queue a segment that has reached this host. Its process takes it when it runs."""
+        """Queue a segment that has reached this host, until the receiving process next runs."""
         self._inbox.append(segment)
         self.hand_over_soon()
 
@@ -225,9 +225,10 @@ class SimConnection:
 
 
 class Pipe:
-    """Segments in flight from one side to its twin.
+    """The segments in flight in one direction of a connection.
 
-    One timer per segment; whichever fires takes the oldest, so order does not depend on timers.
+    Each segment has a timer. Any timer that fires delivers the oldest segment, so the order does
+    not depend on the timers.
     """
 
     def __init__(self, source: SimConnection) -> None:
@@ -308,10 +309,7 @@ class Pipe:
             target.arrive(segment)
 
     def _arrived_at_the_dead(self) -> None:
-        """Handle a segment for a dead process.
-
-        A machine with power answers for it; others are silent.
-        """
+        """Handle a segment for a dead process: a powered machine resets, any other is silent."""
         source, context = self._source, self._source.context
         if source.twin.me.machine.powered:
             link = context.links.link(source.me.host, source.twin.me.host)

@@ -23,7 +23,7 @@ from restate_node.runtime.simulated.volume import SimVolume, is_below, normal
 
 
 class SimDisk:
-    """The Disk port of one incarnation."""
+    """The Disk port of one simulated process."""
 
     def __init__(self, volume: SimVolume, incarnation: Incarnation) -> None:
         volume.attach(incarnation)

@@ -51,7 +51,7 @@ class SimTimer(asyncio.TimerHandle):
 
 
 def owner_of(context: Context | None) -> Incarnation | None:
-    """The incarnation of a context, or of the running code when None."""
+    """The simulated process that owns `context`, or the running code if `context` is None."""
     return current_incarnation.get() if context is None else context.get(current_incarnation)
 
 
@@ -118,7 +118,10 @@ def is_from_dead_process(context: dict[str, Any]) -> bool:
 
 
 def dispose(task: SimTask) -> None:
-    """Unwind a task that will never continue; only now may its `finally` run."""
+    """Close the coroutine of a task that will never continue.
+
+    Only now do its `finally` blocks run.
+    """
     task._log_destroy_pending = False  # pyright: ignore
     # A `finally` may await, or use parts that are closed. The run is over, so errors do not matter.
     with suppress(BaseException):

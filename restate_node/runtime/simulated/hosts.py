@@ -29,7 +29,7 @@ from enum import Enum
 
 
 class ProcessState(Enum):
-    """What the loop does with callbacks of an incarnation."""
+    """The state of a simulated process, which decides whether the loop runs its callbacks."""
 
     RUNNING = "running"
     BUSY = "busy"
@@ -85,7 +85,10 @@ class Incarnation:
         return self.life is not ProcessState.DEAD
 
     def at_death(self, listener: DeathListener) -> None:
-        """Call `listener` outside of the incarnation when it dies; ports drop what it held."""
+        """Call `listener` when this process dies, outside of the process's context.
+
+        Ports use this to release what the process held.
+        """
         self._listeners.append(listener)
 
     def pause(self) -> None:
@@ -94,7 +97,7 @@ class Incarnation:
             self.life = ProcessState.PAUSED
 
     def work(self) -> None:
-        """Keep the process's CPU busy until `resume`, for the callbacks that it has just run."""
+        """Mark the process busy until `resume`, to simulate the CPU time of its last callbacks."""
         if self.life is ProcessState.RUNNING:
             self.life = ProcessState.BUSY
 

@@ -19,7 +19,7 @@ from restate_node.runtime.ports import Swimlane
 
 @dataclass(frozen=True, slots=True)
 class LinkOptions:
-    """One direction between two hosts. Defaults: a quiet local network."""
+    """Delay, bandwidth and loss in one direction between two hosts. By default, a quiet LAN."""
 
     delay_seconds_min: float = 0.0001
     delay_seconds_mean: float = 0.0004
@@ -69,8 +69,9 @@ class NetworkOptions:
 
 
 class FirewallRule(Enum):
-    """What happens to the connections that one host opens to another. Those that the other host
-    opens work in both directions.
+    """How a firewall treats the connections that one host opens to another.
+
+    Connections that the other host opens still work in both directions.
     """
 
     DROP = "drop"
@@ -96,7 +97,7 @@ class LinkTable:
         return self._special.get((source, target), self.default)
 
     def shape(self, source: str, target: str, options: LinkOptions | None) -> None:
-        """Give one direction its own quality; None returns it to the default."""
+        """Set the delay, bandwidth and loss of one direction. None restores the default."""
         if options is None:
             self._special.pop((source, target), None)
         else:
@@ -120,7 +121,10 @@ class LinkTable:
         return (source, target, None) in self._cuts or (source, target, lane) in self._cuts
 
     def cuts(self) -> dict[Path, int]:
-        """The present cuts, numbered; a cut made anew has a new number."""
+        """The paths that are cut now, each with a number.
+
+        A path that is cut again gets a new one.
+        """
         return dict(self._cuts)
 
     def partition(self, groups: Sequence[Sequence[str]]) -> None:

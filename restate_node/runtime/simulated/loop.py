@@ -78,7 +78,7 @@ class Livelock(SimulationFailed):
 
 @dataclass(frozen=True, slots=True)
 class LoopOptions:
-    """Limits of a run."""
+    """The limits and scheduling options of a simulation run."""
 
     steps_max: int = 50_000_000
     turns_at_one_instant_max: int = 100_000
@@ -218,12 +218,12 @@ class SimLoop(NoIoLoop):
             self._timers_cancelled = 0
 
     def first_timer_of(self, owners: Collection[Incarnation]) -> float | None:
-        """When the first timer of these processes comes due."""
+        """The time at which the earliest timer of these processes is due, or None."""
         mine = [when for when, _, timer in self._timers if _is_awaited(timer, owners)]
         return min(mine, default=None)
 
     def hasten(self, owners: Collection[Incarnation], seconds: float) -> None:
-        """Let timers of these processes come due that much earlier; the others stay."""
+        """Move the timers of these processes `seconds` earlier. Other timers are unchanged."""
         self._timers = [
             (max(self._now, when - seconds), number, timer)
             if _is_awaited(timer, owners)
@@ -398,7 +398,7 @@ class SimLoop(NoIoLoop):
 
     @property
     def failure(self) -> SimulationFailed | None:
-        """An error besides the awaited result, if any."""
+        """The unhandled error that has failed the simulation, apart from the awaited result."""
         return self._failure
 
     def close(self) -> None:
@@ -482,8 +482,10 @@ class SimulationResult(Generic[T]):
 def simulation(
     seed: int, options: LoopOptions | None = None, sink: TraceSink | None = None
 ) -> Generator[SimLoop]:
-    """A loop, in a process state in which it is deterministic. Tasks that still run at the end are
-    killed."""
+    """Yield a new simulated loop, with garbage collection paused so that it is deterministic.
+
+    Tasks that still run at the end are killed.
+    """
     with COLLECTOR.paused(), closing(SimLoop(seed, options, sink)) as loop:
         yield loop
 

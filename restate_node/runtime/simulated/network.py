@@ -98,7 +98,7 @@ class SimNetwork:
     def transport(
         self, incarnation: Incarnation, address: str, limits: FrameLimits | None = None
     ) -> SimTransport:
-        """The port for one incarnation; others reach it by `address` once it accepts."""
+        """Create the Transport of a simulated process. Once it accepts, `address` reaches it."""
         former = self._transports.get(authority(address))
         assert former is None or not former.me.incarnation.alive, f"{address} is in use"
         machine = SimMachine() if former is None else former.me.machine
@@ -129,7 +129,10 @@ class SimNetwork:
     def cut(
         self, source: str, target: str, lane: Swimlane | None = None, *, both_ways: bool = True
     ) -> None:
-        """Let nothing through; one direction with `both_ways=False`, one swimlane with `lane`."""
+        """Block all traffic between two hosts.
+
+        `both_ways=False` blocks only one direction, and `lane` only one swimlane.
+        """
         self.links.cut(source, target, lane)
         if both_ways:
             self.links.cut(target, source, lane)
@@ -217,7 +220,10 @@ class SimNetwork:
         return authority(address) in self._transports
 
     def open(self, client: Endpoint, address: str, lane: Swimlane) -> SimConnection:
-        """Connect to a listening host: the kernel accepts now, its process when it runs."""
+        """Connect to a listening host.
+
+        The simulated kernel accepts at once, and the process gets the connection when it next runs.
+        """
         listener = self._transports[authority(address)]
         assert listener.listening
         near = SimConnection(self.context, client, listener.me, lane)
@@ -258,7 +264,7 @@ KEEPALIVE = "no answer to keep-alive probes"
 
 
 class SimTransport:
-    """The Transport port of one incarnation."""
+    """The Transport port of one simulated process."""
 
     def __init__(self, network: SimNetwork, me: Endpoint) -> None:
         self.me = me
@@ -273,7 +279,7 @@ class SimTransport:
         self._acceptor = acceptor
 
     def accepted(self, side: SimConnection) -> None:
-        """The process takes a connection its kernel accepted, unless that broke meanwhile."""
+        """Hand a connection that the kernel accepted to the process, unless it broke meanwhile."""
         assert self._acceptor is not None
         if side.state is SideState.OPEN:
             side.receiver = self._acceptor(side)

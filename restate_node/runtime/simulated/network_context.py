@@ -36,7 +36,7 @@ class NetworkContext:
         return self._loop.time()
 
     def at(self, when: float, callback: Callable[[], None]) -> None:
-        """Run a callback of the network itself."""
+        """Run a callback at the time `when`, outside of any simulated process."""
         self._loop.call_at(when, callback, context=self._world)
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -49,7 +49,7 @@ class NetworkContext:
         incarnation: Incarnation | None = None,
         *arguments: str,
     ) -> None:
-        """Run a callback in a turn of its own, as part of an incarnation or of the world."""
+        """Schedule a callback soon, in the given simulated process or else outside of any."""
         context = self._world if incarnation is None else incarnation.context
         self._loop.call_soon(callback, *arguments, context=context)
 

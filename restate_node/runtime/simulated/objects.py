@@ -69,7 +69,7 @@ class ObjectFaults:
 
 @dataclass(frozen=True, slots=True)
 class ObjectStoreQuirks:
-    """What a service does with every request, for as long as it has the quirk."""
+    """The ways in which a simulated object store deviates from S3, on every request."""
 
     lists_unordered: bool = False
     """Listings come in any order, as at Storj and in the directory buckets of S3."""
@@ -91,7 +91,7 @@ class ObjectOptions:
 
 
 class SimBucket:
-    """The objects of one bucket, and what goes wrong with them."""
+    """A simulated bucket: its objects, and the faults injected into it."""
 
     def __init__(
         self,
@@ -160,7 +160,7 @@ class SimBucket:
             size_bytes -= chunk_bytes
 
     def seconds(self) -> float:
-        """How long a request is under way."""
+        """Draw a random latency for one request."""
         mean = self._options.request_seconds_mean * self.faults.slow_factor
         return min(self._options.request_seconds_max, self._randomness.expovariate(1 / mean))
 
@@ -178,7 +178,7 @@ class SimBucket:
         return self._chance(self.faults.answer_lost_probability)
 
     def cut_at(self, size_bytes: int) -> int | None:
-        """Where a read breaks off with an error."""
+        """The random position at which a read fails with an error, or None if it does not fail."""
         return self._position(self.faults.cut_probability, size_bytes)
 
     def short_at(self, size_bytes: int) -> int | None:
@@ -201,7 +201,7 @@ class SimBucket:
 
 
 class SimObjectStore:
-    """The ObjectStore port of one incarnation."""
+    """The ObjectStore port of one simulated process."""
 
     def __init__(self, bucket: SimBucket, incarnation: Incarnation) -> None:
         self._bucket = bucket

@@ -18,7 +18,10 @@ Original = Callable[..., Any]
 
 @dataclass(frozen=True, slots=True)
 class Patch:
-    """`make` gets the function that `owner` has under `name`, and returns its replacement."""
+    """A monkey patch of the attribute `name` of `owner`.
+
+    `make` maps the original to its replacement.
+    """
 
     owner: Any
     name: str
@@ -26,12 +29,12 @@ class Patch:
 
 
 def replaced(owner: Any, name: str, value: object) -> Patch:
-    """`value` replaces the attribute."""
+    """Create a patch that replaces the attribute with `value`."""
     return Patch(owner, name, lambda _: value)
 
 
 def around(owner: Any, name: str, substitute: Callable[..., Any]) -> Patch:
-    """`substitute` gets each call, with the original function before the arguments."""
+    """Create a patch that wraps a function: `substitute` gets the original, then the arguments."""
 
     def make(original: Original) -> Original:
         def call(*arguments: object, **named: object) -> Any:
@@ -44,7 +47,7 @@ def around(owner: Any, name: str, substitute: Callable[..., Any]) -> Patch:
 
 @contextmanager
 def patched(patches: Iterable[Patch]) -> Generator[None]:
-    """Within the block the substitutes are in place, the later ones around the earlier ones."""
+    """Apply the patches within the block. Later patches wrap earlier ones."""
     former: list[tuple[Any, str, Any]] = []
     try:
         for patch in patches:

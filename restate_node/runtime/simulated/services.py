@@ -53,7 +53,7 @@ class CallerDisconnected(Exception):
 
 @dataclass(frozen=True, slots=True)
 class SimServiceOptions:
-    """How services and the way to them behave; all probabilities are per exchange."""
+    """The delays, flow control and faults of simulated services. Probabilities are per exchange."""
 
     delay_seconds_min: float = 0.000_1
     delay_seconds_max: float = 0.005
@@ -71,7 +71,7 @@ class SimServiceOptions:
 
 @dataclass(frozen=True, slots=True)
 class _EndOfStream:
-    """Nothing follows."""
+    """Marks the end of the data in a pipe."""
 
 
 _Item: TypeAlias = bytes | ResponseHead | _EndOfStream | ServiceError
@@ -150,7 +150,7 @@ class _Pipe:
     # ------------------------------------------------------------ receiver
 
     async def receive(self) -> bytes:
-        """What has arrived; b"" at the end. Raises the error that ended the pipe."""
+        """Wait for bytes, and return them; b"" at the end. Raises the error that ended the pipe."""
         while not self.received:
             if self.error is not None:
                 raise self.error.with_traceback(None)
@@ -210,7 +210,7 @@ class _Pipe:
 
 
 class ServiceCall:
-    """What a service sees of one exchange."""
+    """The service's side of one simulated exchange."""
 
     def __init__(self, head: RequestHead, request: _Pipe, response: _Pipe) -> None:
         self.head = head
@@ -225,11 +225,11 @@ class ServiceCall:
             raise CallerDisconnected(str(error)) from error
 
     def start(self, status: int, headers: Headers = ()) -> None:
-        """Head of the response; once, before any of its bytes."""
+        """Send the head of the response. Call it once, before `send`."""
         self._response.start(ResponseHead(status, headers, HttpVersion.HTTP_2))
 
     def send(self, data: bytes) -> None:
-        """Bytes of the response; those for a caller that is gone vanish."""
+        """Send bytes of the response. They are dropped if the caller is gone."""
         self._response.send(data)
 
     async def drained(self) -> None:
@@ -242,7 +242,7 @@ Service = Callable[[ServiceCall], Coroutine[Any, Any, None]]
 
 
 class SimExchange:
-    """The `Exchange` port of one incarnation."""
+    """The `Exchange` port of one simulated process."""
 
     def __init__(self, address: EndpointAddress, request: _Pipe, response: _Pipe) -> None:
         self._address = address
@@ -269,9 +269,9 @@ class SimExchange:
         return await self._response.receive()
 
     def release(self) -> None:
-        """Release the exchange.
+        """Finish the request, and discard the response.
 
-        A service that never ends stays a task of the world, so such a test hangs.
+        This does not stop the service's task, so a test hangs if the service never ends.
         """
         self._request.finish()
         self._response.discard()
@@ -362,7 +362,7 @@ class SimServices:
     def begin(
         self, incarnation: Incarnation, address: EndpointAddress, head: RequestHead
     ) -> SimExchange:
-        """An exchange, with the service running on its other side unless it refuses."""
+        """Begin an exchange, and start the service's task, unless a fault refuses the request."""
         request, response = _Pipe(self), _Pipe(self)
         exchange = SimExchange(address, request, response)
         self._forget_finished()
@@ -422,7 +422,7 @@ class SimServices:
 
 
 class SimServiceTransport:
-    """The `ServiceTransport` port of one incarnation."""
+    """The `ServiceTransport` port of one simulated process."""
 
     def __init__(self, services: SimServices, incarnation: Incarnation) -> None:
         self._services = services

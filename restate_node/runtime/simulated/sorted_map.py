@@ -14,7 +14,7 @@ Row = tuple[bytes, bytes]
 
 
 class SortedMap:
-    """An ordered map that says what each change replaced."""
+    """An ordered map whose write methods return the values that they replace."""
 
     __slots__ = ("_keys", "_values")
 

@@ -38,7 +38,7 @@ class GroupCommit:
     def __init__(
         self, volume: SimVolume, syncs: int, begin: Callable[[], int], end: Finish
     ) -> None:
-        """A round takes as long as `syncs` syncs of the volume."""
+        """Create a group commit whose rounds each take as long as `syncs` syncs of the volume."""
         self._volume = volume
         self._syncs = syncs
         self._begin = begin
@@ -79,7 +79,7 @@ class GroupCommit:
 
 
 def settle(futures: list[asyncio.Future[None]], error: StoreError | None) -> None:
-    """Give every caller that still waits the result."""
+    """Complete all pending futures, with `error` if there is one."""
     for future in futures:
         if future.done():
             continue
@@ -93,7 +93,7 @@ Finish = Callable[[int], StoreError | None]
 
 
 class SimStore:
-    """The KeyValueStore port: one process's handle on an image."""
+    """The KeyValueStore port: one simulated process's handle on a `StoreImage`."""
 
     def __init__(self, volume: SimVolume, owner: Incarnation, path: str, image: StoreImage) -> None:
         self._volume = volume

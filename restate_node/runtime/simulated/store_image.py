@@ -48,7 +48,7 @@ DAMAGED_BATCHES_MAX: Final = 32
 
 
 class SimBatch:
-    """The WriteBatch port."""
+    """The simulated implementation of the WriteBatch port."""
 
     __slots__ = ("changes", "written")
 
@@ -91,8 +91,10 @@ Former = tuple[str, bytes, bytes | None]
 
 @dataclass(slots=True)
 class StoreImage:
-    """A store on the volume. A crash may undo the batches in `pending`, oldest first in the list.
-    Only corruption can undo those in `synced`, the newest batches before them.
+    """The content of a store on a simulated disk, with the undo records of its recent batches.
+
+    A crash may undo the unsynced batches in `pending`, which are listed oldest first. `synced`
+    holds the newest batches before them, which only corruption can undo.
     """
 
     write_ahead_log: bool
@@ -147,7 +149,7 @@ class StoreImage:
         return count
 
     def crash(self, survivors: int) -> None:
-        """Keep the first `survivors` pending batches, take back the others, newest first."""
+        """Simulate a crash: keep the first `survivors` unsynced batches, and undo the others."""
         while len(self.pending) > survivors:
             self._undo(self.pending.pop())
         self.synced.extend(self.pending)

@@ -7,7 +7,10 @@ from restate_node.types.execution.trace_context import SpanContext
 
 
 class SimTracer:
-    """Samples as OpenTelemetry does by default: all traces, unless the client says no."""
+    """An in-memory `Tracer`.
+
+    Like OpenTelemetry's default, it samples unless the client opts out.
+    """
 
     def __init__(self) -> None:
         self.spans: list[Span] = []

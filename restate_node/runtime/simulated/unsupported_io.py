@@ -21,7 +21,7 @@ class NotInSimulation(RuntimeError):
 
 
 def _refused(what: str) -> Any:
-    """A method of the loop that raises at once, also where the original is a coroutine."""
+    """Create a loop method that raises NotInSimulation at once, even in place of a coroutine."""
 
     class UnsupportedMethod:
         def __set_name__(self, _: type, name: str) -> None:

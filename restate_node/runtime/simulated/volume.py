@@ -91,7 +91,10 @@ _Content = TypeVar("_Content")
 
 
 def normal(path: str) -> str:
-    """`a//b/` -> `a/b`; ValueError for a path that leaves the data directory or names all of it."""
+    """Normalize a relative path: `a//b/` becomes `a/b`.
+
+    Raises ValueError for a path that leaves the data directory, or is that directory itself.
+    """
     parts = [part for part in path.split("/") if part not in ("", ".")]
     if not parts or ".." in parts or path.startswith("/"):
         raise ValueError(f"{path!r} is not inside the data directory: use a relative path")
@@ -124,7 +127,7 @@ class SimVolume:
         self._tracer = tracer
 
     def attach(self, incarnation: Incarnation) -> None:
-        """Serve this process. When it dies, what it did not sync is lost."""
+        """Attach the disk to a process. When the process dies, its unsynced writes may be lost."""
         incarnation.at_death(lambda death: self._died(incarnation, death))
 
     def _died(self, incarnation: Incarnation, death: CrashKind) -> None:
@@ -136,7 +139,10 @@ class SimVolume:
                 self.released(path, image)
 
     def released(self, path: str, image: StoreImage) -> None:
-        """Release a handle after a crash or `close`. A prefix of the pending batches survives."""
+        """Release a store after a crash or `close`.
+
+        A random prefix of its unsynced batches survives.
+        """
         pending = len(image.pending)
         survivors = self._randomness.randint(0, pending) if image.write_ahead_log else 0
         if pending:
@@ -156,8 +162,9 @@ class SimVolume:
         only: str | None = None,
         may: Callable[[bytes, bytes], bool] = lambda _key, _value: True,
     ) -> FlippedBit | None:
-        """Flip one bit of a value in a store below `prefix`. `only` restricts the family, and `may`
-        the rows. Returns None if no row qualifies.
+        """Flip one bit of a value in a store below `prefix`. Returns None if no row qualifies.
+
+        `only` names the family to choose from, and `may` filters the rows.
         """
         filled = [
             (path, family, rows)
@@ -199,7 +206,7 @@ class SimVolume:
         self.trace(f"has lost {path}")
 
     def copy(self) -> VolumeSnapshot:
-        """All that is on the disk. Open stores are copied as a crash would leave them."""
+        """Take a snapshot of the whole disk. Open stores are copied as a crash would leave them."""
         stores = {path: deepcopy(replace(one, owner=None)) for path, one in self.stores.items()}
         for path, image in stores.items():
             if self.stores[path].owner is not None:
@@ -207,7 +214,10 @@ class SimVolume:
         return VolumeSnapshot(stores, dict(self.files))
 
     def restore(self, copy: VolumeSnapshot, path: str | None = None) -> None:
-        """Replace one directory, or all, by that of a copy. Only while no process uses the disk."""
+        """Restore the directory `path`, or the whole disk, from a snapshot.
+
+        The disk must be unused.
+        """
         assert self.owner is None, "the disk is in use"
 
         def merged(now: dict[str, _Content], then: dict[str, _Content]) -> dict[str, _Content]:

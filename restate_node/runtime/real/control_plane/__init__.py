@@ -1,4 +1,4 @@
-"""The port for operators and for calls between nodes that need no speed."""
+"""The control plane: the port for operators, and for calls between nodes that may be slow."""
 
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
 

@@ -42,7 +42,7 @@ UNKNOWN_CALLER = (
 
 @dataclass(frozen=True, slots=True)
 class RequestSender:
-    """What is known of the sender of a request."""
+    """The origin and credentials of a control plane request."""
 
     path: str
     authorization: str
@@ -111,9 +111,9 @@ class Application:
         return GrpcEndpoints(self._handlers, message_bytes_max)
 
     async def _refuse(self, scope: Scope, send: Send) -> None:
-        """Refuse a caller without the secret.
+        """Refuse a caller that lacks the secret.
 
-        It learns only whether the node is healthy, as probes need.
+        Health probes still get their status code, but no body.
         """
         if is_grpc(scope):
             await answer_status(send, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
@@ -166,7 +166,7 @@ class _GrpcCall:
         self._deadline_s: float | None = asyncio.get_running_loop().time() + timeout_s
 
     async def receive(self) -> Message:
-        """Receive the request's body. One that is late counts as a client that hung up."""
+        """Receive the next part of the request's body. A timeout counts as a client disconnect."""
         try:
             async with asyncio.timeout_at(self._deadline_s):
                 message = await self._receive()
@@ -189,8 +189,9 @@ class _GrpcCall:
 
 
 def is_grpc(scope: Scope) -> bool:
-    """Whether the caller speaks gRPC, and so expects errors as gRPC statuses. Only its variant for
-    browsers works without HTTP/2.
+    """Whether the caller speaks gRPC, and so expects errors as gRPC statuses.
+
+    Without HTTP/2, only gRPC-Web counts.
     """
     prefix = GRPC_CONTENT_TYPE if scope["http_version"] == "2" else GRPC_CONTENT_TYPE + b"-web"
     headers: Headers = scope["headers"]
@@ -214,7 +215,7 @@ async def answer_page(send: Send, page: HttpReply) -> None:
 
 
 async def answer_status(send: Send, code: StatusCode, message: str) -> None:
-    """Answer a gRPC call with a status and nothing else. Such a response is only a head."""
+    """Answer a gRPC call with only a status: the response has headers and no body."""
     headers = [(b"content-type", GRPC_CONTENT_TYPE), *_status(code, message)]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
     await send({"type": "http.response.body"})

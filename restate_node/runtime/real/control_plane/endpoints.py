@@ -55,7 +55,7 @@ _CODES: Mapping[StatusCode, Code] = {
 
 
 class BoundedZstd(ZstdCompression):
-    """zstd that stops at the limit, whatever sizes the frame promises."""
+    """A zstd codec that stops decompressing at the size limit, whatever the frame declares."""
 
     def decompress(
         self, data: bytes | bytearray | memoryview, read_max_bytes: int | None = None
@@ -104,7 +104,7 @@ class GrpcEndpoints(ConnectASGIApplication[None]):
 
 
 def endpoint(handler: AnyHandler) -> Endpoint[Any, Any]:
-    """One row of the table in connectrpc's terms."""
+    """Wrap one of our gRPC handlers as a connectrpc endpoint."""
     match handler:
         case UnaryHandler():
             return _unary(handler)
@@ -152,7 +152,10 @@ def _describe(handler: AnyHandler, stream_type: StreamType) -> MethodInfo[Any, A
 
 @asynccontextmanager
 async def deadline(handler: AnyHandler) -> AsyncGenerator[None]:
-    """Turns the handler's own timeout into a status; a TimeoutError of the handler passes."""
+    """Enforce the handler's `timeout_ms`, and report its expiry as DEADLINE_EXCEEDED.
+
+    A TimeoutError that the handler itself raises propagates unchanged.
+    """
     timeout = asyncio.timeout(handler.timeout_ms / 1000)
     try:
         async with timeout:

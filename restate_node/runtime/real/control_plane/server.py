@@ -73,7 +73,9 @@ class ControlPlane(HttpServer):
         options: ControlPlaneOptions | None = None,
         is_admitted: IsAdmitted | None = None,
     ) -> None:
-        """Without a `socket_path`, it serves only connections that are handed over. Without
+        """Create the control plane's server.
+
+        Without a `socket_path`, it serves only connections that the node's port hands over. Without
         `is_admitted`, all callers are accepted.
         """
         options = options or ControlPlaneOptions()

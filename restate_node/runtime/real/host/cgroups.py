@@ -13,8 +13,9 @@ GROUPS: Final = Path("/sys/fs/cgroup")
 
 
 def read_groups(controller: str, name: str, own_groups: Path, groups: Path) -> Iterator[str]:
-    """A file of the group of this process, and of each group above it. Version 2 of control groups
-    has one tree, whose controller has no name.
+    """Yield the content of the file `name` for this process's cgroup and each of its ancestors.
+
+    For cgroups v2, which have a single tree, `controller` is empty.
     """
     lines = re.findall(r"^\d+:([^:\n]*):/(.*)$", read_or_empty(own_groups), re.MULTILINE)
     group = Path(next((path for names, path in lines if controller in names.split(",")), ""))

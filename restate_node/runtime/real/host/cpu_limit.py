@@ -24,7 +24,7 @@ def allowed_cores() -> set[int]:
 
 
 def control_group_cores(own_groups: Path = OWN_GROUPS, groups: Path = GROUPS) -> Iterator[float]:
-    """The quotas of the group of this process, and of all groups above it."""
+    """Yield the CPU quotas, in cores, of this process's cgroup and of its ancestors."""
     read = partial(read_groups, own_groups=own_groups, groups=groups)
     version_1 = zip(read("cpu", "cpu.cfs_quota_us"), read("cpu", "cpu.cfs_period_us"), strict=True)
     version_2 = (text.partition(" ")[::2] for text in read("", "cpu.max"))

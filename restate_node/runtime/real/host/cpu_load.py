@@ -35,7 +35,10 @@ class CpuLoad:
         self._facts = LoadFacts()
 
     def read(self) -> LoadFacts:
-        """The load in the last complete span. Empty at first, and on other systems than Linux."""
+        """The CPU load in the last complete measuring interval.
+
+        The result is empty at first, and on other systems than Linux.
+        """
         earlier = self._earlier
         if sys.platform != "linux" or (earlier and time.monotonic() < earlier.wall_s + SPAN_S_MIN):
             return self._facts

@@ -37,7 +37,10 @@ PAUSES: Final = Backoff(first_s=1.0, longest_s=300.0)
 
 
 async def keep_in_huge_pages(serving: asyncio.Event) -> None:
-    """Move new blocks while the process serves: often at first, when its heap grows most."""
+    """Periodically move new memory into huge pages, once `serving` is set.
+
+    The pauses are short at first, when the heap grows most.
+    """
     await serving.wait()
     with suppress(OSError):  # A sandbox hides the files of the process.
         for moves in count():
@@ -65,9 +68,9 @@ def blocks_of(maps: bytes) -> Iterator[int]:
 
 
 def collapse() -> None:
-    """Move the resident blocks of memory into huge pages.
+    """Move the resident blocks of memory into huge pages. Raises OSError.
 
-    The kernel refuses one that was freed meanwhile. Raises OSError.
+    The kernel refuses to move a block that was freed meanwhile.
     """
     advise = ctypes.CDLL(None).madvise
     maps = Path("/proc/self/maps").read_bytes()
@@ -78,7 +81,10 @@ def collapse() -> None:
 
 
 def _resident_share(pagemap: int, address: int) -> float:
-    """The resident share of a block. Filters of system calls may forbid `mincore`."""
+    """The fraction of a memory block's pages that are resident.
+
+    It reads `pagemap`, because a system call filter may forbid `mincore`.
+    """
     first, pages = address // mmap.PAGESIZE, BLOCK_BYTES // mmap.PAGESIZE
     entries = os.pread(pagemap, pages * PAGE_ENTRY_BYTES, first * PAGE_ENTRY_BYTES)
     return sum(entry >> PRESENT_BIT for entry in memoryview(entries).cast("Q")) / pages

@@ -1,4 +1,4 @@
-"""How the process gets memory for large messages.
+"""Tunes glibc's allocator for large messages.
 
 glibc maps each block above 32 MiB anew and returns it after use, and buffers of messages that are
 smaller grow beyond it. Linux then has to clear it page by page, again and again: that is three
@@ -35,17 +35,19 @@ def share_heaps() -> None:
 
 
 def reuse_large_blocks(kept_bytes: int) -> None:
-    """Keep blocks of large messages for reuse, in the whole process. Up to this size stays free at
-    the end of the heap.
+    """Make the allocator keep large freed blocks for reuse, in the whole process.
+
+    Up to `kept_bytes` stay free at the end of the heap.
     """
     _set(M_MMAP_MAX, 0)
     _set(M_TRIM_THRESHOLD, kept_bytes)
 
 
 async def return_unused(resident_bytes_max: int) -> None:
-    """Return free heap memory to the system regularly, while the process uses more than this. glibc
-    does not do that by itself if the free blocks lie between used ones. The processes that run SQL
-    queries need this memory.
+    """Regularly return free heap memory to the system while usage exceeds `resident_bytes_max`.
+
+    glibc does not do that by itself if the free blocks lie between used ones. The processes that
+    run SQL queries need this memory.
     """
     while True:
         await asyncio.sleep(POLL_S)

@@ -34,7 +34,7 @@ def free_memory_bytes() -> int:
 
 
 def control_group_limits(own_groups: Path = OWN_GROUPS, groups: Path = GROUPS) -> Iterator[int]:
-    """The limits of the group of this process, and of all groups above it."""
+    """Yield the memory limits, in bytes, of this process's cgroup and of its ancestors."""
     for controller, name in LIMIT_FILES:
         limits = read_groups(controller, name, own_groups, groups)
         yield from (int(limit) for limit in limits if limit.isdecimal())
@@ -59,7 +59,7 @@ def _address_space_bytes() -> int | None:
 
 
 def _status(name: str) -> int:
-    """A line of /proc/self/status in bytes; 0 where there is none."""
+    """The value of a field of /proc/self/status in bytes, or 0 if the field is missing."""
     text = read_or_empty(Path("/proc/self/status"))
     line = next((line for line in text.splitlines() if line.startswith(f"{name}:")), "0 0")
     return int(line.split()[1]) * 1024

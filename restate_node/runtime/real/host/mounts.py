@@ -18,9 +18,9 @@ _ESCAPE: Final = re.compile(rb"\\([0-3][0-7]{2})")
 
 
 def mounted_alone(paths: Iterable[str]) -> dict[str, bool]:
-    """The given files that are mount points, and whether each has been replaced outside.
+    """Find the files among `paths` that are mount points themselves.
 
-    Empty on other systems than Linux.
+    Maps each to whether it has been replaced outside the mount. Empty on other systems than Linux.
     """
     found: dict[str, bool] = {}
     points = _mount_points()

@@ -31,7 +31,7 @@ os.register_at_fork(
 
 @contextmanager
 def holding_lock(directory: Path, name: str) -> Generator[None]:
-    """Within the block, `is_locked` holds for this name. Raises OSError."""
+    """Hold the lock `name` within the block, so that `is_locked` sees it. Raises OSError."""
     key = os.getpid(), directory
     with _changing:
         if key not in _files:
@@ -51,7 +51,10 @@ def holding_lock(directory: Path, name: str) -> Generator[None]:
 
 
 def is_locked(directory: Path, name: str) -> bool:
-    """Whether another process holds the lock. The caller MUST hold none in this directory."""
+    """Whether another process holds the lock `name`.
+
+    The calling process MUST NOT hold any lock in this directory.
+    """
     try:
         with open(directory / LOCK_FILE, "ab") as file:
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, _offset(name))

@@ -20,7 +20,7 @@ FEEDS_PER_TIMEOUT: Final = 4
 
 
 class SystemdNotifier:
-    """The manager that has started this process, if there is one."""
+    """Sends status notifications to systemd, if systemd has started this process."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         path = environ.get("NOTIFY_SOCKET", "")
@@ -46,7 +46,7 @@ class SystemdNotifier:
             self._has_failed = True
 
     async def feed_watchdog(self) -> None:
-        """Feed the watchdog until cancelled. There MUST be one."""
+        """Send keep-alives to systemd's watchdog until cancelled. The watchdog MUST be enabled."""
         while True:
             self.notify("WATCHDOG=1")
             await asyncio.sleep(self.watchdog_timeout_s / FEEDS_PER_TIMEOUT)

@@ -63,7 +63,10 @@ class ConnectionManager(Generic[Connection]):
         task.add_done_callback(self.tasks.discard)
 
     def announce_stop(self) -> None:
-        """Tell the clients to send further requests elsewhere. Those that arrive are served."""
+        """Tell clients to send further requests elsewhere.
+
+        Requests that still arrive are served.
+        """
         self.stopping = True
 
     async def stop(self, grace_s: float) -> None:
@@ -93,7 +96,7 @@ class ConnectionManager(Generic[Connection]):
 
 
 def scope_of(transport: asyncio.BaseTransport) -> Scope:
-    """What ASGI tells an application about the connection of a request."""
+    """The fields of an ASGI scope that describe the connection."""
     return {
         "type": "http",
         "asgi": {"version": "3.0", "spec_version": "2.3"},

@@ -89,8 +89,10 @@ class ServerExchange(ABC):
         self._changes.wake()
 
     async def run(self, application: AsgiApplication, error_answer: ErrorAnswer, of: Scope) -> None:
-        """Run the application; `of` is the scope of the connection. If the server stops, it cancels
-        this, and the client gets an error if the response has not begun.
+        """Run the application for this request. `of` is the ASGI scope of the connection.
+
+        A stopping server cancels this call. The client then gets an error, if the response has not
+        begun.
         """
         status, text = 500, "internal error: the log of this node has the details"
         try:
@@ -156,7 +158,7 @@ class ServerExchange(ABC):
 
     @abstractmethod
     def _make_room(self) -> None:
-        """Let the client send more, because few bytes of the body are held."""
+        """Release backpressure on the client, because little of the request body is buffered."""
 
     @abstractmethod
     def _write(self, body: bytes, *, more: bool) -> None:

@@ -44,7 +44,7 @@ def _encode_length(length: int) -> bytes:
 
 
 def is_whole(block: bytes) -> bool:
-    """Whether each number and each text ends within the block."""
+    """Whether an HPACK block is complete: none of its integers or strings is cut off."""
     at, size = 0, len(block)
     while at < size:
         first = block[at]

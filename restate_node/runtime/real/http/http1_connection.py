@@ -57,7 +57,7 @@ class Http1ConnectionManager(ConnectionManager["Http1ServerConnection"]):
 
 
 class Http1ServerConnection(asyncio.Protocol):
-    """One connection; a `ClientConnection` to its exchanges."""
+    """One HTTP/1.x connection of a client. It implements `ClientConnection` for its exchanges."""
 
     transport: asyncio.Transport
     _scope: Scope
@@ -117,7 +117,7 @@ class Http1ServerConnection(asyncio.Protocol):
             self._await_request()
 
     def eof_received(self) -> bool:
-        """Returns True, so that the transport keeps the sending side open."""
+        """Handle the client's EOF. Returns True to keep the sending side open for a response."""
         self._client_ended = True
         if self._current is None or self._lingering:
             return False
@@ -172,7 +172,9 @@ class Http1ServerConnection(asyncio.Protocol):
     # ------------------------------------------------------------ one after another
 
     def _may_move(self) -> bool:
-        """Whether the socket alone holds the state of the connection: in plaintext, between a
+        """Whether the connection can be passed to another process.
+
+        That needs all its state to be in the socket: it must be plaintext, and idle between a
         complete response and the next request.
         """
         is_idle = self._idle_until_s is not None and not self._has_begun
@@ -215,7 +217,7 @@ class Http1ServerConnection(asyncio.Protocol):
         return True
 
     async def _serve(self, exchange: Http1Exchange | None) -> None:
-        """Answer requests for as long as the connection becomes idle between them."""
+        """Serve this request, and then each later one that finds the connection idle."""
         clients, task = self._clients, asyncio.current_task()
         assert task is not None, "requests run in tasks"
         while exchange is not None:
@@ -267,7 +269,10 @@ class Http1ServerConnection(asyncio.Protocol):
             self.transport.pause_reading()
 
     def _await_request(self) -> None:
-        """Set the deadline. A request that has begun has less time than an idle connection."""
+        """Set the deadline for the next request.
+
+        A partly received request gets less time than an idle connection.
+        """
         self._has_begun = self._reader.has_begun
         clients = self._clients
         timeout_s = clients.head_timeout_s if self._has_begun else clients.keep_alive_s
@@ -282,7 +287,7 @@ class Http1ServerConnection(asyncio.Protocol):
     def _timer_fired(self) -> None:
         """Close the connection if its deadline has passed.
 
-        Requests may have moved it since the timer was set.
+        If requests have moved the deadline since the timer was set, set the timer again.
         """
         self._timer = None
         if self._idle_until_s is None:

@@ -29,7 +29,7 @@ class ClientConnection(Protocol):
 
     def keeps_alive(self) -> bool: ...
     def may_receive(self) -> None:
-        """The application wants more of the body. Continue to read."""
+        """Resume reading, because the application wants more of the request body."""
         ...
 
     def date(self) -> bytes: ...
@@ -92,7 +92,7 @@ class Http1Exchange(ServerExchange):
             self._end()
 
     def _response_head(self, length: int | None) -> bytes:
-        """Encode the head of the response. `length` is that of the body, if all of it is known."""
+        """Encode the head of the response. `length` is the size of the body, or None if unknown."""
         lines = [
             _status_line(self._head.version, self._start["status"]),
             b"date: " + self._client.date(),

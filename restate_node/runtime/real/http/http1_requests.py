@@ -91,7 +91,7 @@ class RequestReader:
         return bool(self._held) or self._read != self._read_head
 
     def feed(self, data: bytes) -> list[Event]:
-        """The events that `data` completes."""
+        """Parse received bytes, and return the events that they complete."""
         if self._held:
             # Of the bytes searched before, only the last two can be part of the terminator.
             searched = max(0, len(self._held) - 2)
@@ -246,7 +246,7 @@ _known_field = lru_cache(KNOWN_FIELDS_MAX)(_field)
 
 
 def _section(lines: bytes, version: str) -> tuple[Fields, int | None, bool, bool]:
-    """The headers in these lines, and the result of `_framing`."""
+    """Parse the header lines. Returns the headers, followed by the values of `_framing`."""
     field = _known_field if len(lines) <= KNOWN_HEAD_BYTES_MAX else _field
     headers = tuple(map(field, lines.split(b"\n"))) if lines else ()
     hosts = [value for name, value in headers if name == b"host"]
@@ -261,7 +261,7 @@ only in their target."""
 
 
 def _framing(headers: Fields, version: str) -> tuple[int | None, bool, bool]:
-    """The `length`, `keep_alive` and `expects_continue` of a head."""
+    """Derive a request's `length`, `keep_alive` and `expects_continue` from its headers."""
     length = coding = connection = None
     expects_continue = False
     for name, value in headers:

@@ -78,7 +78,10 @@ _BAD_TRAILERS: Final = malformed("a trailer is malformed: it is not valid in HTT
 
 
 class _HeaderDecoder(Decoder):
-    """Keeps the decoded fields from `h2`, which would end the connection for a wrong length."""
+    """An HPACK decoder that hides the decoded headers from `h2`.
+
+    `h2` would close the whole connection for a wrong content length.
+    """
 
     last: list[tuple[bytes, bytes]]
 
@@ -94,7 +97,7 @@ class _Protocol(H2Connection):
 
 
 class Http2ServerConnection(asyncio.Protocol):
-    """One connection; a `Multiplexer` to its exchanges."""
+    """One HTTP/2 connection of a client. It implements `Multiplexer` for its exchanges."""
 
     def __init__(self, clients: Http2ConnectionManager, transport: asyncio.Transport) -> None:
         self._clients = clients
@@ -158,7 +161,7 @@ class Http2ServerConnection(asyncio.Protocol):
     # ------------------------------------------------------------ receiving
 
     def _take_frames(self) -> None:
-        """Handle frames for one turn. Read on only when none is left."""
+        """Handle received frames for one time slice. Reading resumes only when all are handled."""
         try:
             is_done = self._take_frames_until(monotonic() + TURN_S_MAX)
         except FrameTooLarge:
@@ -174,7 +177,7 @@ class Http2ServerConnection(asyncio.Protocol):
             self._read(is_done)
 
     def _take_frames_until(self, deadline_s: float) -> bool:
-        """Handle the frames that have arrived. False if the time has not sufficed."""
+        """Handle the frames that have arrived. Returns False if the deadline has passed first."""
         while not self._transport.is_closing() and (frame := self._frames.next()) is not None:
             if not self._is_greeted:
                 self._greet()
@@ -273,7 +276,7 @@ class Http2ServerConnection(asyncio.Protocol):
         exchange.fail(bad, *self._clients.error_answer(bad.status, bad.message))
 
     def _has_room(self) -> bool:
-        """Whether the stream that has just arrived may stay."""
+        """Whether the stream that has just arrived fits within the limit of concurrent streams."""
         tasks, streams_max = len(self._exchanges), self._clients.streams_max
         if tasks < streams_max:
             return True

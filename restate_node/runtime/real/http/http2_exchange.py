@@ -45,7 +45,7 @@ class Multiplexer(Protocol):
         ...
 
     def ask_for_turns(self, exchange: Http2Exchange) -> None:
-        """Call `send_frame` whenever the connection has room, until it returns False."""
+        """Call the exchange's `send_frame` whenever there is room, until it returns False."""
         ...
 
     def reject(self, exchange: Http2Exchange, bad: BadRequest) -> None:
@@ -71,10 +71,7 @@ class Http2Exchange(ServerExchange):
     # ------------------------------------------------------------ from the connection
 
     def data_received(self, data: bytes, flow_bytes: int) -> None:
-        """Take the payload of a DATA frame.
-
-        `flow_bytes` is what flow control counts: padding too.
-        """
+        """Take the payload of a DATA frame. `flow_bytes` is its flow-control size, with padding."""
         self._window_used_bytes += flow_bytes
         self._length += len(data)
         if self._head.length is not None and self._length > self._head.length:
@@ -87,7 +84,7 @@ class Http2Exchange(ServerExchange):
         super().end_body()
 
     def fail(self, bad: BadRequest, headers: Headers, body: bytes) -> None:
-        """Answer in place of the application, which sees a client that has left."""
+        """Answer a bad request with an error. The application sees a client disconnect."""
         self._body.clear()
         self._has_reported_end = True
         if not self.started and not self.client_left:
@@ -124,7 +121,7 @@ class Http2Exchange(ServerExchange):
         return bool(self._unsent)
 
     async def finish(self, rest_bytes_max: int, rest_timeout_s: float) -> None:
-        """Send the rest of the response, and discard that of the request."""
+        """Send the rest of the response, then discard the unread rest of the request body."""
         await self._sent()
         if not self.body_ended and not self.client_left:
             await wait_at_most(rest_timeout_s, self._discard(rest_bytes_max))
@@ -139,7 +136,10 @@ class Http2Exchange(ServerExchange):
     # ------------------------------------------------------------ for the application
 
     async def send(self, message: Message) -> None:
-        """Send a piece of the response. If cancelled, it is still sent before the next one."""
+        """Send an ASGI message of the response.
+
+        If the call is cancelled, its data is still sent before the next message.
+        """
         await self._sent()
         if self.ended or self.client_left:
             return

@@ -46,7 +46,7 @@ class FrameReader:
         self._data += data
 
     def next(self) -> bytes | None:
-        """The next frame; empty if it is left out, None if incomplete. Raises FrameTooLarge."""
+        """The next frame, b"" for a skipped frame, or None if incomplete. Raises FrameTooLarge."""
         if not self._has_preface:
             self._has_preface = len(self._data) >= PREFACE_BYTES
             return self._take(PREFACE_BYTES) if self._has_preface else None
@@ -93,5 +93,8 @@ def stream_of_open_head(frame: bytes) -> int | None:
 
 
 def goaway(last_stream: int, code: ErrorCode = ErrorCode.NO_ERROR) -> bytes:
-    """The frame that tells a client to open no more streams, and to repeat those above the last."""
+    """Encode a GOAWAY frame.
+
+    It tells the client to open no more streams, and to retry those above `last_stream`.
+    """
     return _HEAD.pack(_GOAWAY.size << 8 | FrameType.GOAWAY, 0, 0) + _GOAWAY.pack(last_stream, code)

@@ -1,4 +1,4 @@
-"""The window of one HTTP/2 stream towards this node, which follows the speed of its link.
+"""The receive window of one HTTP/2 stream, which adapts to the speed of its connection.
 
 A peer sends one window in a round trip. So whenever the reader has taken half of the window, it
 gets the size that the reader's pace needs for `ROUND_TRIPS` round trips. What exceeds the first
@@ -27,12 +27,12 @@ _ELAPSED_S_MIN: Final = 1e-4
 
 
 class ReceiveWindow:
-    """How much a client may send ahead. Its owner must `close` it."""
+    """The flow-control window of one incoming HTTP/2 stream. Its owner must `close` it."""
 
     __slots__ = ("_first_bytes", "_loan_bytes", "_memory", "_open_bytes", "_since_s", "_taken")
 
     def __init__(self, first_bytes: int, memory: MemoryBudget | None, now_s: float) -> None:
-        """Without `memory`, the window keeps its first size."""
+        """Create a window of `first_bytes`. It can grow only by borrowing from `memory`."""
         self._first_bytes = self._open_bytes = first_bytes
         self._memory = memory
         self._since_s = now_s
@@ -44,7 +44,10 @@ class ReceiveWindow:
         return self._taken >= self._open_bytes // 2
 
     def renew(self, now_s: float, round_trip_s: float, rest_bytes: int | None = None) -> int:
-        """How much more the peer may send; may be 0. `rest_bytes` is what the reader expects."""
+        """Resize the window, and return the increment to grant the peer, which may be 0.
+
+        `rest_bytes` is how many more bytes the reader expects, if that is known.
+        """
         pace = self._taken / max(now_s - self._since_s, _ELAPSED_S_MIN)
         wanted_bytes = min(int(pace * round_trip_s * ROUND_TRIPS), GROWN_BYTES_MAX)
         if rest_bytes is not None:
@@ -60,7 +63,7 @@ class ReceiveWindow:
         return self._open_bytes - left_bytes
 
     def close(self) -> None:
-        """Repay the loan: further bytes are dropped. Idempotent."""
+        """Return the borrowed memory to the budget, as further bytes are dropped. Idempotent."""
         if self._loan_bytes and self._memory is not None:
             self._memory.repay(self._loan_bytes)
         self._memory, self._loan_bytes = None, 0

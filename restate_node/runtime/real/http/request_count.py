@@ -16,7 +16,10 @@ _SLOT_BYTES: Final = 8
 
 
 def create_slots(count: int) -> int:
-    """Create the memory for this many processes, and return its file descriptor. Linux only."""
+    """Create shared memory for the request counters of `count` processes. Linux only.
+
+    Returns its file descriptor.
+    """
     descriptor = unnamed_file()
     os.write(descriptor, bytes(count * _SLOT_BYTES))
     return descriptor
@@ -38,7 +41,10 @@ class RequestCount:
     """The number of requests in progress on a port, as one process sees it."""
 
     def __init__(self, slots: int | None = None, process: int = 0) -> None:
-        """`slots` comes from `create_slots`. Without it, the port has one process."""
+        """Count requests as process number `process`, in the shared memory `slots`.
+
+        `slots` comes from `create_slots`. Without it, the port has only one process.
+        """
         self._slots = [0] if slots is None else memoryview(mmap.mmap(slots, 0)).cast("q")
         self._process = process
 

@@ -53,7 +53,7 @@ NO_HOST: Final = "a request needs exactly one host header, with a valid host"
 
 
 def is_one_host(hosts: list[bytes]) -> bool:
-    """Whether every server on the way finds the same host in these values of the header."""
+    """Whether there is exactly one valid `Host` value, so that all proxies see the same host."""
     return len(hosts) == 1 and _HOST.fullmatch(hosts[0]) is not None
 
 

@@ -148,7 +148,10 @@ class HttpServer:
         tls: ServerTls | None = None,
         sharing: PortSharing | None = None,
     ) -> None:
-        """Without an `address`, TCP connections come only through `take` and `accept`."""
+        """Create the server.
+
+        Without an `address`, it gets TCP connections only through `take` and `accept`.
+        """
         options = options or HttpServerOptions()
         sharing = sharing or PortSharing(RequestCount())
         self._options = options
@@ -252,7 +255,10 @@ class HttpServer:
             await asyncio.gather(self._http1.stop(grace_s), self._http2.stop(grace_s))
 
     async def _drained(self) -> None:
-        """Wait until no client needs the server. It polls, so that requests pay nothing for it."""
+        """Wait until all connections are closed, or have been idle for `QUIET_S`.
+
+        It polls, so that it adds no cost to requests.
+        """
         while True:
             await asyncio.sleep(POLL_S)
             if not self.connection_count and not self._front.newcomer_count:
@@ -263,7 +269,7 @@ class HttpServer:
 
 
 class _ConcurrencyLimiter:
-    """The application, with a limit on requests."""
+    """Wraps an ASGI application, and limits the number of concurrent requests."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""An `ObjectStore` that finds out how its service treats conditions, before it relies on them.
+"""An `ObjectStore` that probes its service's conditional writes before it relies on them.
 
 Before the first write, it tries the operations on one small object, and deletes that object. So a
 user that only reads writes nothing.
@@ -54,7 +54,7 @@ class ProbingObjectStore:
     """Wraps an object store, and probes its conditional writes. It closes the wrapped store."""
 
     def __init__(self, objects: ObjectStore, prefix: str) -> None:
-        """The check writes below `prefix`."""
+        """Wrap `objects`. The probe writes its test object below `prefix`."""
         self._objects = objects
         self._probe = f"{prefix}/{PROBE}{uuid4().hex}".lstrip("/")
         self._checking = asyncio.Lock()
@@ -96,7 +96,10 @@ class ProbingObjectStore:
         await self._objects.close()
 
     async def _put(self, key: str, content: bytes, condition: PutCondition) -> str:
-        """Put with retries. Raises PreconditionFailed only for an object that differs."""
+        """Put an object, and retry if the service refuses a condition that holds.
+
+        Raises PreconditionFailed only if the stored object really violates the condition.
+        """
         pauses_s = iter(REFUSAL_PAUSES_S)
         while True:
             try:
@@ -203,7 +206,11 @@ def _ignores(condition: PutCondition) -> ObjectStoreDenied:
 
 @contextmanager
 def _noted(operation: str) -> Generator[None]:
-    """Log a refusal. An outage says nothing about the service, and ends the check."""
+    """Log and suppress the service's refusal of a probe operation.
+
+    ObjectStoreUnavailable propagates and ends the probe: an outage says nothing about the service's
+    capabilities.
+    """
     try:
         yield
     except ObjectStoreUnavailable:

@@ -250,8 +250,9 @@ class CloudObjectStore:
 
 
 def _next_copy(pieces: Pieces) -> bytes | None:
-    """A copy of the next piece: the library keeps what it gets, and a piece's memory is used
-    again.
+    """Copy the next chunk, or return None at the end.
+
+    The library keeps the bytes that it gets, but the chunk's buffer is reused.
     """
     piece = next(pieces, None)
     return None if piece is None else bytes(piece)

@@ -112,7 +112,7 @@ class _OpenFile:
         return True
 
     def take_over(self, pieces: Pieces) -> bool:
-        """Write the next few pieces to the file. False at their end."""
+        """Write the next few chunks to the file. Returns False when `pieces` is exhausted."""
         assert self._descriptor is not None
         for _ in range(PIECES_PER_TURN):
             piece = next(pieces, None)
@@ -133,8 +133,9 @@ class _OpenFile:
             self._descriptor = None
 
     def discard(self, beside: Path) -> None:
-        """Close the file, and remove it if it was not installed. A sweep removes leftovers a day
-        later.
+        """Close the temporary file, and remove it unless it was renamed into place.
+
+        If that fails, a sweep removes the file a day later.
         """
         self.close()
         with suppress(OSError):
@@ -145,7 +146,7 @@ class FileObjectStore:
     """The objects below one directory."""
 
     def __init__(self, directory: Path, table: str = SnapshotOptions.TABLE) -> None:
-        """`table` is the table of the options that error messages name."""
+        """Use `directory` as the store. `table` is the configuration section that errors name."""
         self._table = table
         self._root = directory.absolute()
         self._threads = ThreadPoolExecutor(THREADS_MAX, "file-objects")
@@ -317,7 +318,10 @@ class FileObjectStore:
                 os.close(descriptor)
 
     def _install(self, beside: Path, local: Path, condition: PutCondition) -> None:
-        """Compare, then rename. The caller holds the lock."""
+        """Check the condition, and rename the temporary file into place.
+
+        The caller holds the lock.
+        """
         self._check_inside(local)
         self._check_condition(local, condition)
         make_directory(local.parent)
@@ -358,9 +362,9 @@ class FileObjectStore:
             return sorted(key for key in self._walk(start) if key.startswith(prefix))
 
     def _walk(self, start: Path) -> Generator[str]:
-        """The files below a directory.
+        """Yield the object keys of the files below a directory.
 
-        There may be a hundred thousand, so this makes no path for each.
+        There may be a hundred thousand files, so this creates no `Path` for each.
         """
         for directory, _, names in os.walk(start, onerror=_raise_unless_gone):
             above = "".join(f"{part}/" for part in Path(directory).relative_to(self._root).parts)
@@ -377,9 +381,9 @@ class FileObjectStore:
 
 
 def _raise_unless_gone(error: OSError) -> None:
-    """Raise the error unless the directory is gone.
+    """Raise an error of `os.walk`, unless the directory no longer exists.
 
-    An unreadable one must not pass for an empty one.
+    An unreadable directory must not look like an empty one.
     """
     if not isinstance(error, FileNotFoundError):
         raise error

@@ -78,7 +78,7 @@ class S3ObjectStore:
     """The objects of one bucket."""
 
     def __init__(self, bucket: str, options: ObjectStoreOptions, rng: Random) -> None:
-        """Raises ValueError if the options contradict each other. Does not connect yet."""
+        """Create the store, without connecting. Raises ValueError for contradictory options."""
         endpoint = options.aws_endpoint_url or ""
         if endpoint.startswith("http://") and not options.aws_allow_http:
             raise ValueError(
@@ -225,10 +225,10 @@ class S3ObjectStore:
     async def _send_parts(
         self, doing: str, location: dict[str, Any], source: _PartSource
     ) -> dict[int, str]:
-        """Upload the parts, and return their etags.
+        """Send the parts of a multipart upload, and return their etags.
 
-        Each holds a memory permit from its gathering until the service has it. Only its task refers
-        to it; otherwise it would stay in memory for the whole upload.
+        Each part holds a memory permit from when it is gathered until the service has it. Only the
+        sending task refers to a part; otherwise the part would stay in memory for the whole upload.
         """
         etags: dict[int, str] = {}
 
@@ -313,7 +313,7 @@ class S3ObjectStore:
     async def _request(
         self, doing: str, call: Call[Result], size_bytes: int = 0, *, has_condition: bool = False
     ) -> Result:
-        """Send a request that moves up to `size_bytes`, and repeat it while that may help."""
+        """Send a request, and retry temporary errors. `size_bytes` determines its timeout."""
         attempts_max = self._retry.attempts_max or ATTEMPTS_MAX
         attempt = 1
         while True:
@@ -390,7 +390,10 @@ class _Download:
         return self._body is not None
 
     async def piece(self, client: Client) -> bytes:
-        """The bytes after the position, empty at the end. After a failure, call it again."""
+        """Read the next chunk of the object; empty at the end.
+
+        After a failure, call it to resume.
+        """
         if self._etag is not None and self._position == self._size_bytes:
             return b""
         try:

@@ -130,7 +130,7 @@ class S3Client:
 
 
 def _watched_socket(address: Any) -> socket.socket:
-    """A socket that the kernel ends when its peer takes no bytes, or has vanished."""
+    """Create a socket that the kernel times out if the peer accepts no data, or has vanished."""
     made, silence_ms = socket.socket(*address[:3]), int(timeouts.SILENCE_SECONDS_MAX * 1000)
     keep_alive(made, silence_ms // 2, silence_ms // 2)
     limit_unacknowledged(made, silence_ms)
@@ -138,7 +138,7 @@ def _watched_socket(address: Any) -> socket.socket:
 
 
 def _usual_endpoint(profile: Mapping[str, Any]) -> str | None:
-    """The region, from the places where the tools of AWS search."""
+    """The S3 endpoint URL from the environment or the profile, where AWS's tools look for it."""
     variables = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")
     return variables or profile.get("endpoint_url")
 

@@ -76,14 +76,14 @@ class BlobUsage(NamedTuple):
 
     @property
     def waste_share(self) -> float:
-        """The waste, as a multiple of the data."""
+        """The ratio of wasted bytes to live bytes."""
         data_bytes = self.blob_bytes - self.deleted_bytes + self.sorted_bytes
         waste_bytes = self.deleted_bytes + self.files * FILE_WASTE_BYTES
         return waste_bytes / max(data_bytes, WASTE_BYTES_MIN)
 
     @property
     def has_small_files(self) -> bool:
-        """Whether having many files wastes more space than the deleted rows in these files."""
+        """Whether the per-file overhead of the blob files wastes more than their deleted rows."""
         return self.files * FILE_WASTE_BYTES > self.deleted_bytes
 
     @property
@@ -120,7 +120,7 @@ class BlobCollector:
         return self._thread is not None and self._thread.is_alive()
 
     def poll(self, columns: Iterable[Rdict]) -> None:
-        """Begin to collect blob files if their waste exceeds their live data."""
+        """Start garbage collection of blob files if their waste exceeds their live data."""
         for rows in columns:
             if not self.is_running and BlobUsage.of(rows).waste_share > 1:
                 self._start(partial(self._collect, rows))
@@ -128,8 +128,10 @@ class BlobCollector:
     async def free_all(
         self, database: Rdict, columns: Sequence[Rdict], kept_share: float, step_bytes: int
     ) -> None:
-        """Merge the sorted files, at most `step_bytes` at a time, and collect all but that share of
-        deleted blobs. Raises plain exceptions. Cancellation leaves it running.
+        """Compact the sorted files, and garbage-collect the blob files.
+
+        One step merges at most `step_bytes`. The fraction `kept_share` of deleted blobs may remain.
+        Raises plain exceptions. Cancellation leaves it running.
         """
 
         def work() -> None:
@@ -167,8 +169,9 @@ class BlobCollector:
         return done
 
     def _collect(self, rows: Rdict) -> None:
-        """Move the oldest rows until half of the waste is gone, or each file had its turn. The next
-        write reports corruption, and a full disk.
+        """Rewrite the oldest blob files, each at most once, until the waste is half the live data.
+
+        Corruption or a full disk is reported by the store's next write.
         """
         use = BlobUsage.of(rows)
         if self._is_flushed_often:
@@ -193,7 +196,10 @@ class BlobCollector:
     def _move_oldest(
         self, database: Rdict, rows: Rdict, goes_on: Callable[[BlobUsage], bool]
     ) -> None:
-        """Move the rows of the oldest files, in steps that fit on the disk, each file once."""
+        """Rewrite the oldest blob files while `goes_on` holds, each at most once.
+
+        Each step is small enough to fit on the disk.
+        """
         everything = CompactOptions()
         everything.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         use = BlobUsage.of(rows)

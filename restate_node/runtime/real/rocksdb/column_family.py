@@ -120,7 +120,10 @@ class _BoundedIterator:
         return self.rows is not None and self.rows.valid()
 
     def close(self) -> None:
-        """Drop the iterator before what it points into; the store cannot close before that."""
+        """Drop the iterator before the options and bounds that it points into.
+
+        The store cannot close until then.
+        """
         self.rows = None
 
 
@@ -132,7 +135,7 @@ def _rows(
     reverse: bool,
     keys_only: bool,
 ) -> list[tuple[bytes, bytes]]:
-    """Read until a limit is reached; a first row above `bytes_max` is read all the same."""
+    """Read rows until a limit is reached. The first row is read even if it exceeds `bytes_max`."""
     rows = iterator.rows
     assert rows is not None
     if reverse:

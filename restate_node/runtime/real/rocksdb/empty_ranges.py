@@ -16,8 +16,9 @@ RANGES_MAX: Final = 1024
 
 
 class EmptyRanges:
-    """The empty ranges of one family. It must learn of every write. The ranges `[start, end)` do
-    not touch each other.
+    """The key ranges of one family that are known to hold no rows.
+
+    The owner must report every write. The ranges `[start, end)` do not touch each other.
     """
 
     __slots__ = ("_ends", "_starts")

@@ -77,7 +77,7 @@ def drop_cache(directory: Path) -> None:
 
 
 def keep_logs(directory: Path) -> list[Path]:
-    """Give each write-ahead log a second name, which RocksDB leaves alone. Returns these names."""
+    """Hard-link each write-ahead log under a name that RocksDB ignores. Returns the new paths."""
     kept: list[Path] = []
     for log in directory.glob("*.log"):
         with suppress(OSError):  # it has that name already, or the file system has no links

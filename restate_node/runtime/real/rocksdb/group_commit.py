@@ -38,7 +38,10 @@ class GroupCommit:
     """Makes earlier writes durable in rounds. It calls `commit` on a thread of its own."""
 
     def __init__(self, commit: Callable[[], None], name: str) -> None:
-        """`commit` raises StoreError when durability is in doubt; `name` names the thread."""
+        """Create a group commit whose thread is called `name`.
+
+        `commit` must raise StoreError when durability is in doubt.
+        """
         self._commit = commit
         self._name = name
         self._joined = SimpleQueue[asyncio.Future[None] | None]()
@@ -72,7 +75,7 @@ class GroupCommit:
         return waiter
 
     def fail(self, failure: StoreError) -> None:
-        """Fail all following callers."""
+        """Make all later callers fail with this error. Only the first failure is kept."""
         if self.failure is None:
             self.failure = failure
 
@@ -103,7 +106,10 @@ class GroupCommit:
                 return
 
     def _take_round(self) -> Waiters:
-        """Wait for a caller, and take all that have joined. Empty after the last round."""
+        """Block until a caller joins, then return all waiting callers.
+
+        Empty after the last round.
+        """
         waiters: Waiters = []
         while (waiter := self._joined.get()) is not None:
             waiters.append(waiter)

@@ -27,8 +27,10 @@ _STATISTIC: Final = re.compile(r"^rocksdb\.(\S+) .*COUNT : (\d+)(?: SUM : (\d+))
 
 
 class RocksMetrics:
-    """A reader of `Meters`. Hundreds of stores take too long for one turn of the loop, so a scrape
-    calls `refresh` first.
+    """Collects the metrics of all RocksDB stores for `Meters`.
+
+    Reading hundreds of stores takes too long for one turn of the loop, so a scrape calls `refresh`
+    first.
     """
 
     def __init__(self, disk: Disk) -> None:

@@ -95,7 +95,7 @@ class WalRecoveryMode(Enum):
 
 @dataclass(frozen=True, slots=True)
 class StoreMemory:
-    """What all stores of a process share."""
+    """The block cache, write buffer limit and RocksDB options that a process's stores share."""
 
     block_cache_bytes_max: int = 8 * 1024 * 1024
     write_buffers_bytes_max: int = 64 * 1024 * 1024
@@ -181,7 +181,7 @@ def compaction_bytes_max(options: StoreOptions) -> int:
 
 
 def write_options(*, logged: bool) -> WriteOptions:
-    """Options for writes that wait for neither disk nor compaction: the loop would wait too."""
+    """Write options that never wait for the disk or a compaction: that would block the loop."""
     without_waiting = WriteOptions()
     without_waiting.sync = False
     without_waiting.no_slowdown = True

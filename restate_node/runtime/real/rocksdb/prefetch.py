@@ -25,15 +25,16 @@ def _blocks_read() -> int:
 
 
 class Prefetcher:
-    """Knows whether the rows of one store are likely to be on the disk only."""
+    """Prefetches rows of one store, and tracks whether they are likely to miss the page cache."""
 
     def __init__(self) -> None:
         self._loop_blocks = _blocks_read()
         self._trips_left = 0
 
     def pays(self) -> bool:
-        """Whether a prefetch is worthwhile, because the loop or a prefetch has lately read the
-        disk. Call it on the loop.
+        """Whether a prefetch is worthwhile. Call it on the loop.
+
+        It is worthwhile if the loop or a prefetch has recently read from the disk.
         """
         if (blocks := _blocks_read()) != self._loop_blocks:
             self._loop_blocks, self._trips_left = blocks, TRIPS_PER_DISK_READ

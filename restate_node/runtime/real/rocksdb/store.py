@@ -272,7 +272,10 @@ class RocksStore:
         return self._group_commit.join_round()
 
     def _mark_synced(self) -> None:
-        """Write and sync the next mark after all synced writes, then record it in the file."""
+        """Advance the sync watermark: write and sync its row, then record it in its file.
+
+        The row follows all synced writes.
+        """
         assert self._mark is not None
         self._marking = None
         if self._group_commit.failure is not None:
@@ -347,8 +350,10 @@ class RocksStore:
         await self._in_thread(lambda: drop_cache(self._path))
 
     async def compact(self, kept_share: float = 0.0) -> None:
-        """Merge all files, and free the space of deleted rows, except that share of the blob files.
-        Cancellation leaves it running, and `close` ends it.
+        """Compact all files, and free the space of deleted rows.
+
+        Deleted rows may still take the fraction `kept_share` of the blob files. Cancellation leaves
+        the compaction running, and `close` ends it.
         """
         self.deleted_share_max = kept_share
         try:
@@ -374,10 +379,11 @@ class RocksStore:
             self._blobs.poll(home.rows for home in self._columns())
 
     async def checkpoint(self, path: str) -> None:
-        """Copy the store, by links, into a directory that does not exist. If cancelled, it first
-        completes a copy that has begun, so that the caller can remove it.
+        """Copy the store, by hard links, into a directory that does not exist yet.
 
-        The memory is flushed first: making the checkpoint holds the interpreter, flushing does not.
+        If cancelled, it first completes a copy that has begun, so that the caller can remove it.
+        The memtables are flushed first: making the checkpoint holds the interpreter lock, and
+        flushing does not.
         """
         directory = self._local_path(path)
         await self._in_thread(self._flush_families)
@@ -510,7 +516,10 @@ class RocksStore:
     def _open_with_log(
         self, options: StoreOptions, memory: StoreMemory
     ) -> tuple[Rdict, list[Path]]:
-        """The database, and the kept files of its log if their end was dropped."""
+        """Open a database that has a write-ahead log, and drop the log's end if it is damaged.
+
+        Returns the database, and the saved links to the log files if their end was dropped.
+        """
 
         def opened(recovery: WalRecoveryMode) -> Rdict:
             tuned = rocksdb_options(options, memory, recovery)
@@ -561,7 +570,7 @@ class RocksStore:
         return self._database
 
     def _columns(self) -> list[ColumnFamilyScanner]:
-        """A family for each column, whatever the number of families in it."""
+        """One scanner for each RocksDB column family, even if several families share it."""
         homes = list(self._families.values())
         return homes[:1] if homes and homes[0].prefix else homes
 

@@ -46,7 +46,10 @@ class SyncWatermark:
     """The sync counter of one open store, kept both in a row and in a file."""
 
     def __init__(self, directory: Path, rows: Rdict, options: WriteOptions) -> None:
-        """`rows` is a column that holds nothing else. Raises OSError and errors of RocksDB."""
+        """Load the sync counter from its row and its file, and compare them to detect lost writes.
+
+        `rows` is a column family that holds nothing else. Raises OSError and errors of RocksDB.
+        """
         self._path = directory / FILE
         self._rows = rows
         self._options = options
@@ -58,7 +61,10 @@ class SyncWatermark:
         """Whether writes that were synced are missing."""
 
     def write_row(self) -> int:
-        """Write the next number, which the caller syncs and then promises."""
+        """Increment the sync counter in its row, and return it.
+
+        The caller syncs the row, and then calls `promise`.
+        """
         self._number += 1
         self._rows.put(ROW, _text(self._number), self._options)
         self._rows.put(PADDING_ROW, PADDING, self._options)

@@ -120,7 +120,7 @@ def allowed_addresses(addresses: list[Address], options: ServiceTransportOptions
 
 
 def _written_address(host: str) -> list[Address]:
-    """The addresses of a host that is a number in any notation. Empty for a name."""
+    """Parse a host that is a numeric IP address, in any notation. Empty for a host name."""
     try:
         return _addresses_of(socket.getaddrinfo(host, None, flags=socket.AI_NUMERICHOST))
     except (OSError, UnicodeError):
@@ -171,7 +171,7 @@ async def _connect_to_first(
 async def _retry_after_goaway(
     attempt: Callable[[], Awaitable[ServiceConnection]],
 ) -> ServiceConnection:
-    """Connect once more if a draining server took the connection: its successor may be there."""
+    """Connect, and retry once after a GOAWAY: a new server may have replaced the draining one."""
     try:
         return await attempt()
     except ServiceUnreachable as error:

@@ -91,7 +91,7 @@ class Http1Stream(ServiceStream):
 
 
 class Http1Connection(asyncio.Protocol):
-    """A `ServiceConnection`; it is its own asyncio protocol, and its parser's callbacks."""
+    """An HTTP/1.1 `ServiceConnection`. It also implements asyncio's and the parser's callbacks."""
 
     def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolCallbacks) -> None:
         self.peer = peer
@@ -131,7 +131,7 @@ class Http1Connection(asyncio.Protocol):
         return 1
 
     async def ready(self) -> None:
-        """Returns at once: the connection is usable as soon as it is open."""
+        """Return at once, as HTTP/1.1 has no handshake. Raises ServiceUnreachable if closed."""
         if self._transport is None:
             raise self.peer.unreachable(FailureCause.CLOSED, "the service closed the connection")
 

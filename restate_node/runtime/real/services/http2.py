@@ -151,7 +151,7 @@ class Http2Stream(ServiceStream):
 
 
 class Http2Connection(asyncio.Protocol):
-    """A `ServiceConnection`; it is its own asyncio protocol."""
+    """An HTTP/2 `ServiceConnection`. It also implements asyncio's protocol callbacks."""
 
     def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolCallbacks) -> None:
         self.peer = peer
@@ -206,8 +206,9 @@ class Http2Connection(asyncio.Protocol):
         return bool(self._ping_sent)
 
     async def ready(self) -> None:
-        """Wait for the peer's settings: they show that it speaks HTTP/2 and takes streams. A server
-        may begin with a pause; no other connection is opened meanwhile.
+        """Wait for the peer's settings, which show that it speaks HTTP/2 and accepts streams.
+
+        A server may be slow to send them. No other connection is opened meanwhile.
         """
         # Shielded, because a caller that goes away must not take the result from the connection.
         await shielded(self._ready)
@@ -566,7 +567,7 @@ class Http2Connection(asyncio.Protocol):
         self._tick = self.loop.call_later(wait_ms / 1000, self._judge)
 
     def _judge(self) -> None:
-        """Check that the peer is alive and that the connection is still needed."""
+        """Close the connection if it is idle too long or a ping timed out; else ping if needed."""
         now, options = self.loop.time(), self.options
         if not self._streams and (now - self._idle_since) * 1000 >= options.idle_timeout_ms:
             self._lost(self.peer.broken(FailureCause.CLOSED, "connection was idle"))

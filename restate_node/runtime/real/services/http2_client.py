@@ -86,7 +86,7 @@ class StreamReset(msgspec.Struct, frozen=True):
 
 
 class WindowUpdated(msgspec.Struct, frozen=True):
-    """More may be sent on the stream; 0: on the connection."""
+    """The peer has enlarged the send window of a stream, or of the connection if `stream` is 0."""
 
     stream: int
 
@@ -190,7 +190,7 @@ class Http2Client:
         self._frame(FrameType.SETTINGS, 0, 0, b"".join(_SETTING.pack(*one) for one in settings))
 
     def open_stream(self, fields: Iterable[tuple[str, str]], last: bool = False) -> int:
-        """Begin a request, and return its stream number. `last`: it has no body."""
+        """Begin a request, and return its stream number. With `last`, the request has no body."""
         number, self._next_stream = self._next_stream, self._next_stream + 2
         self._streams[number] = _Stream(self._their_stream_window, self._stream_window, last)
         block, self._table_update = self._table_update + encode_block(fields), b""
@@ -202,7 +202,7 @@ class Http2Client:
         return number
 
     def window(self, number: int) -> int:
-        """How much may be sent on a stream now."""
+        """The number of bytes that flow control lets this stream send now."""
         stream = self._streams.get(number)
         return 0 if stream is None else min(stream.send_window, self._send_window)
 
@@ -223,7 +223,7 @@ class Http2Client:
             del self._streams[number]
 
     def _send_full_frames(self, number: int, data: memoryview) -> memoryview:
-        """Send all frames of the data but the last, and return its payload."""
+        """Send `data` in full frames, except for its last frame, whose payload is returned."""
         size = self.frame_bytes_max
         header = _HEADER.pack(size >> 16, size & 0xFFFF, FrameType.DATA, 0, number)
         while len(data) > size:
@@ -252,7 +252,7 @@ class Http2Client:
         self._frame(FrameType.PING, 0, 0, payload)
 
     def give_back(self, count: int, number: int = 0) -> None:
-        """Let the peer send that much more on a stream; 0: on the connection."""
+        """Enlarge the receive window of a stream by `count` bytes. Stream 0 is the connection."""
         if number == 0:
             self._receive_window += count
         elif number in self._streams:
@@ -445,7 +445,7 @@ class Http2Client:
         events.append(WindowUpdated(number))
 
     def _known(self, number: int) -> _Stream | None:
-        """The stream, or None if it is closed. One that was never opened is a violation."""
+        """Look up a stream; None if it is closed. Raises Http2ProtocolError if never opened."""
         stream = self._streams.get(number)
         if stream is None and (number % 2 == 0 or number >= self._next_stream):
             raise _violation(f"frame for stream {number}, which was never opened")

@@ -159,8 +159,9 @@ class LambdaClients:
 
 
 def _socket_that_stays(address: Any) -> socket.socket:
-    """Enable keep-alive: a function may be silent for minutes, and gateways must not drop its
-    connection.
+    """Create a socket with TCP keep-alive.
+
+    A Lambda function may be silent for minutes, and gateways must not drop its connection.
     """
     family, kind, protocol, _, _ = address
     made = socket.socket(family, kind, protocol)

@@ -114,8 +114,10 @@ class LambdaTransport:
         await self._thread.close(self._clients.close)
 
     def begin(self, call: LambdaExchange, body: list[bytes]) -> asyncio.Future[Outcome]:
-        """Call the function. The result contains expected errors, so only bugs raise exceptions. If
-        cancelled, the result is dropped.
+        """Invoke the Lambda function, and return a future for the outcome.
+
+        Expected errors are part of the outcome, so only bugs raise exceptions. If the future is
+        cancelled, the outcome is dropped.
         """
         self._running.add(call)
         activity = self._outcome(call.target, call.head, body)
@@ -198,11 +200,11 @@ class LambdaExchange:
 
     @property
     def unsent_bytes(self) -> int:
-        """There is no backlog: nothing is sent before the end, and `send` bounds the buffer."""
+        """Always 0: nothing is sent before the request ends, and `send` bounds the buffer."""
         return 0
 
     async def drained(self) -> None:
-        """Returns at once, because there is no backlog."""
+        """Return at once: a Lambda request has no backpressure."""
 
     def finish(self) -> None:
         if self._started.is_set():
@@ -235,7 +237,7 @@ class LambdaExchange:
             self._fail(ExchangeBroken(self.target.address, cause, detail))
 
     def _fail(self, error: ServiceError) -> None:
-        """Set the reason for the failure. Only the first one counts."""
+        """Fail the exchange with this error. Only the first error is kept."""
         self._error = self._error or error
         self._body.clear()
         self._started.set()

@@ -99,7 +99,10 @@ class ServicePool:
         return tuple(self._connections)
 
     async def stream(self, head: RequestHead) -> ServiceStream:
-        """Open an exchange where there is room. Cancellation-safe. Raises ServiceUnreachable."""
+        """Open an exchange on a connection with spare capacity, connecting or waiting if needed.
+
+        Cancellation-safe. Raises ServiceUnreachable.
+        """
         has_waited = False
         while True:
             if self._closed:
@@ -149,7 +152,7 @@ class ServicePool:
         self._silence_check = asyncio.get_running_loop().call_later(wait_s, self._check_silence)
 
     def _check_silence(self) -> None:
-        """Suspect the connections that have received nothing since an overdue request began."""
+        """Mark connections as suspect if they received nothing since an overdue request began."""
         self._silence_check = None
         limit = asyncio.get_running_loop().time() - self._options.silence_ms_max / 1000
         asked = [at for one in self._connections if (at := one.unanswered_since) is not None]

@@ -38,7 +38,10 @@ class SendBuffer:
             parts.append(bytearray(data))
 
     def take(self, bytes_max: int) -> Buffer:
-        """The next bytes; fewer where a part ends. Empty only if there are none."""
+        """Remove and return up to `bytes_max` bytes, fewer at the end of a buffered chunk.
+
+        The result is empty only if the buffer is.
+        """
         if not self._parts:
             return b""
         first = self._parts[0]

@@ -118,7 +118,7 @@ class Peer:
 
     @property
     def credentials(self) -> Headers:
-        """The headers for the passwords in the addresses of service and proxy."""
+        """The authorization headers for the credentials in the service's and the proxy's URLs."""
         for_proxy = None if self.proxy is None else self.proxy.authorization
         both = ("authorization", self.uri.authorization), ("proxy-authorization", for_proxy)
         return tuple((name, value) for name, value in both if value)
@@ -234,7 +234,7 @@ class ServiceStream(ABC):
 
     @abstractmethod
     def _must_wait(self) -> bool:
-        """Whether the caller has to wait before it sends more."""
+        """Whether backpressure requires the caller to wait before it sends more."""
 
     @abstractmethod
     def _taken(self, flow_bytes: int) -> None:
@@ -247,7 +247,7 @@ class ServiceStream(ABC):
         self.wake()
 
     def bytes_received(self, data: bytes, flow_bytes: int) -> None:
-        """Take bytes of the response. `flow_bytes` is what flow control counts: padding too."""
+        """Buffer bytes of the response. `flow_bytes` is their flow-control size, with padding."""
         if data:
             self._chunks.append(data)
         self._chunks_bytes += flow_bytes
@@ -277,7 +277,7 @@ class ServiceStream(ABC):
         self._taken(dropped_bytes)
 
     def wake(self) -> None:
-        """Let all waiting callers look again."""
+        """Wake all waiting callers, so that they check the stream's state again."""
         while self._waiters:
             if not (waiter := self._waiters.pop()).done():
                 waiter.set_result(None)
@@ -291,7 +291,7 @@ class PoolCallbacks(Protocol):
     """The callbacks of a pool for its connections."""
 
     def room_changed(self) -> None:
-        """Called when a slot may have become free."""
+        """Called when a connection may have capacity for another exchange."""
         ...
 
     def connection_closed(self, connection: ServiceConnection) -> None:
@@ -316,7 +316,7 @@ class ServiceConnection(Protocol):
 
     @property
     def capacity(self) -> int:
-        """The number of exchanges that such a connection holds at a time."""
+        """The maximum number of concurrent exchanges on this kind of connection."""
         ...
 
     async def ready(self) -> None:
@@ -328,7 +328,10 @@ class ServiceConnection(Protocol):
         ...
 
     def suspect(self) -> None:
-        """Take no new exchange until bytes arrive, or close if idle. Running exchanges go on."""
+        """Mark the connection as possibly dead: it takes no new exchange until bytes arrive.
+
+        An idle connection is closed instead. Running exchanges go on.
+        """
         ...
 
     def close(self, reason: str) -> None:

@@ -147,11 +147,11 @@ class RoutingTransport:
         self._functions = functions
 
     def follow(self, options: NodeOptions) -> None:
-        """Apply the options of a reload."""
+        """Apply reloaded node options."""
         self._services.let_wait(transport_options(options).waiting_exchanges_max)
 
     def borrow_from(self, memory: MemoryBudget) -> None:
-        """Let the windows of HTTP/2 grow within this budget."""
+        """Let HTTP/2 receive windows grow by borrowing from this memory budget."""
         self._services.borrow_from(memory)
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
@@ -167,7 +167,7 @@ class RoutingTransport:
 
 
 def request_signer(options: NodeOptions, clock: Clock) -> RequestSigner:
-    """Reads the key that is configured; raises IdentityKeyError."""
+    """Create the request signer from the configured key, if any. Raises IdentityKeyError."""
     path = options.worker.invoker.request_identity_private_key_pem_file
     if path is None:
         return NullSigner()
@@ -225,9 +225,9 @@ class RealServiceTransport:
         await asyncio.sleep(0)
 
     def let_wait(self, exchanges_max: int) -> None:
-        """Raise the limit of exchanges that wait for a connection.
+        """Raise the limit on exchanges that wait for a connection.
 
-        It never shrinks, because a lower limit of invocations ends no attempt.
+        The limit never shrinks, because lowering the limit on invocations ends no running attempt.
         """
         if exchanges_max > self._options.waiting_exchanges_max:
             self._options = replace(self._options, waiting_exchanges_max=exchanges_max)
@@ -235,7 +235,7 @@ class RealServiceTransport:
                 pool.waiting_exchanges_max = exchanges_max
 
     def borrow_from(self, memory: MemoryBudget) -> None:
-        """Let windows grow within this budget. Call it before the first exchange."""
+        """Let HTTP/2 receive windows borrow from this budget. Call it before the first exchange."""
         self._options = replace(self._options, memory=memory)
 
     @property
@@ -373,9 +373,10 @@ class _RetryingExchange:
                 return data
 
     async def _repeat(self, failed: ServiceStream, error: ServiceUnreachable) -> None:
-        """Replace the failed stream, or raise its error. Two tasks may come here for one stream.
+        """Retry the request on a new stream, or raise `error` if it cannot be retried.
 
-        Cancellation-safe: the next call finds the failed stream again.
+        Two tasks may call this for the same failed stream. Cancellation-safe: the next call finds
+        the failed stream again.
         """
         self._repeating = self._repeating or asyncio.Lock()
         async with self._repeating:

@@ -48,7 +48,7 @@ WRONG_KEY: Final = (
 
 
 def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOptions:
-    """The transport options for tunnels, on which only the worker limits the streams."""
+    """Derive the transport options for tunnels, where only the worker limits the streams."""
     return replace(
         of_services,
         streams_max=STREAMS_MAX,
@@ -59,14 +59,18 @@ def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOpti
 
 
 class Tunnel(Http2Connection):
-    """The connection of a worker that has dialed in: a `WorkerConnection`, and its own
-    `PoolCallbacks`.
+    """The HTTP/2 connection that a worker has opened to this node.
+
+    It implements `WorkerConnection`. It is in no pool, so it also implements `PoolCallbacks`.
     """
 
     def __init__(
         self, options: ServiceTransportOptions, signer: RequestSigner, on_change: Callable[[], None]
     ) -> None:
-        """`on_change` runs after a change of `capacity`, `is_leaving` or `is_open`."""
+        """Create a tunnel.
+
+        It calls `on_change` if `capacity`, `is_leaving` or `is_open` changes.
+        """
         super().__init__(Peer(EndpointAddress("tunnel"), ORIGIN), options, self)
         self._signer = signer
         self._on_change = on_change
@@ -105,14 +109,14 @@ class Tunnel(Http2Connection):
         return head
 
     def accept(self, uri: str, name: str) -> None:
-        """End the handshake. Only then does the worker answer requests."""
+        """Complete the handshake by accepting the worker. Only then does it answer requests."""
         self.peer, self._handshake_bytes = Peer(EndpointAddress(uri), ORIGIN), None
         unused = f"{ORIGIN.scheme}://{ORIGIN.authority}"  # The SDKs require two addresses.
         urls = ("proxy-url", unused), ("tunnel-url", unused)
         self._end_handshake((("tunnel-status", "ok"), ("tunnel-name", name), *urls))
 
     def refuse(self, verdict: str) -> None:
-        """End the handshake. The worker then closes the connection."""
+        """End the handshake by rejecting the worker, which then closes the connection."""
         self._end_handshake((("tunnel-status", verdict),))
 
     def ask_to_move(self) -> None:
@@ -120,8 +124,9 @@ class Tunnel(Http2Connection):
         self._request(RequestHead("GET", DRAIN))
 
     def count_silence(self) -> int:
-        """Count a check that found the worker silent, and return how many such checks in a row came
-        before. It pings a silent worker.
+        """Record a liveness check, and return how many checks in a row found the worker silent.
+
+        It also pings a silent worker.
         """
         self._ping_after_silence()
         self._silences += 1
@@ -193,9 +198,10 @@ class Tunnel(Http2Connection):
         self._on_change()
 
     def _lost(self, error: ServiceError) -> None:
-        """Abort the connection.
+        """Abort the lost connection.
 
-        `close` would keep the socket until a worker that has vanished reads the rest.
+        `close` would keep the socket open until the worker reads the remaining data, which a
+        vanished worker never does.
         """
         if self._transport is not None:
             self._transport.abort()

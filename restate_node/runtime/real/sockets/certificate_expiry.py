@@ -22,7 +22,7 @@ class ValidityPeriod(NamedTuple):
     end: datetime
 
     def facts(self, *, is_renewed: bool) -> CertificateFacts:
-        """The time that is left, by the clock of this machine, which TLS uses too."""
+        """The certificate's remaining and total lifetime, by the local clock, as TLS sees it."""
         left, lifetime = self.end - datetime.now(UTC), self.end - self.begin
         return CertificateFacts(
             self.file, left // _MILLISECOND, lifetime // _MILLISECOND, is_renewed
@@ -30,10 +30,10 @@ class ValidityPeriod(NamedTuple):
 
 
 def validities(file: str, chain: bytes, authorities: Mapping[str, bytes]) -> list[ValidityPeriod]:
-    """The validity of the node's certificate that expires first, and of its issuer.
+    """The validity periods of the first certificate in `chain` to expire, and of the chain's CA.
 
-    If the files of CAs have several matching issuers, the one that expires last is taken, because
-    the others may be former ones.
+    If the CA files hold several matching issuers, the one that expires last is used, because the
+    others may be former ones.
     """
     own = _certificates(chain)
     if not own:

@@ -74,7 +74,7 @@ class CertificateStore:
             self._warn_of_expiry()
 
     def use(self, options: TlsOptions) -> None:
-        """Take these files from now on, and look at them at once."""
+        """Switch to the certificate files in these options, and check them at once."""
         self._options = options
         self.refresh_once()
 
@@ -105,7 +105,7 @@ class CertificateStore:
         return validities(self._options.cert_file or "", chain, files)
 
     def _warn_of_expiry(self) -> None:
-        """Warn of a certificate once before it expires, and once after."""
+        """Log one warning when a certificate is about to expire, and one when it has expired."""
         for one in self.expiries():
             has_expired = one.left_ms <= 0
             if one.needs_renewal and (one.file, has_expired) not in self._warned:

@@ -130,7 +130,10 @@ def parse_address(address: str) -> Endpoint:
 
 
 def addresses_of(name: str, hosts: Sequence[str]) -> tuple[str, ...]:
-    """One address for each host of a name. A name with one host stays unchanged."""
+    """Turn the address `name` into one address for each of the `hosts` that it resolves to.
+
+    With only one host, `name` is returned unchanged.
+    """
     different = dict.fromkeys(hosts)
     if len(different) == 1:
         return (name,)
@@ -277,7 +280,7 @@ class _Connection(asyncio.Protocol):
     # ------------------------------------------------------------ small parts
 
     def _whole_frame(self, rest: memoryview) -> bytes:
-        """The frame that has arrived in chunks, with one copy. The first chunk has its length."""
+        """Join the chunks of a frame with a single copy, without the frame's length prefix."""
         first, *others = self._chunks
         self._frame_bytes_max = self._options.frames.frame_bytes_max
         return b"".join((memoryview(first)[LENGTH_BYTES:], *others, rest))
@@ -385,7 +388,7 @@ class DataPlane:
     def __init__(
         self, options: DataPlaneOptions | None = None, tls: ClientTls | None = None
     ) -> None:
-        """Without `tls`, addresses that begin with https:// cannot be reached."""
+        """Create the data plane. Without `tls`, it cannot reach https:// addresses."""
         self._options = options or DataPlaneOptions()
         self._options.validate()
         self._tls = tls
@@ -393,7 +396,10 @@ class DataPlane:
         self._neighbours: dict[str, Callable[[], socket.socket]] = {}
 
     def add_neighbour(self, address: str, connect: Callable[[], socket.socket]) -> None:
-        """Give an address to another process of this node. `connect` may raise OSError."""
+        """Register how to reach another process of this node at `address`.
+
+        `connect` opens the socket, and may raise OSError.
+        """
         self._neighbours[address] = connect
 
     async def resolve(self, address: str) -> tuple[str, ...]:
@@ -421,9 +427,9 @@ class DataPlane:
     async def connect(
         self, address: str, lane: Swimlane, receiver: FrameReceiver
     ) -> FrameConnection:
-        """Open a connection of its own for `lane`; raises Unreachable within the connect timeout.
+        """Open a separate connection for `lane`. Raises Unreachable within the connect timeout.
 
-        The lane is not written to the wire: the handshake, which is the first frame, names it.
+        This call does not send the lane: the handshake, which is the first frame, names it.
         """
         connection = _OutboundConnection(self._options, address)
         connection.deliver_to(receiver)
@@ -473,9 +479,9 @@ class DataPlane:
     def accept_connection(
         self, transport: asyncio.Transport, already_read: bytes
     ) -> asyncio.Protocol:
-        """Take over an open connection whose first bytes, the magic among them, have been read.
+        """Take over an open connection whose first bytes, including the magic, were already read.
 
-        The returned protocol is already the transport's; setting it once more does no harm.
+        The returned protocol is already set on the transport; setting it again does no harm.
         """
         connection = _InboundConnection(self._options, _peer_name(transport), self._acceptor)
         connection.connection_made(transport)

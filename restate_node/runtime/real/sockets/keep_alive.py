@@ -12,8 +12,10 @@ SECONDS_MAX: Final = 32_767
 
 
 def keep_alive(connected: socket.socket, interval_ms: int, timeout_ms: int) -> None:
-    """Probe a connection that is silent for the interval; end it after the timeout. Whole seconds,
-    at least one. Connections inherit this from a listening socket.
+    """Enable TCP keep-alive: probe after `interval_ms` of silence, give up after `timeout_ms`.
+
+    The times are rounded to whole seconds, at least one. Connections inherit this setting from a
+    listening socket.
     """
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sys.platform == "darwin" or not hasattr(socket, "TCP_KEEPIDLE"):
@@ -27,10 +29,10 @@ def keep_alive(connected: socket.socket, interval_ms: int, timeout_ms: int) -> N
 
 
 def limit_unacknowledged(connected: socket.socket, limit_ms: int) -> None:
-    """End a connection if its peer acknowledges no sent data for this long.
+    """Make the kernel close a connection if sent data stays unacknowledged for `limit_ms`.
 
-    While something is on its way, the kernel sends no probes. Without this limit it repeats the
-    data, with pauses of up to two minutes, for a quarter of an hour.
+    While data is in flight, the kernel sends no keep-alive probes. Without this limit it
+    retransmits for a quarter of an hour, with pauses of up to two minutes.
     """
     if sys.platform != "darwin" and hasattr(socket, "TCP_USER_TIMEOUT"):
         limit_ms = min(limit_ms, SECONDS_MAX * 1000)

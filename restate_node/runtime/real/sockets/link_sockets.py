@@ -1,4 +1,7 @@
-"""Accepts the links of an embedded node: the starter's as standard input, others at its socket."""
+"""Accepts the links from application processes to an embedded node.
+
+The link of the process that started the node is its standard input. Others use its unix socket.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ from restate_node.runtime.real.sockets.unix_socket import listen_on_path
 
 
 async def accept_starter(accept: Callable[[], LinkConnection]) -> None:
-    """Take the link from standard input, which the node's children then do not inherit."""
+    """Accept the link of the process that started this node, whose socket is standard input.
+
+    Standard input is then replaced, so that the node's children do not inherit the link.
+    """
     starter = socket.socket(fileno=os.dup(0))
     with open(os.devnull, "rb") as nothing:  # noqa: ASYNC230 (no disk is involved)
         os.dup2(nothing.fileno(), 0)
@@ -21,6 +27,9 @@ async def accept_starter(accept: Callable[[], LinkConnection]) -> None:
 
 
 async def accept_links(path: Path, accept: Callable[[], LinkConnection]) -> asyncio.Server:
-    """Listen until the result is closed. Raises BindError."""
+    """Accept links on the unix socket `path` until the returned server is closed.
+
+    Raises BindError.
+    """
     listening = await listen_on_path(path)
     return await asyncio.get_running_loop().create_unix_server(accept, sock=listening)

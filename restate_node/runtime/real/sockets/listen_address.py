@@ -62,13 +62,14 @@ class ListenAddress:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     def check_free(self) -> None:
-        """Bind the address and release it. Raises BindError if that fails."""
+        """Check that the address is free, by binding and releasing it. Raises BindError."""
         for bound in self.bind():
             bound.close()
 
     def bind(self) -> list[socket.socket]:
-        """A socket for each address of the host, all on one port. Raises BindError, and
-        blocks while it resolves a name.
+        """Bind a socket for each IP address of the host, all on one port. Raises BindError.
+
+        It blocks while it resolves a host name.
         """
         if self.host in (BOTH_FAMILIES, ""):
             found = [(socket.AF_INET, ("0.0.0.0", 0)), (socket.AF_INET6, ("::", 0))]

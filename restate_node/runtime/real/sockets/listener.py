@@ -75,10 +75,10 @@ class Listener:
         pass_on: PassOn | None = None,
         on_lost: OnLost | None = None,
     ) -> None:
-        """Takes over the listening `sockets`, see `listen`, and begins to accept.
+        """Take over the listening `sockets` from `listen`, and begin to accept connections.
 
-        `tls` is for the sockets with an IP address. `protocol` gets the bytes that another process
-        has read.
+        `tls` applies to the sockets with an IP address. The factory `protocol` gets the bytes that
+        another process has already read from the connection.
         """
         self._sockets = list(sockets)
         self._protocol = protocol
@@ -191,7 +191,7 @@ class Listener:
         )
 
     def _refuse_plaintext(self, connection: socket.socket) -> None:
-        """Send the reason to the client, and sometimes write it to the log."""
+        """Tell a plaintext client that this port requires TLS, and log a rate-limited warning."""
         assert self._tls is not None
         with connection, suppress(OSError):  # it may be gone already
             client = str(connection.getpeername()[0])

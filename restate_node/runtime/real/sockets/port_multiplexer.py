@@ -86,7 +86,9 @@ class PortMultiplexer:
         pass_on: PassOn | None = None,
         on_lost: OnLost | None = None,
     ) -> None:
-        """`socket_path` is a unix socket for the same clients, without TLS. Without an `address`,
+        """Create a multiplexer for the TCP `address`.
+
+        `socket_path` adds a unix socket for the same clients, without TLS. Without an `address`,
         connections come only through `take`.
         """
         self.options = options or MultiplexerOptions()
@@ -118,7 +120,7 @@ class PortMultiplexer:
 
     @property
     def newcomer_count(self) -> int:
-        """The accepted connections that are not passed on yet."""
+        """The number of accepted connections that are not yet handed to a protocol."""
         return len(self._unidentified) + self._started_listener.opening_count
 
     @property
@@ -183,8 +185,10 @@ class PortMultiplexer:
         self._started_listener.take(connection, head)
 
     def admit(self, transport: asyncio.Transport) -> bool:
-        """Count a new connection. If there are too many, close the one that has been silent the
-        longest. False if the client's certificate has a name that is not allowed.
+        """Admit a new connection. Returns False if the client certificate's name is not allowed.
+
+        If too many connections are unidentified, the one that has been silent the longest is
+        closed.
         """
         if self._tls is not None and not self._tls.is_allowed(transport):
             logger.warning(

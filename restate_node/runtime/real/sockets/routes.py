@@ -11,7 +11,10 @@ from restate_node.runtime.ports import Route
 
 
 def best_route(hosts: Iterable[str], port: int) -> Route | None:
-    """The route to one of these IP addresses: to another machine if possible, then by IPv4."""
+    """The best route to any of these IP addresses, or None.
+
+    A route to another machine is preferred, and after that IPv4.
+    """
     routes: list[Route] = []
     for host in hosts:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET

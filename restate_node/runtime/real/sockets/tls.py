@@ -43,7 +43,10 @@ class ServerTls:
     """The answer to clients that are refused for speaking plaintext."""
 
     async def context_for(self, connection: socket.socket) -> ssl.SSLContext | None:
-        """Wait for the client's first byte. None for plaintext; raises PlaintextRefused."""
+        """Wait for the client's first byte, and return the TLS context, or None for plaintext.
+
+        Raises PlaintextRefused if the port requires TLS.
+        """
         first = await _first_byte(connection)
         if first and first[0] == TLS_RECORD:
             return self.context()

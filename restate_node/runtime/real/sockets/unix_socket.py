@@ -16,7 +16,7 @@ SOCKET_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103
 
 
 async def listen_on_path(path: Path, accept_queue_max: int = 100) -> socket.socket:
-    """A socket that listens there; raises BindError."""
+    """Create a unix socket that listens at `path`. Raises BindError."""
     await make_way(path)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

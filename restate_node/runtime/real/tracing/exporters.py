@@ -42,7 +42,7 @@ _IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
 
 
 class RateLimitedLogHandler(logging.Handler):
-    """Takes the log lines of the library, and passes on one a minute."""
+    """Forwards at most one of OpenTelemetry's log lines per minute."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -62,8 +62,9 @@ class RateLimitedLogHandler(logging.Handler):
 
 
 class ProbingExporter(SpanExporter):
-    """An exporter that, after a failed export, admits only enough spans to try the receiver
-    again.
+    """A span exporter that backs off after a failed export.
+
+    It then admits only enough spans to probe the receiver.
     """
 
     def __init__(self, exporter: SpanExporter) -> None:
@@ -112,7 +113,7 @@ def exporter_for(protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> S
 
 
 def _session() -> Any:
-    """A session whose rules of trust do not depend on the release of Python."""
+    """Create a `requests` session that verifies certificates alike in all Python versions."""
     from requests import Session
     from requests.adapters import HTTPAdapter
 

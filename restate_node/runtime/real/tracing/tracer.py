@@ -38,7 +38,10 @@ class OtlpTracer:
     """The `Tracer` that exports over OTLP. It connects with its first batch."""
 
     def __init__(self, options: TracingOptions, instance: str) -> None:
-        """`instance` names the node. Raises if an `OTEL_` variable is unusable."""
+        """Create the tracer for the node named `instance`.
+
+        Raises for an invalid `OTEL_` variable.
+        """
         receiver = options.receiver()
         assert receiver is not None, "a tracer has an endpoint"
         self._warnings = RateLimitedLogHandler()
