@@ -43,7 +43,10 @@ use. Each group needs those before it."""
 
 
 def missing_guarantees(sdk: object) -> list[str]:
-    """The keys of the `_NEEDS` that this module of the SDK does not meet."""
+    """The guarantees, as keys of `_NEEDS`, that the hooks cannot give with this SDK module.
+
+    Each group of hooks needs those before it, so all groups after the first unmet one are included.
+    """
     fits = [all(_fits(sdk, *need) for need in group.items()) for group in _NEEDS.values()]
     return list(_NEEDS)[[*fits, False].index(False) :]
 

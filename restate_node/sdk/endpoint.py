@@ -20,8 +20,9 @@ OBJECTS_MAX: Final = 50_000
 
 
 def endpoint_of(application: object) -> Any:
-    """The SDK's endpoint that the application refers to, also through wrappers. None if there is
-    none, or if several are equally near.
+    """Find the SDK's `Endpoint` behind an ASGI application, also through middleware.
+
+    Returns None if there is none, or if several are at the same depth of the search.
     """
     wanted = getattr(sys.modules.get("restate.endpoint"), "Endpoint", None)
     level = [application]
@@ -36,14 +37,14 @@ def endpoint_of(application: object) -> Any:
 
 
 def session_paths(application: object) -> frozenset[str]:
-    """The paths at which a node invokes the handlers of its sessions."""
+    """The paths at which a node invokes the application's session handlers."""
     if "restate.sessions" not in sys.modules:
         return frozenset()
     return _paths(application, lambda handler: getattr(handler, "attempt_runner", None))
 
 
 def task_paths(application: object) -> frozenset[str]:
-    """The paths at which a node invokes its tasks."""
+    """The paths at which a node invokes the application's tasks."""
     return _paths(application, is_task)
 
 

@@ -24,19 +24,19 @@ passes a `gather`, a `wait_for` or a task group in two or three.
 
 
 class WaitsChanged(Exception):
-    """Ends a poll, because it no longer covers all waits."""
+    """Interrupts a poll, because the set of waiting coroutines has changed."""
 
 
 class Poller(Protocol):
-    """The SDK's polling, for one attempt.
+    """The interface to the SDK's polling, for one attempt.
 
-    A target is what the SDK waits for: a future, or a combination.
+    A target is what the SDK waits for: a future, or a combination of futures.
     """
 
     def poll_any(self, targets: list[Any]) -> Awaitable[None]:
         """Wait until one of the targets is complete.
 
-        Raises WaitsChanged, and what ends or cancels the handler.
+        Raises WaitsChanged, and the exceptions that end or cancel the handler.
         """
         ...
 
@@ -79,7 +79,7 @@ class OrderedWaits:
             raise
 
     def note_activity(self) -> None:
-        """Record that a coroutine is on its way to a wait."""
+        """Record that a coroutine is about to wait, and interrupt the running poll."""
         self._quiet_turns = 0
         self._poller.interrupt()
 

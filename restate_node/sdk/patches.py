@@ -60,9 +60,9 @@ _plain: Final = SimpleNamespace()
 
 @cache
 def number_steps() -> list[str]:
-    """Patch the SDK so that steps have positions.
+    """Patch the SDK so that steps have positions. The SDK MUST be loaded.
 
-    The SDK MUST be loaded. Returns the guarantees that are missing with it.
+    Returns the guarantees that this version of the SDK cannot give.
     """
     global _sdk
     _sdk = sys.modules.get(MODULE)
@@ -153,10 +153,9 @@ async def _run_step(
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """Whether to log a record of the SDK.
+    """A log filter that drops the SDK's own record of a failed step.
 
-    It logs a failed step as an error of its state machine, without the user's code, and that record
-    is dropped.
+    The SDK logs that failure as an error of its state machine, without the user's code.
     """
     attempt = ATTEMPT.get()
     return attempt is None or not (attempt.has_failed_step and record.exc_info)
@@ -265,9 +264,9 @@ async def _take(context: Any, handle: int) -> Any:
 
 
 async def _outlast_steps(context: Any, attempt: HookedAttempt) -> None:
-    """Wait for the attempt's steps.
+    """Send the attempt's last output, and then wait for its steps.
 
-    The node learns of the attempt's end at once, and the handler only after its steps.
+    So the node learns at once that the attempt has ended, and the handler only after its steps.
     """
     if attempt.host is not None:
         await context.take_and_send_output()

@@ -82,9 +82,9 @@ class _EscapingClient:
 
 
 def prepare() -> str | None:
-    """Prepare the SDK, before an application gets requests.
+    """Patch the loaded SDK, before an application gets requests.
 
-    Returns one line with the remedy, if this process has loaded an SDK from before `OLDEST`.
+    If the SDK is older than `OLDEST`, it returns an error line with the remedy instead.
     """
     if "restate" not in sys.modules:
         return None
@@ -102,10 +102,11 @@ async def new_client(
     calling: Callable[[], AbstractAsyncContextManager[None]],
     refusal: Callable[[str], Exception] = UnsupportedSdkError,
 ) -> Any:
-    """The SDK's `RestateClient`, with the application's codec for values. It calls
-    `http.post(path, headers=…, content=…)`, and does so within `calling` unless that is a send.
-    A call raises `refusal` if middleware may hide a codec. Includes `prepare`. Raises
-    UnsupportedSdkError.
+    """Create the SDK's `RestateClient`, with the application's codec for values.
+
+    The client sends requests with `http.post(path, headers=…, content=…)`. Calls, but not sends,
+    run within `calling`. A call raises `refusal` if middleware may hide a codec. This function also
+    calls `prepare`. Raises UnsupportedSdkError.
     """
     try:
         import_module("restate")
@@ -148,7 +149,10 @@ def lacks_services(application: object) -> bool:
 
 
 async def set_up_services(application: object, node: object) -> None:
-    """Let each service that needs rules or schedules create them, as that of `Tasks` does."""
+    """Run the set-up hook of each service that has one, which creates its rules and schedules.
+
+    The service of a `Tasks` has such a hook.
+    """
     for service in _services_of(application).values():
         if (set_up := getattr(service, "__restate_node_set_up__", None)) is not None:
             await set_up(node)
@@ -165,7 +169,7 @@ def handler_functions(application: object) -> list[Function]:
 
 
 def describe_handler(function: object) -> tuple[str, str, Function] | None:
-    """Service, name and the serializer of the argument, if the function is that of a handler."""
+    """A handler's service name, own name and argument serializer. None if it is no handler."""
     try:
         handler = import_module("restate.handler").handler_from_callable(function)
     except (ValueError, TypeError):
@@ -211,8 +215,9 @@ def step_number(context: object) -> int | None:
 
 
 def running_step(context: object) -> str | None:
-    """Identifies the step that the caller runs in, alike in all attempts. None outside of steps.
-    Empty if that is not known, as in a session.
+    """An id of the step in which the caller runs, the same in all attempts.
+
+    It is None outside of steps, and empty if the step is unknown, as in a session.
     """
     if (step := _running_step(context)) is not None:
         return str(step.handle)
@@ -241,7 +246,7 @@ def request_of(context: Any) -> Any:
 
 
 async def send_message(context: Any, kind: int, payload: bytes = b"") -> None:
-    """Put a message between those that the SDK sends to the node."""
+    """Inject a protocol message into the SDK's output to the node."""
     frame = kind.to_bytes(2) + bytes(2) + len(payload).to_bytes(4) + payload
     if is_session(context):
         context._call_host.driver._output.put_nowait(frame)
@@ -251,14 +256,15 @@ async def send_message(context: Any, kind: int, payload: bytes = b"") -> None:
 
 
 def is_detached(context: object) -> bool:
-    """Whether the caller lacks the context variables of its attempt, as the thread of a pool does.
-    Nothing then tells which step it works for.
+    """Whether the caller lacks its attempt's context variables, as a pool's thread does.
+
+    The step for which such a caller works cannot be determined.
     """
     return step_context.attempt_of(context) not in (None, step_context.ATTEMPT.get())
 
 
 def loop_of_steps(context: object) -> AbstractEventLoop | None:
-    """The loop of the handler, also for a thread."""
+    """The event loop on which the handler runs. Any thread may call this."""
     if (attempt := step_context.attempt_of(context)) is not None:
         return attempt.loop
     tasks = list(getattr(getattr(context, "tasks", None), "tasks", ()))

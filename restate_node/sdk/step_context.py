@@ -22,7 +22,7 @@ _UNNUMBERED: Final[tuple[Any, str]] = None, ""
 
 
 class RunningStep:
-    """A step, for the code within it."""
+    """The state of a running step, as seen by the code inside it."""
 
     is_over = False
     failure: Exception | None = None
@@ -37,7 +37,7 @@ class RunningStep:
 
 
 class HookedAttempt:
-    """What the hooks know of one attempt."""
+    """The state that our SDK hooks keep for one attempt."""
 
     host: StepHost | None = None
     task: asyncio.Task[Any] | None = None
@@ -61,9 +61,10 @@ class HookedAttempt:
         """The position (or None) and the name of each step, by its handle."""
 
     def note_handler_error(self, error: Exception) -> None:
-        """Record a handler's error, which will be retried.
+        """Record an error of the handler that will be retried.
 
-        Its steps go on, except those for which its own timeout is over.
+        The handler's steps keep running. But if the error is a timeout, the steps for which the
+        handler stopped waiting are cancelled.
         """
         assert self.host is not None, "other steps end with the attempt"
         if not _is_timeout(error):
@@ -104,9 +105,9 @@ def should_stop() -> bool:
 
 
 def attempt_of(context: object) -> HookedAttempt | None:
-    """The hooks' state for a context.
+    """The `HookedAttempt` of an SDK context.
 
-    None for a session, and for an attempt that has begun before the hooks.
+    None for a session, and for an attempt that began before the hooks were installed.
     """
     attempt = getattr(getattr(context, "vm", None), "hooked", UNSEEN)
     return attempt if attempt is not UNSEEN and hasattr(context, "create_run_coroutine") else None

@@ -35,8 +35,9 @@ Function: TypeAlias = Callable[..., Any]
 
 
 class StrayCancellation(RuntimeError):
-    """Takes the place of a `CancelledError` from a handler or step that is not cancelled. The SDK
-    would take that for the end of the attempt, and report nothing.
+    """Replaces a `CancelledError` that a handler or step raises without being cancelled.
+
+    The SDK would take the `CancelledError` for the end of the attempt, and report nothing.
     """
 
     def __init__(self) -> None:
@@ -153,9 +154,11 @@ def _log_failure(step: RunningStep, error: Exception) -> None:
 
 
 def escape_surrogates(error: Exception) -> None:
-    """Make an error fit for the SDK, which reports nothing of one whose text is not valid UTF-8,
-    such as half an emoji. This changes the message of the SDK's own errors. For any other such
-    error, it raises a RuntimeError with the escaped traceback.
+    """Escape lone surrogates, such as half an emoji, in the text of an error.
+
+    The SDK reports nothing of an error whose text is not valid UTF-8. The SDK's own errors are
+    changed in place. For any other such error, this raises a RuntimeError with the escaped
+    traceback.
     """
     if isinstance(error, (_errors().TerminalError, _errors().RetryableError)):
         if isinstance(message := vars(error).get("message"), str):

@@ -1,5 +1,5 @@
-"""What an SDK asks of the step runner. `patches` makes the SDK for Python do so, the simulator's
-SDK does it by itself, and `client.steps` answers.
+"""The interface through which an SDK uses the step runner. `patches` makes the SDK for Python call
+it, the simulator's SDK calls it directly, and `client.steps` implements it.
 
 Applications import this module, so it MUST need only the standard library.
 """
@@ -30,13 +30,17 @@ class StepHost(Protocol):
     def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
         """Record that the handler begins.
 
-        All attempts of one invocation have the same seed. The `encode` of the codec applies to
-        results. Unless `is_cancellable`, the handler itself decides what a cancellation stops.
+        All attempts of one invocation have the same random `seed`. The codec's `encode` is applied
+        to step results. If `is_cancellable` is false, the handler itself decides what a
+        cancellation stops.
         """
         ...
 
     def run_step(self, call: StepCall) -> Awaitable[bytes]:
-        """Start the step or join it. Raises its error, and CancelledError after the attempt."""
+        """Start the step, or join it if it is already running, and return its result.
+
+        Raises the step's error, and CancelledError once the attempt has ended.
+        """
         ...
 
     def forget_step(self, position: int) -> None:
@@ -48,7 +52,7 @@ class StepHost(Protocol):
         ...
 
     def cancel_step(self, position: int) -> None:
-        """Cancel a step for which the handler gave up waiting before it failed."""
+        """Cancel a step that the failed handler had already stopped waiting for."""
         ...
 
     async def stop_steps(self) -> None:
@@ -72,7 +76,7 @@ class StepHost(Protocol):
     def should_stop(self) -> bool: ...
 
     def is_excused(self, error: BaseException) -> bool:
-        """Whether the calling step runs again if it raises this now, without using an attempt."""
+        """Whether raising this error now would rerun the calling step without using an attempt."""
         ...
 
     def yield_to_loop(self) -> None:

@@ -104,7 +104,7 @@ class _Comparer:
     def differences(
         self, record: DataclassInstance, copy: object
     ) -> Iterator[tuple[Field, object]]:
-        """The JSON of the fields that differ.
+        """Yield each field in which a record and its copy differ, with the field's JSON.
 
         A field that JSON cannot hold, such as a lock, is omitted.
         """
@@ -138,7 +138,7 @@ class _Comparer:
 
 
 def _change(record: object, copy: object, field: Field) -> object:
-    """The JSON of the field if it must be sent, and otherwise `_ABSENT`."""
+    """The field's JSON if the worker's copy would differ and it must be sent; else `_ABSENT`."""
     if (sent := _json_of(record, field.name)) is _ABSENT:
         return _ABSENT
     rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
@@ -200,7 +200,7 @@ def _records(value: object, path: str) -> Iterator[tuple[str, DataclassInstance]
 
 
 def _parts(value: object) -> Iterable[tuple[object, object]]:
-    """The values that the JSON of a dataclass, mapping or sequence contains, with their places."""
+    """The child values of a dataclass, mapping or sequence, each with its field name or index."""
     if type(value) in _ATOMS:
         return ()
     if dataclasses.is_dataclass(value) and not isinstance(value, type):

@@ -71,7 +71,7 @@ _MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
 
 class Mode(Enum):
-    """What a converter does."""
+    """The direction of a converter: to JSON, or from it."""
 
     ENCODE = auto()
     DECODE = auto()
@@ -80,13 +80,16 @@ class Mode(Enum):
 
 
 class MismatchError(TypeError):
-    """A value does not fit its annotation. The text continues the name of that value."""
+    """A value does not fit its annotation. The message is written to follow the value's name."""
 
     def __init__(self, predicate: str) -> None:
         super().__init__(f" {predicate}")
 
     def within(self, place: str) -> MismatchError:
-        """This error, for the container that has the value at a place such as `[3]`."""
+        """Prefix the message with the value's place in its container, such as `[3]`.
+
+        Returns self.
+        """
         self.args = (f"{place}{self}",)
         return self
 
@@ -164,7 +167,7 @@ def _untyped(mode: Mode) -> Converter:
 
 
 def _encoded_dict(value: Mapping[object, object]) -> object:
-    """Encode a dictionary. One with keys other than text, or that looks tagged, becomes pairs."""
+    """Encode a dictionary, as pairs if a key is no string or it looks like a tagged value."""
     entries = _entries(value, _scalar_key, encode_untyped)
     if _tag_of(entries) is None and all(isinstance(key, str) for key in entries):
         return entries
@@ -462,7 +465,7 @@ def _accepts(convert: Converter, value: object) -> bool:
 def _tagged_entries(
     given: object, hint: object, decode_key: Converter, decode_value: Converter
 ) -> dict[object, object]:
-    """Applies an annotation to the pairs of `_encoded_dict`."""
+    """Decode a dictionary that `_encoded_dict` wrote as pairs, by its annotation."""
     if not _is_mapping(sent := decode_untyped(given)):
         raise _misfit(sent, hint)
     return _entries(
@@ -535,7 +538,10 @@ def _union(hints: Sequence[object], mode: Mode) -> Converter:
 
 
 def _check_arrival(sent: object, arrived: object) -> None:
-    """Raise MismatchError if the JSON of a union's value fits an earlier alternative, too."""
+    """Raise MismatchError if a union's value would be decoded as another type than was sent.
+
+    That happens if its JSON also fits an earlier alternative of the union.
+    """
     kind = type(arrived)
     if _is_mapping(arrived) and _is_mapping(sent):
         pairs = zip(sent.values(), arrived.values(), strict=False)

@@ -41,7 +41,7 @@ class JobProcessError(Exception):
 
 
 class RaisedInProcessError(JobProcessError):
-    """Stands for the exception of a job's process, whose `repr` is its text."""
+    """Represents an exception raised in a job's process. Its text is the original's `repr`."""
 
     def __repr__(self) -> str:
         """The `repr` of the original exception, which the SDK stores as the job's failure."""

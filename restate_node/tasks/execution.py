@@ -45,7 +45,7 @@ def current_job() -> CurrentJob | None:
 
 
 def child_key(task: TaskName, arguments: str) -> str | None:
-    """The key for the next job that the running job enqueues. None outside of a job."""
+    """The idempotency key for the next job that the running job enqueues. None outside of a job."""
     if (parent := _RUNNING.get()) is None:
         return None
     text = json.dumps([task, json.loads(arguments)], sort_keys=True)
@@ -55,7 +55,7 @@ def child_key(task: TaskName, arguments: str) -> str | None:
 
 
 class TaskFunction:
-    """A user's function, with JSON as its arguments and its result."""
+    """Wraps a user's task function, so that it takes and returns JSON."""
 
     def __init__(self, task: TaskName, function: Callable[..., object]) -> None:
         self.task = task
@@ -64,7 +64,7 @@ class TaskFunction:
         self.is_async = inspect.iscoroutinefunction(function)
 
     async def why_unfit(self, attempt: JobAttempt) -> str | None:
-        """Why the job needs another release of the function. None if this one may try it.
+        """Why this release of the function cannot run the job, or None if it may try.
 
         A job waits for another release only if its caller had a different signature. If the
         signatures are equal, no deploy would help.
@@ -102,9 +102,10 @@ class TaskFunction:
     def _encoded(self, attempt: JobAttempt, result: object) -> str:
         """Encode the result of a job.
 
-        If it does not fit its annotation, the job still succeeds, since the work is done: a note is
-        stored, and only `Job.result` raises. But a caller other than `delay` or a schedule, such as
-        a handler, would take that note for a value, so its call fails.
+        If the result does not fit its annotation, the job still succeeds, since the work is done.
+        An error marker is stored instead, and only `Job.result` raises. But a caller other than
+        `delay` or a schedule, such as a handler, would take that marker for a value, so its call
+        fails.
         """
         try:
             return self.signature.encode_result(result)

@@ -85,8 +85,9 @@ def _let_sigterm_end_forks() -> None:
 
 
 def _kill_when_asked(job: int, lifeline: int, worker: int) -> None:
-    """Kill the job when the worker closes the lifeline, or ends. The socket alone would not show
-    that end, because a fork of the worker may keep the socket open.
+    """Kill the job's process when the worker closes the `lifeline` socket, or exits.
+
+    The socket alone would not show the exit, because a fork of the worker may keep it open.
     """
     poll = select.poll()
     poll.register(lifeline, select.POLLIN)

@@ -1,4 +1,4 @@
-"""The handle of one run of a task."""
+"""The handle of one enqueued job."""
 
 from __future__ import annotations
 

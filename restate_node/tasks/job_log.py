@@ -41,10 +41,10 @@ class _Line(NamedTuple):
 
 
 class _Lines:
-    """Logs single lines at once, and the lines of a burst in batches.
+    """Logs isolated lines at once, and bursts of lines in batches. Any thread may add lines.
 
-    One by one, each would wake the thread that writes the log, which costs short jobs a tenth of
-    their rate. Any thread may add lines.
+    Logged one by one, each line would wake the log's writer thread, which costs short jobs a tenth
+    of their throughput.
     """
 
     def __init__(self) -> None:
@@ -80,8 +80,10 @@ _lines: Final = _Lines()
 
 @contextmanager
 def logging_end(attempt: JobAttempt) -> Generator[Callable[[str], bytes]]:
-    """Log how the attempt within the block ends. The block gets a function that encodes the job's
-    result, and notes whether the node will refuse it.
+    """Log the outcome of the attempt that runs within the block.
+
+    Yields a function that encodes the job's result. That function also notes if the result is too
+    large for the node.
     """
     began_s, verb, reason = time.monotonic(), "was interrupted", ""
 

@@ -44,9 +44,10 @@ _idle: Final[dict[int, list[_JobProcess]]] = {}
 
 
 def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: bool) -> str:
-    """`function.call` in another process. Only a `def` step may call this. When it returns or
-    raises, the job no longer runs. Raises TimeoutError at the limit, JobProcessError, and
-    CodeChangedError.
+    """Run `function.call` in another process, with a time limit. Only a `def` step may call this.
+
+    When it returns or raises, the job no longer runs. Raises TimeoutError at the limit,
+    JobProcessError, and CodeChangedError.
     """
     order, idle = _order(function, attempt, reuses), _idle.setdefault(os.getpid(), [])
     while True:
@@ -89,7 +90,7 @@ def _changed_file() -> str | None:
 
 
 def _newest(idle: list[_JobProcess]) -> _JobProcess | None:
-    """Take the process that was used last, so that the others reach their idle timeout."""
+    """Take the most recently used idle process, so that the others reach their idle timeout."""
     with suppress(IndexError):
         return idle.pop()
     return None
@@ -133,7 +134,7 @@ class _JobProcess:
         return talk
 
     def end(self) -> str:
-        """Kill the process with all its descendants. Returns how it has ended, for people."""
+        """Kill the process with all its descendants. Returns a readable description of its exit."""
         with self._lifeline, self._channel:
             with suppress(OSError):
                 self._lifeline.shutdown(socket.SHUT_WR)
@@ -160,7 +161,10 @@ def _start_guard(lifeline: int, channel: int) -> subprocess.Popen[bytes]:
 
 
 class _Conversation:
-    """The messages of one job. A thread answers them, so a slow node cannot delay the limit."""
+    """The exchange of messages with a job's process, for one job.
+
+    A separate thread answers them, so that a slow node cannot delay the time limit.
+    """
 
     def __init__(self, channel: socket.socket, order: Order) -> None:
         self.started_s: float | None = None

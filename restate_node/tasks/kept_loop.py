@@ -47,7 +47,7 @@ class ProcessLoop:
     def run(self, work: Work) -> object:
         """Run a job as `asyncio.run` does, and end its threads.
 
-        The loop stays unless the job leaves tasks.
+        The loop is kept for the next job, unless this job leaves tasks behind.
         """
         try:
             return self._runner.run(complete(work), context=copy_context())
@@ -106,7 +106,10 @@ def _take() -> asyncio.Runner:
 
 @contextmanager
 def _keeping(runner: asyncio.Runner) -> Generator[asyncio.Runner]:
-    """After the block, keep the loop. If the job has left tasks, they and their loop end."""
+    """Yield the runner, and keep its loop for the next job after the block.
+
+    If the job has left tasks behind, the loop is closed instead, which ends them.
+    """
     try:
         yield runner
     finally:
@@ -128,9 +131,9 @@ def _has_left_tasks(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 class _JobExecutor(ThreadPoolExecutor):
-    """An executor that tracks its unfinished work.
+    """An executor that tracks its unfinished work, so that the work can be awaited.
 
-    That may need the loop, which `shutdown` would block.
+    The work may need the event loop, which `shutdown` would block.
     """
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ NodeCall: TypeAlias = Callable[[EmbeddedNode], Awaitable[Result]]
 
 
 class Relay(Protocol):
-    """Makes a call in another process."""
+    """A callback that forwards a call to the node through another process."""
 
     def __call__(self, call: NodeCall[Result], /) -> Result: ...
 

@@ -1,4 +1,4 @@
-"""All that tasks ask of a node. Each function raises the errors of `EmbeddedNode`.
+"""The requests that tasks send to a node. Each function raises the errors of `EmbeddedNode`.
 
 `node_access` makes these calls. The node is their last argument, so a `partial` binds the others.
 """
@@ -105,8 +105,9 @@ async def result(job_id: str, timeout_s: float | None, node: EmbeddedNode) -> Js
 async def _error_class(
     job_id: str, error: restate.HttpError, node: EmbeddedNode
 ) -> type[restate.HttpError] | None:
-    """The class of the job's error. None if the request has failed, and not the job. The status
-    code alone cannot tell, because a job may fail with any code.
+    """The exception class for a job's error, or None if only the request has failed.
+
+    The status code alone cannot tell, because a job may fail with any code.
     """
     code, source = error.status_code, None
     with suppress(ValueError):

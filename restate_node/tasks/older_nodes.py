@@ -1,4 +1,4 @@
-"""The reader for nodes up to 0.8.0, which tell neither the status nor the input of a job.
+"""A fallback for nodes up to 0.8.0, which report neither the status nor the input of a job.
 
 It infers both from the job's journal. No other module of this package reads a journal.
 """
@@ -51,7 +51,10 @@ async def arguments(service: str, job_id: str, node: EmbeddedNode) -> bytes | No
 
 
 async def _has_only_input(job_id: str, node: EmbeddedNode) -> bool:
-    """Whether the journal has only the input. It gets a second entry soon after the job begins."""
+    """Whether the job's journal holds only its input.
+
+    A second entry follows soon after it begins.
+    """
     with suppress(restate.HttpError):  # The caller lacks the role `read`.
         return len((await node.admin("GET", _journal_path(job_id)))["entries"]) == 1
     return False
@@ -62,7 +65,7 @@ def _journal_path(job_id: str) -> str:
 
 
 def _field(message: bytes, number: int) -> bytes:
-    """One field of a protobuf message in which each field has a length."""
+    """Extract field `number` from a protobuf message whose fields are all length-delimited."""
     at = 0
     while True:
         tag, at, length, shift = message[at], at + 1, 0, 0

@@ -39,9 +39,7 @@ class Returned(Generic[Value]):
 
 @dataclass(frozen=True, slots=True)
 class Raised:
-    """An exception in a form that can be pickled: its arguments, and a class that both processes
-    have.
-    """
+    """A picklable form of an exception: its arguments, and a class that both processes have."""
 
     kind: type[Exception]
     arguments: tuple[object, ...]
@@ -58,7 +56,7 @@ Outcome: TypeAlias = Returned[Value] | Raised
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """An attempt to run, and how a new interpreter finds its function."""
+    """The message that tells a job's process which attempt to run, and where its function is."""
 
     task: TaskName
     signature: str
@@ -99,7 +97,10 @@ def write(
 
 
 def outcome_of(work: Callable[[], Value], *, is_job: bool) -> Outcome[Value]:
-    """Run a job, or one of its calls. An exception keeps its class if the receiver acts on that."""
+    """Run a job or one of its calls, and return the result or the exception in picklable form.
+
+    Only exceptions that the receiver handles by their class keep that class.
+    """
     try:
         return Returned(work())
     except BaseException as error:

@@ -28,7 +28,10 @@ class TaskService(restate.Service):
         )
 
     def add_task(self, function: TaskFunction, options: TaskOptions) -> JobRequest:
-        """Define the task's handler, and return what all its jobs share. Raises ValueError."""
+        """Define the task's handler, and return the request template for its jobs.
+
+        Raises ValueError.
+        """
         task = function.task
         if not _NAME.fullmatch(task.handler) or task.handler in self._declared:
             raise ValueError(

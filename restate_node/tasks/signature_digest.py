@@ -1,4 +1,4 @@
-"""A digest of a task's parameters, by which a worker tells whether the caller's code had others.
+"""A digest of a task's parameters, by which a worker detects that the caller's signature differs.
 
 It covers the annotations, with the fields of records and the members of enums. It omits what may
 differ between the processes of one release: names of modules, addresses, and values of defaults.
@@ -22,8 +22,9 @@ _UNORDERED: Final = list[object]((Union, UnionType, Literal))
 
 
 def signature_digest(signature: inspect.Signature, hints: Mapping[str, object]) -> str:
-    """A digest of the parameters and their annotations. `hints` has the resolved annotations, by
-    the names of their parameters.
+    """A digest of a function's parameters and their annotations.
+
+    `hints` maps each parameter's name to its resolved annotation.
     """
     definitions: dict[int, str] = {}
     parameters = [
@@ -41,7 +42,7 @@ def signature_digest(signature: inspect.Signature, hints: Mapping[str, object]) 
 
 
 def _text(hint: object, definitions: dict[int, str]) -> str:
-    """Names an annotation. Adds each class and alias that it uses to `definitions`, by its id."""
+    """Render an annotation as text, and add each class and alias in it to `definitions`, by id."""
     origin: object = get_origin(hint)
     if origin is not None:
         inner = [_text(one, definitions) for one in get_args(hint)]

@@ -28,7 +28,7 @@ Result = TypeVar("Result", covariant=True)
 
 @dataclass(slots=True)
 class EagerMode:
-    """Whether the jobs of a `Tasks` run in their callers, and their results by id."""
+    """Whether a `Tasks` runs its jobs in their callers (eager mode), and their results by id."""
 
     is_on: bool
     results: dict[str, Json] = field(default_factory=dict[str, Json])
@@ -135,7 +135,7 @@ class Task(Generic[Arguments, Returned, Result]):
 class TaskDecorator:
     """The decorator that `Tasks.task(…)` returns.
 
-    The job of an async function has the awaited result.
+    For an async function, the job's result is the awaited value.
     """
 
     def __init__(self, add: Callable[[Callable[..., object]], Task[..., object, object]]) -> None:

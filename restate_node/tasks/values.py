@@ -49,7 +49,7 @@ _UNFIT: Final = "unfit"
 
 
 class _OtherParametersError(TypeError):
-    """The arguments cannot be meant for these parameters. They may still fit a decorator."""
+    """The arguments do not match the function's parameters. They may still fit its decorator."""
 
 
 def untyped_result(given: Json) -> object:
@@ -58,7 +58,7 @@ def untyped_result(given: Json) -> object:
 
 
 def unfit_result(error: TypeError) -> str:
-    """The JSON in place of a result that does not fit. Decoding it raises that error."""
+    """The JSON stored for a result that does not fit its annotation. Decoding raises `error`."""
     warn_once(f"a result is not stored: {error}")
     return json.dumps({TAG: [_UNFIT, str(error)]})
 
@@ -66,7 +66,7 @@ def unfit_result(error: TypeError) -> str:
 def signature_of(
     function: Callable[..., object], *, follow_wrapped: bool = True
 ) -> inspect.Signature:
-    """`inspect.signature`. From Python 3.14 on, an annotation may name what is not defined yet."""
+    """Like `inspect.signature`, but tolerate undefined names in annotations (Python 3.14 on)."""
     try:
         return inspect.signature(function, follow_wrapped=follow_wrapped)
     except NameError:
@@ -177,7 +177,7 @@ class Signature:
         return given | rest
 
     def _rebuilt(self, name: str, encoded: object) -> object:
-        """One argument as a worker builds it. Raises TypeError."""
+        """Decode one encoded argument as a worker would. Raises TypeError."""
         given = json.loads(json.dumps(encoded))
         if name == _POSITIONAL:
             return list(map(self._decoded_position, given))
@@ -188,8 +188,8 @@ class Signature:
     ) -> tuple[list[object], dict[str, object]]:
         """Rebuild the positional and keyword arguments as the caller passed them.
 
-        If a decorator cannot take them so, as when it has other names for its parameters, it gets
-        the arguments by position.
+        If a decorator cannot accept that form, for example because its parameters have other names,
+        the arguments are passed by position.
         """
         kwargs = dict(named)
         args = self._take_positional(kwargs, positions)
@@ -200,8 +200,10 @@ class Signature:
         return args, kwargs
 
     def _take_positional(self, named: dict[str, object], count: int | None) -> list[object]:
-        """Remove the positional arguments from `named`, and return them. A decorator can tell
-        keywords from positions, so a decorated function gets only the caller's `count` of them.
+        """Remove the positional arguments from `named`, and return them.
+
+        A decorator can tell keyword from positional arguments. So a decorated function gets only
+        `count` positional ones, as many as the caller passed.
         """
         args: list[object] = []
         for name, parameter in self._parameters.items():
@@ -224,15 +226,17 @@ class Signature:
         return False
 
     def _fits_shifted(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
-        """Whether the call fits if a decorator fills a first parameter that has no annotation."""
+        """Whether the call fits if a decorator supplies the first, unannotated parameter."""
         with suppress(TypeError):
             self._converted(self._by_name([None, *args], kwargs), self._encoders)
             return self._hints[next(iter(self._parameters))] is object
         return False
 
     def _encoded_position(self, index: int, value: object) -> tuple[str, object]:
-        """Encode a positional argument whose parameter only a decorator knows. Returns the first
-        parameter whose annotation restores the value, and the encoded value.
+        """Encode a positional argument that a decorator maps to an unknown parameter.
+
+        Returns the name of the first parameter whose annotation restores the value, and the encoded
+        value.
         """
         for name in list(self._parameters)[index:]:
             with suppress(MismatchError):
@@ -249,8 +253,9 @@ class Signature:
                 raise TypeError(f"{self._name}() has no parameter for a positional argument")
 
     def _bind_shape(self, positions: int, keywords: tuple[str, ...], may_lack: bool) -> None:
-        """Check that a call of this shape binds. Values play no part, so most jobs need no new
-        check.
+        """Check that this many positional arguments and these keywords bind to the parameters.
+
+        The check does not depend on the values, so most jobs need no new check.
         """
         self._bind(range(positions), dict.fromkeys(keywords), may_lack=may_lack)
 
@@ -309,7 +314,7 @@ class Signature:
 
 
 def _dropped_fields(sent: Json, kept: Json) -> Iterator[str]:
-    """The keys, at any depth, that the first value has and the second lacks."""
+    """Yield the keys, at any depth, that `sent` has and `kept` lacks."""
     if isinstance(sent, dict) and isinstance(kept, dict):
         for key, value in sent.items():
             yield from _dropped_fields(value, kept[key]) if key in kept else (key,)

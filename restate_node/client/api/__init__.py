@@ -1,4 +1,4 @@
-"""What a program calls.
+"""The API that a user's program calls.
 
 entry_points     `embedded` and `connect`, and the context manager that they return
 bootstrap        builds the client on the running loop

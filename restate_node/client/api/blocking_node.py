@@ -175,7 +175,10 @@ class BlockingNode:
             self._threads[os.getpid()].close()
 
     def thread(self) -> LoopThread:
-        """The thread of this process, which is started if needed. Raises EmbeddingError."""
+        """The node's event loop thread in this process, started if needed.
+
+        Raises EmbeddingError.
+        """
         pid = os.getpid()
         with self._locks.setdefault(pid, threading.Lock()):
             if self._is_closed:
@@ -213,7 +216,7 @@ class BlockingNode:
 
 
 class _Offered(OpenNode):
-    """A blocking node, as `current_node` returns it."""
+    """Adapts a `BlockingNode` to the interface that `current_node` returns."""
 
     def __init__(self, node: BlockingNode) -> None:
         self._node = node
@@ -250,7 +253,11 @@ class StartedNode(BlockingNode):
             self._serving[self._config.destination] = self
 
     def thread(self) -> LoopThread:
-        """The thread of this process. A retired node serves again if its successor is closed."""
+        """The node's event loop thread in this process.
+
+        If a later `start()` has replaced this node and is closed by now, this node runs its
+        handlers again.
+        """
         destination = self._config.destination
         if self._config.handlers is not self._handlers and not self._is_closed:
             with self._locks.setdefault(os.getpid(), threading.Lock()):
@@ -263,9 +270,7 @@ class StartedNode(BlockingNode):
         return super().thread()
 
     def wind_down(self) -> None:
-        """Stop this process's attempts because the program ends, unless a thread waits for a
-        call.
-        """
+        """Stop this process's attempts at program exit, unless a thread still waits for a call."""
         if not hasattr(sys, "ps1"):  # An interactive session outlives its uncaught exceptions.
             self._note_end(getattr(sys, "last_value", None))
         thread = self._threads.get(os.getpid())
@@ -275,7 +280,7 @@ class StartedNode(BlockingNode):
             self._has_wound_down = True
 
     def retire(self) -> None:
-        """Leave the handlers to a later start. The program may still use this node for calls."""
+        """Stop running handlers, because a later `start()` replaces them. Calls still work."""
         self._config = replace(self._config, handlers=None)
         with self._locks.setdefault(os.getpid(), threading.Lock()):
             thread = self._threads.get(os.getpid())

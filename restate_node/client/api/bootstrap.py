@@ -121,8 +121,8 @@ class ClientConfig:
         """Leave the node, and wait for the steps that still run in threads.
 
         The code after the `with` block may close what the steps use, so this waits longer than the
-        stop timeout of a signal. It does not if the program handles SIGTERM itself, because that
-        signal may be why the block ends.
+        stop timeout of a signal. There is no such longer wait if the program handles SIGTERM
+        itself, because that signal may be why the block ends.
         """
         wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
         end_s = link.loop.time() + wait_s

@@ -75,7 +75,7 @@ class IngressClient:
     """Makes requests to the ingress of the node."""
 
     def __init__(self, link: ReconnectingClient, draw: Callable[[int], bytes] = os.urandom) -> None:
-        """`draw` returns the given number of random bytes."""
+        """Create a client on the link. `draw(n)` must return `n` random bytes."""
         self._link = link
         self._draw = draw
         self.calling = link.calling
@@ -117,9 +117,9 @@ class IngressClient:
 
 
 def _note_send(target: str, fields: Mapping[str, str], answer: bytes) -> None:
-    """Tell `RequestLimit` that nothing waits for an invocation that was sent without any key.
+    """After a send without any key, tell `RequestLimit` that no request awaits the invocation.
 
-    Without a key, no later call can queue behind it or join it.
+    Without a key, no later call can queue behind the invocation or join it.
     """
     if SEND_TO_SERVICE.fullmatch(target) and "idempotency-key" not in fields:
         RequestLimit.note_invocation(json.loads(answer)["invocationId"], is_awaited=False)

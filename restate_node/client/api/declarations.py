@@ -119,9 +119,10 @@ class DeclarationSync:
         return DeclarationsResponse("", 0, dict(self._own), rules)
 
     async def _store(self, found: DeclarationsResponse) -> None:
-        """Store the declarations that have changed.
+        """Store the rules and schedules of the tasks whose declarations have changed.
 
-        An operator's change to a rule or schedule lasts until then, or until the next start.
+        An operator's change to a rule or schedule lasts until its declaration changes, or until the
+        next start.
         """
         tasks, due = found.tasks, self._held | _changed_tasks(self._stored, found)
         if rules := [rule for task, rule in found.rules.items() if task in due]:
@@ -162,7 +163,10 @@ class DeclarationSync:
         )
 
     async def _former_schedules(self, tasks: Declared) -> dict[str, bool]:
-        """The tasks that have a schedule and no longer declare one, with whether it is paused."""
+        """Find the tasks that have a stored schedule but no longer declare one.
+
+        Maps each task to whether its schedule is paused.
+        """
         former: dict[str, bool] = {}
         path: str | None = "/schedules"
         while path is not None:

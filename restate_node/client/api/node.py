@@ -69,9 +69,10 @@ class EmbeddedNode:
         return self._link.node_pid
 
     async def idle(self) -> None:
-        """Wait until every invocation of the application is completed or paused, also those of
-        earlier runs. That includes delayed calls, sleeps, and waits for promises: `asyncio.timeout`
-        sets a limit.
+        """Wait until every invocation of the application is completed or paused.
+
+        This includes invocations from earlier runs of the program. It also waits for delayed calls,
+        sleeps and promises, so use `asyncio.timeout` to set a limit.
         """
         answer = await self._link.ask("GET", IDLE)
         SdkResponse(answer.status, answer.body).checked()

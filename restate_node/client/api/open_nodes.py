@@ -62,7 +62,7 @@ class OpenNode(ABC):
 
 
 class LoopNode(OpenNode):
-    """A node on a running event loop."""
+    """The `OpenNode` for a node that runs on an event loop."""
 
     def __init__(self, node: EmbeddedNode, loop: asyncio.AbstractEventLoop) -> None:
         self._node = node

@@ -86,7 +86,10 @@ class ClusterDialer:
         return BACKOFF.pause_s(self._failures, self._random)
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
-        """Join any node. One node's refusal is not final: a new token may not have reached all."""
+        """Connect to any node of the cluster, and join it.
+
+        One node's refusal is not final, because a new token may not have reached all nodes.
+        """
         self._sent = self._access.authorization()
         problems: list[Exception] = []
         for uses_proxy in (self._uses_proxy, not self._uses_proxy):
@@ -146,7 +149,7 @@ class ClusterDialer:
     async def _any_finished(self, tasks: Collection[asyncio.Task[Result]]) -> asyncio.Task[Result]:
         """Wait briefly for the name lookups, and pick one of the finished ones at random.
 
-        Always taking the very first would lead all workers to the same node.
+        Always taking the fastest lookup would send all workers to the same node.
         """
         done, _ = await asyncio.wait(tasks, timeout=RESOLUTION_DELAY_S)
         if not done:
@@ -156,7 +159,7 @@ class ClusterDialer:
     async def _renew(self, link: LinkConnection, token: str) -> None:
         """Send a renewed token on the link.
 
-        A refused one is sent again: the node may not know it yet.
+        A refused token is sent again later, because the node may not know it yet.
         """
         async with asyncio.timeout(TICK_S):
             if (await ask(link, "POST", TOKEN, [("authorization", token)])).status == 200:
@@ -210,7 +213,7 @@ class ClusterDialer:
 
 
 def _explained(error: BaseException, address: NodeAddress) -> BaseException:
-    """The error of a join, with the address and the remedy."""
+    """Add the node's address and a remedy to the error of a failed join."""
     if isinstance(error, StreamBroken | TimeoutError):
         return unanswered(address)
     if isinstance(error, TransientConnectError | EmbeddingError):
@@ -231,9 +234,10 @@ async def _resolve(address: NodeAddress) -> list[AddressInfo] | TransientConnect
 
 
 async def _in_thread(work: Callable[[], Result], discard: Callable[[Result], None]) -> Result:
-    """Run blocking work in a new thread: steps may fill the loop's pool, and Python may close it.
+    """Run blocking work in a new thread, and return its result.
 
-    `discard` gets a result that comes after a cancellation.
+    The loop's pool is not used, because steps may fill it and Python may close it. If the result
+    arrives after a cancellation, it is passed to `discard`.
     """
     result = Future[Result]()
 

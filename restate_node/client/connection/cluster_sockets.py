@@ -108,7 +108,10 @@ def _tunnel(proxy: str, address: NodeAddress) -> socket.socket:
 
 
 def retry_after_s(status: int | None, header: str) -> float:
-    """The pause after this refusal. `header` is its `Retry-After`: seconds, a date, or nothing."""
+    """How long to wait before a retry after this HTTP status.
+
+    `header` is the response's `Retry-After`: seconds, a date, or empty.
+    """
     try:
         if header.isdecimal():
             seconds = float(header)
@@ -122,12 +125,10 @@ def retry_after_s(status: int | None, header: str) -> float:
 def open_socket(
     address: NodeAddress, route: Route, access: ConnectOptions, *, is_patient: bool
 ) -> tuple[socket.socket, WebSocket | None]:
-    """Open a connection that is ready for the join.
+    """Open a connection that is ready for the join request.
 
-    Raises TransientConnectError, ConfigurationError.
-
-    With `is_patient`, a refused upgrade is an outage: some proxies answer 404
-    while they have no backend.
+    Raises TransientConnectError, ConfigurationError. With `is_patient`, a refused WebSocket upgrade
+    counts as a temporary outage: some proxies answer 404 while they have no backend.
     """
     answer = b""
     if not address.path:

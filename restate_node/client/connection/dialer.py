@@ -15,7 +15,7 @@ from restate_node.types.workers.link import NOT_NOW
 
 
 class DialerCallbacks(Protocol):
-    """What a dialer needs of the `ReconnectingClient`."""
+    """The methods of `ReconnectingClient` that a dialer calls."""
 
     def new_link(self) -> LinkConnection: ...
 

@@ -26,7 +26,7 @@ Dials: TypeAlias = AsyncGenerator[Dial]
 
 
 async def first_link(dials: Dials, problems: list[Exception]) -> LinkConnection | None:
-    """The link of the first dial that succeeds. Adds the errors of the others to `problems`."""
+    """Race the dials, and return the first link, or None. Adds their errors to `problems`."""
     tasks: list[asyncio.Task[None]] = []
     links: list[LinkConnection] = []
 

@@ -1,4 +1,4 @@
-"""Shows a node whether this process is alive while its link cannot.
+"""Lets a node tell whether this process is alive, even when its link cannot show that.
 
 For a cluster, a `watchdog` does that. An embedded node is on the same machine, and tests a lock.
 """
@@ -32,7 +32,7 @@ ANSWER_S_MAX: Final = 2.0
 
 @contextmanager
 def with_lock(directory: Path, process: str) -> Generator[None]:
-    """Within the block, the node of this directory can tell that the process is alive."""
+    """Hold a file lock within the block, by which the embedded node sees that the process lives."""
     with ExitStack() as block:
         with suppress(OSError):  # The join reports it.
             block.enter_context(holding_lock(prepare_home(directory), process))
@@ -84,7 +84,7 @@ def _start_watchdog(settings: bytes, block: ExitStack) -> None:
 def _speak_for(new_dialer: Callable[[], Dialer], process: str, parent: int) -> None:
     """Renew the worker's leases while its loop is blocked, and report when it has exited.
 
-    Runs in the watchdog, from its first use to the worker's end.
+    This runs in the watchdog process, from when it is first needed until the worker ends.
     """
     with asyncio.Runner() as runner:
         messenger = _WatchdogCallbacks(new_dialer, process)

@@ -142,10 +142,11 @@ def _is_free(home: Path) -> bool:
 
 
 def _dial(home: Path) -> tuple[socket.socket | None, int, subprocess.Popen[bytes] | None]:
-    """Connect to the node, and start it if none runs.
+    """Connect to the node, and start it if none runs. Raises OSError.
 
-    Returns the socket, or None while the node starts or stops; the inode of the lock; and the
-    launcher of a node that this call has started, which ends at once. Raises OSError.
+    Returns three values. The socket is None while the node starts or stops. The inode is that of
+    the start lock. The launcher process is set only if this call has started the node, and exits at
+    once.
     """
     with open(home / START_LOCK, "ab") as lock:
         inode = os.fstat(lock.fileno()).st_ino

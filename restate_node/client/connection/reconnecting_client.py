@@ -101,7 +101,7 @@ class ReconnectingClient:
         request_timeout_s: float | None = None,
         version: CodeVersion | None = None,
     ) -> None:
-        """With `handlers` of None, the process only makes calls."""
+        """Create the client. If `handlers` is None, the process runs none and only makes calls."""
         self._request_timeout_s = request_timeout_s
         self._dialer = dialer
         self._handlers = handlers
@@ -240,7 +240,10 @@ class ReconnectingClient:
         run_on(self.loop, work)
 
     def note_end(self, error: object) -> None:
-        """Record the exception with which the program ends, or None. Any thread, before `leave`."""
+        """Record the exception with which the program ends, or None.
+
+        Any thread may call this, but it must do so before `leave`.
+        """
         self.is_interrupted = isinstance(error, KeyboardInterrupt | asyncio.CancelledError)
         if isinstance(error, SystemExit):
             self._has_failed = error.code not in _GRACEFUL_EXITS
@@ -248,13 +251,13 @@ class ReconnectingClient:
             self._has_failed = isinstance(error, Exception)
 
     async def drain(self) -> None:
-        """Take no further attempts. Running steps have no timeout before `leave`."""
+        """Take no further attempts. Running steps get no timeout until `leave` is called."""
         if self._attempts is not None:
             self._announce_leave()
             self._attempts.drain()
 
     async def leave(self) -> None:
-        """Take no further attempts, and end the running ones, in bounded time. Calls still work."""
+        """Take no further attempts, and end the running ones in bounded time. Calls still work."""
         if self._attempts is None:
             return
         self._announce_leave()
@@ -292,7 +295,7 @@ class ReconnectingClient:
             await self._attempts.outlast_threads(STORED_S_MAX)
 
     def successor(self) -> HandlerConfig:
-        """The handlers for a link on another loop, which continues as the same process."""
+        """The handler configuration with which a link on another loop continues as this process."""
         assert self._handlers is not None, "it has run steps"
         offer = replace(
             self._handlers.offer,
@@ -338,7 +341,10 @@ class ReconnectingClient:
     def spawn(
         self, activity: Coroutine[Any, Any, None], context: Context | None = None
     ) -> asyncio.Task[None]:
-        """Start a task that ends with the link, by default in the context of its opening."""
+        """Start a task that belongs to this client, and ends when the client closes.
+
+        By default it runs in a copy of the context in which the client was created.
+        """
         task = self.loop.create_task(activity, context=context or self.new_context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

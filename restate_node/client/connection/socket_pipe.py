@@ -97,7 +97,10 @@ class SocketPipe:
         return len(self._unsent)
 
     def _send(self, data: bytes) -> bool:
-        """Send what the socket takes. True if nothing is left. Raises OSError."""
+        """Write as much as the socket accepts, and buffer the rest. Raises OSError.
+
+        Returns True if nothing is left to send.
+        """
         unsent = self._unsent
         unsent += self._websocket.encode(data) if self._websocket and data else data
         try:

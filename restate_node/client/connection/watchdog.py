@@ -21,7 +21,7 @@ SILENT_S = 1.5
 
 
 def has_beat(parent: int, within_s: float) -> bool | None:
-    """Whether the worker's loop has run. None if the worker has ended."""
+    """Whether the worker's loop sends a heartbeat within `within_s`. None if it has exited."""
     is_readable = bool(select.select([0], [], [], within_s)[0])
     # A fork of the worker may keep the pipe open.
     has_ended = (is_readable and not os.read(0, 4096)) or os.getppid() != parent

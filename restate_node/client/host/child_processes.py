@@ -1,6 +1,6 @@
-"""A process that a step starts only makes calls, and SIGTERM and SIGINT end it.
+"""Keeps the child processes of steps from running handlers, and lets SIGTERM and SIGINT end them.
 
-It may import the program's main module again, or use its node. As a worker it would take other
+A child may import the program's main module again, or use its node. As a worker it would take other
 jobs, and end in the middle of them. So it inherits `VARIABLE`, which names what its parent serves:
 
     a fork                  sets it in the child
@@ -48,7 +48,10 @@ _reaper: Final = ReaperClient()
 
 
 def mark_children(destination: object) -> None:
-    """Record that this process serves the destination, so that the children of its steps do not."""
+    """Record that this process runs the handlers for `destination`.
+
+    Child processes of its steps then run no handlers for that destination.
+    """
     _served.add(_name_of(destination))
     _install()
 
@@ -81,9 +84,8 @@ def reset_in_forks(applies: Callable[[], bool], then: Callable[[], None] = lambd
     """Restore the default handlers of SIGTERM and SIGINT in each later fork, and call `then` there.
 
     This happens only if `applies` returns True at the fork. The parent's handlers would keep the
-    child alive.
-
-    The signals are blocked meanwhile: Python drops one that reaches a child before its first line.
+    child alive. The signals are blocked during the fork, because Python drops a signal that reaches
+    a child before its first line.
     """
     forking = threading.local()
 

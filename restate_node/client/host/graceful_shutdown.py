@@ -37,7 +37,7 @@ _links: dict[ReconnectingClient, int] = {}
 
 @contextmanager
 def known_to_signals(link: ReconnectingClient) -> Generator[None]:
-    """Within the block, `GracefulShutdown` ends the link's attempts."""
+    """Register the link for the block, so that `GracefulShutdown` ends its attempts."""
     _links[link] = os.getpid()
     try:
         yield
@@ -87,7 +87,10 @@ class GracefulShutdown:
         self._installed, self._is_open = signal.getsignal(signal.SIGTERM), True
 
     async def follow_sdk(self, link: ReconnectingClient) -> None:
-        """Call `opened` again once a lazy link is up: only then does the SDK wrap the handler."""
+        """Wait until a lazy link is up, and call `opened` again.
+
+        Only then does the SDK wrap the SIGTERM handler.
+        """
         await link.until_linked()
         if _has_sdk_handler():
             self.opened()
@@ -135,7 +138,7 @@ def _has_sdk_handler() -> bool:
 
 @contextmanager
 def interruptible() -> Generator[None]:
-    """Within the block, a second Ctrl-C ends a process that has threads of steps."""
+    """Within the block, let a second Ctrl-C exit the process even while step threads still run."""
     former = _exit_at_interrupt() if threads.unfinished or has_running_steps() else None
     try:
         yield
@@ -155,9 +158,9 @@ def before_last_wait() -> None:
 
 
 def _exit_at_interrupt() -> SignalHandler | None:
-    """Make Ctrl-C exit the process, and return the replaced handler.
+    """Make a second Ctrl-C exit the process while step threads run. Returns the former handler.
 
-    KeyboardInterrupt would end only one of several waits.
+    A KeyboardInterrupt would end only one of several waits.
     """
     former = signal.getsignal(signal.SIGINT)
     if not (callable(former) and _is_main_thread()) or hasattr(sys, "ps1"):
@@ -184,10 +187,9 @@ def _exit(code: int) -> NoReturn:
 def before_pools_close(action: Callable[[], None]) -> None:
     """Run the action when the main thread has ended, before Python closes its thread pools.
 
-    It is skipped if other threads keep the program running.
-
-    Python runs exit hooks in reverse order, and this module's import has registered that of the
-    pools earlier.
+    The action is skipped if other threads keep the program running. It runs first because Python
+    runs exit hooks in reverse order, and importing this module has already registered the pools'
+    hook.
     """
 
     def act() -> None:

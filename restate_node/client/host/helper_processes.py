@@ -18,10 +18,11 @@ _FROM_ARCHIVE: Final = "import sys, zipimport; exec(zipimport.zipimporter({!r}).
 
 
 def start_helper(arguments: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-    """Run Python with these arguments. Raises OSError, ConfigurationError.
+    """Start a Python helper process with these arguments. Raises OSError, ConfigurationError.
 
-    A helper gets a session of its own, so that Ctrl-C and reloaders do not reach it. It is no child
-    of a step. A debugger must leave it alone: it would wait for an editor.
+    The helper gets its own session, so that Ctrl-C and reloaders do not reach it. It does not count
+    as a child of the calling step. It is hidden from debuggers, which would make it wait for an
+    editor.
     """
     command = [_interpreter(), *arguments]
     with getattr(sys.modules.get("pydevd"), "skip_subprocess_arg_patch", nullcontext)():
@@ -30,8 +31,9 @@ def start_helper(arguments: Sequence[str], **options: Any) -> subprocess.Popen[b
 
 
 def isolated(file: str) -> list[str]:
-    """The arguments that run this module of ours with only the standard library. It may lie in a
-    zip archive.
+    """The interpreter arguments that run our module `file` with only the standard library.
+
+    The file may be in a zip archive.
     """
     path = Path(file)
     program = [file] if path.exists() else ["-c", _FROM_ARCHIVE.format(str(path.parent), path.stem)]
@@ -51,9 +53,9 @@ def library_path() -> str:
 
 
 def _interpreter() -> str:
-    """The path of a Python of this version.
+    """The path of a Python interpreter of this version.
 
-    Under uWSGI and mod_wsgi, `sys.executable` is the server.
+    Under uWSGI and mod_wsgi, `sys.executable` is the web server instead.
     """
     if os.path.basename(sys.executable).lower().startswith("python"):
         return sys.executable

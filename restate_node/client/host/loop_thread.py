@@ -65,7 +65,10 @@ class LoopThread:
         return self._thread.is_alive()
 
     def run(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
-        """Make the call in the thread, in the caller's context, and wait. Ctrl-C cancels it."""
+        """Run `call` on the loop's thread, in the caller's context, and block for its result.
+
+        Ctrl-C cancels the call.
+        """
         if threading.current_thread() is self._thread:
             raise ConfigurationError(
                 "a handler cannot wait for the blocking client: call through ctx"
@@ -83,7 +86,10 @@ class LoopThread:
             result.cancel()
 
     def close(self) -> None:
-        """Leave the node, and wait for that. The thread stays while a `def` step runs."""
+        """Disconnect from the node, and block until done.
+
+        The thread stays while a `def` step runs.
+        """
         self._closing.cancel()
         try:
             with interruptible():
@@ -96,9 +102,9 @@ class LoopThread:
             self._thread.join()
 
     def _run_loop(self, config: ClientConfig) -> None:
-        """Run the loop until `close`.
+        """Run the event loop until `close`.
 
-        A handler's callback cannot stop it, since others share it.
+        A handler's callback cannot stop the loop, because all handlers share it.
         """
         with _within_own_greenlet(), asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
             loop = runner.get_loop()
@@ -169,7 +175,7 @@ async def _notice_end_of_loop(thread: threading.Thread) -> None:
 
 
 def wait_for_last_steps(timeout_s: float | None = None) -> None:
-    """Wait until the steps that have outlasted their blocks have stored their results."""
+    """Wait until the steps that outlived their `with` blocks have stored their results."""
     for thread in list(_outlasting):
         thread.join(timeout_s)
 

@@ -26,9 +26,9 @@ class ReaperClient:
         self.reset()
 
     def reset(self) -> None:
-        """Close the inherited pipe.
+        """Close the inherited pipe to the reaper.
 
-        A fork MUST call this: the reaper waits until the pipe is closed.
+        A forked child MUST call this, because the reaper waits until the pipe is closed.
         """
         for end in self._pipe:
             with suppress(OSError):

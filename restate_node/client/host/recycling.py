@@ -43,10 +43,10 @@ class RequestLimit(int):
 
     @classmethod
     def defers(cls, invocation: str, *, has_open_calls: bool) -> bool:
-        """Whether the invocation's steps are left to the gunicorn worker that replaces this one.
+        """Whether to defer the invocation's steps to the gunicorn worker that replaces this one.
 
-        They are not if a request may wait for them. While a call is open, that is assumed for each
-        invocation of which nothing else is known.
+        They are not deferred if an HTTP request may be waiting for them. While any call is open,
+        that is assumed for each invocation about which nothing else is known.
         """
         is_awaited = cls._is_awaited.get(invocation, has_open_calls)
         return not is_awaited and time.monotonic() - cls._reached_s < LAST_REQUESTS_S

@@ -49,14 +49,15 @@ class StopSignals:
 
     @staticmethod
     def is_pending() -> bool:
-        """Whether a stop signal has arrived whose handler the main thread has not yet run. Only
-        Linux tells that. Check this before `has_come`.
+        """Whether a stop signal has arrived whose handler the main thread has not yet run.
+
+        This works only on Linux. Check it before `has_come`.
         """
         return _is_pending_in_kernel() or _is_in_wakeup_pipe()
 
 
 class Interrupts:
-    """Records the first Ctrl-C. Only one that is known to be the second may skip the clean-up."""
+    """Records the first Ctrl-C, because only a second Ctrl-C may skip the clean-up."""
 
     has_come: ClassVar[bool] = False
     """Whether a Ctrl-C has arrived since the newest `with` block began."""
@@ -100,7 +101,7 @@ def _peek(pipe: int) -> bytes:
 
 
 def _interrupt_handler() -> tuple[str, object]:
-    """The package that handles SIGINT, and the object whose method that handler is."""
+    """The package that defines the SIGINT handler, and the object that the handler is bound to."""
     handler = signal.getsignal(signal.SIGINT)
     handler = inspect.unwrap(handler) if callable(handler) else handler
     package = str(getattr(handler, "__module__", "")).partition(".")[0]
@@ -108,9 +109,10 @@ def _interrupt_handler() -> tuple[str, object]:
 
 
 def _is_noted_by_host() -> bool:
-    """Whether the web server has recorded a stop signal.
+    """Whether the web server, or else asyncio, has recorded a stop signal.
 
-    It handles both signals in one object. The SDK may wrap its handler of SIGTERM.
+    A server handles SIGINT and SIGTERM in one object. It is found through the SIGINT handler,
+    because the SDK may wrap the SIGTERM handler.
     """
     package, server = _interrupt_handler()
     match package:

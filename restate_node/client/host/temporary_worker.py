@@ -35,10 +35,10 @@ Serve: TypeAlias = Callable[[], LoopThread]
 
 @contextmanager
 def temporary_worker(serve: Serve, close_listeners: Callable[[], None]) -> Generator[None]:
-    """Run the handlers in a child process.
+    """Run the handlers in a forked child process for the duration of the block.
 
-    The block's end waits until it takes no more attempts. Only for the main thread of a process
-    that reaps its children.
+    Leaving the block waits until the child takes no more attempts. Call this only on the main
+    thread of a process that reaps its children.
     """
     ours, theirs = socket.socketpair()
     with ours:
@@ -53,9 +53,9 @@ def temporary_worker(serve: Serve, close_listeners: Callable[[], None]) -> Gener
 
 
 def _abandon_imports() -> None:
-    """Release the master's open imports in its child.
+    """In a forked child, mark the master's unfinished imports as finished.
 
-    They never end there, and would block a step.
+    They would never complete in the child, and would block a step that imports the same module.
     """
     for module in list(sys.modules.values()):
         spec = inspect.getattr_static(module, "__spec__", None)  # Loads no lazy module.

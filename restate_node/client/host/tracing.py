@@ -29,8 +29,9 @@ def continue_trace(headers: Mapping[str, str]) -> None:
 
 
 def own_error_scope(path: str, invocation: str) -> AbstractContextManager[object]:
-    """Within the block, Sentry's events name the handler at this path and its invocation. The user
-    and the tags that a handler gives to Sentry stay its own.
+    """Isolate Sentry's scope for the block, and tag it with the handler's path and invocation.
+
+    So the user and the tags that a handler sets do not leak to other handlers.
     """
     sentry = sys.modules.get("sentry_sdk")
     return (

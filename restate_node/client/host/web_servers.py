@@ -63,8 +63,8 @@ def master_node(config: ClientConfig) -> PreforkNode | None:
 class PreforkNode(StartedNode, ABC):
     """The node of an application that the master process of a web server has loaded.
 
-    In the master, it links for each call, and takes no attempts. A call that waits for a handler
-    before there is any worker needs `_served`.
+    The master connects anew for each call, and takes no attempts. If a call waits for a handler
+    before any worker exists, `_served` provides a process that runs it.
     """
 
     @property
@@ -77,7 +77,10 @@ class PreforkNode(StartedNode, ABC):
             return thread.node.pid
 
     def link_workers(self, open_node: Callable[[], None]) -> None:
-        """Register the handlers, and let each worker link later. Raises EmbeddingError."""
+        """Register the handlers, and make each server worker connect at its start.
+
+        Raises EmbeddingError.
+        """
         if not self._config.is_lazy:
             with self._brief_thread():
                 pass
@@ -127,14 +130,14 @@ class PreforkNode(StartedNode, ABC):
         return self._served(without_slots) if needs_handlers else nullcontext(without_slots)
 
     def _delays_workers(self) -> bool:
-        """Whether the caller holds up the workers: it is the main thread, which forks them."""
+        """Whether a blocking call would delay the server's workers: the main thread forks them."""
         return threading.current_thread() is threading.main_thread()
 
     @abstractmethod
     def _served(self, without_slots: ClientConfig) -> AbstractContextManager[ClientConfig]:
-        """A block within which some process runs the handlers.
+        """Ensure that some process runs the handlers within the block.
 
-        Yields the config for the master's link.
+        Yields the configuration for the master's link.
         """
 
     @abstractmethod
@@ -186,9 +189,9 @@ class GunicornNode(PreforkNode):
         return not self._is_worker
 
     def _at_worker_start(self, action: Callable[[], None]) -> None:
-        """Run the action when a worker asks for the application, as each kind does at its start.
+        """Run the action at the start of each gunicorn worker, when it asks for the application.
 
-        A hook in the configuration would be dropped by SIGHUP.
+        All worker classes do that. A hook in gunicorn's configuration would be dropped by SIGHUP.
         """
         server = import_module("gunicorn.app.base").BaseApplication
         former = server.wsgi
@@ -229,9 +232,9 @@ def _are_threads_greenlets() -> bool:
 
 
 def _is_gunicorn_master() -> bool:
-    """Whether this is gunicorn's master.
+    """Whether this process is gunicorn's master.
 
-    A child has the same frames, but its `fork` has returned 0.
+    A worker has the same stack frames, but in them `fork` has returned 0.
     """
     frames = [
         frame
@@ -242,9 +245,9 @@ def _is_gunicorn_master() -> bool:
 
 
 def _close_gunicorn_listeners() -> None:
-    """Close gunicorn's ports in a child.
+    """Close gunicorn's listening sockets in a forked child.
 
-    If its step outlasts the server, the next server needs them.
+    The child's step may outlive the server, and the next server needs the ports.
     """
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_globals.get("__name__") == "gunicorn.arbiter":

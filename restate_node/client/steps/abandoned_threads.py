@@ -1,4 +1,4 @@
-"""The threads for which nothing waits any more, because their invocations have ended.
+"""Tracks the step threads that still run although their invocations have ended.
 
 Python cannot stop a thread, and a thread that calls a silent server may never end. So the log and
 `doctor` name their handlers. Other threads replace them, up to a bound, unless `concurrency=`

@@ -40,9 +40,10 @@ class Admission:
         threads.on_free = self._start_all
 
     def hold(self, execution: Execution) -> asyncio.Future[None] | None:
-        """Hold the attempt if needed.
+        """Delay the attempt if its handler must not start yet.
 
-        Returns None if its handler may start now, and otherwise a future for its start or its end.
+        Returns None if the handler may start now. Otherwise it returns a future that completes when
+        the attempt may start, or has ended.
         """
         handler = execution.handler
         if self.held:
@@ -67,9 +68,9 @@ class Admission:
             self._start(execution.handler)
 
     def note_silence(self, execution: Execution) -> None:
-        """Stop reserving a thread for an attempt whose handler has not reported its start for long.
+        """Stop reserving a thread for an attempt whose handler is overdue in reporting its start.
 
-        Some SDKs never report that.
+        Some SDKs never report a handler's start.
         """
         if execution.seed is None and execution in self._starting[execution.handler]:
             self._needs_no_thread(execution.handler, {execution})

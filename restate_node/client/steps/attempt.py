@@ -36,7 +36,7 @@ ORDERED_MAX: Final = 64
 
 
 class AttemptOwner(Protocol):
-    """What an attempt needs of its process."""
+    """The interface through which an attempt uses its process's `AttemptRunner`."""
 
     is_ending: bool
     cancel_timeout_s: float | None
@@ -49,13 +49,14 @@ class AttemptOwner(Protocol):
     def note_step(self, handler: str, took_s: float) -> None: ...
 
     def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
-        """Whether the stop of the process may have caused the error that the step has now. Any
-        thread may ask.
+        """Whether the shutdown of this process may have caused the step's current error.
+
+        Any thread may call this.
         """
         ...
 
     def has_time_for(self, handler: str) -> bool:
-        """Whether a further step would end before the process does."""
+        """Whether another step of this handler would finish before the process exits."""
         ...
 
     def leaves_steps_to_successor(self, execution: Execution) -> bool:
@@ -219,10 +220,10 @@ class Attempt:
     # ------------------------------------------------------------ inside
 
     def _excuse(self, step: StepTask, error: BaseException) -> bool:
-        """Decide whether a stop excuses the step's error, so that the step runs again.
+        """Decide whether to blame the shutdown for the step's error, so that the step runs again.
 
-        A terminal error, or one that names a retry time, is never excused. The decision is stored,
-        because the step's code may have acted on it.
+        A terminal error, or one that names a retry time, is never blamed on it. The decision is
+        stored, because the step's code may have acted on it.
         """
         if python_sdk.is_terminal(error) or python_sdk.names_retry_time(error):
             return False
@@ -230,8 +231,9 @@ class Attempt:
         return step.is_excused
 
     async def _outlast(self, steps: list[StepTask]) -> None:
-        """Wait until the steps have ended, or the invocation is released. After a kill the handler
-        goes on at once, because its `finally` may be what ends a thread.
+        """Wait until the steps have ended, or the node has released the invocation.
+
+        After a kill the handler continues at once, because its `finally` may be what ends a thread.
         """
         released = self.loop.create_future()
         self.execution.at_release.append(released.cancel)
@@ -240,7 +242,7 @@ class Attempt:
                 await asyncio.wait([step.ended(), released], return_when=asyncio.FIRST_COMPLETED)
 
     async def _hand_back_soon(self) -> None:
-        """Hand the attempt back, unless other steps still run."""
+        """Return the attempt to the node after a short pause, unless other steps still run."""
         was_working = self.execution.is_working
         if self.execution.steps or was_working:
             await asyncio.sleep(STOP_POLL_S)  # The last result leaves meanwhile.

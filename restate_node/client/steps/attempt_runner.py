@@ -73,7 +73,7 @@ NO_ROOM: Final = (
 
 @dataclass(frozen=True, slots=True)
 class HandlerConfig:
-    """What a process serves, and how."""
+    """The application that a process serves, with its offer to the node and its timeouts."""
 
     application: AsgiApplication
     offer: ServeRequest
@@ -83,7 +83,7 @@ class HandlerConfig:
 
 
 class TaskOwner(ResultClient, Protocol):
-    """What attempts need of the `ReconnectingClient`."""
+    """The parts of `ReconnectingClient` that `AttemptRunner` uses."""
 
     is_block_waiting: bool
     ends_by_itself: bool
@@ -101,7 +101,10 @@ class AttemptRunner:
     def __init__(
         self, handlers: HandlerConfig, tasks: TaskOwner, on_slots: Callable[[], None]
     ) -> None:
-        """`on_slots` is called when `slots_for`, `limits` or `abandoned` may have changed."""
+        """Create the runner for the configured handlers.
+
+        It calls `on_slots` when `slots_for`, `limits` or `abandoned` may have changed.
+        """
         self._handlers = handlers
         self._tasks = tasks
         self._on_slots = on_slots
@@ -156,7 +159,7 @@ class AttemptRunner:
     def accept(
         self, link: LinkConnection, stream: LinkStream, late: StaleAttemptFilter | None
     ) -> None:
-        """Answer a request that is meant for the SDK."""
+        """Start a task that passes a node's request to the SDK: an attempt, discovery or check."""
         headers = dict(stream.head[2])
         invocation = None if CHECK_HEADER in headers else headers.get(INVOCATION_HEADER)
         if invocation is None:
@@ -194,10 +197,10 @@ class AttemptRunner:
         self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
 
     def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
-        """Whether the stop may have caused the step's error.
+        """Whether the shutdown of this process may have caused the step's error.
 
-        A signal can end a step's subprocess, and a stop can end its call. After the timeout, the
-        program may also close what the step uses. Any other error is the step's own.
+        A signal can end a step's subprocess, and the shutdown can end a step's call. After the stop
+        timeout, the program may also close what the step uses. Any other error is the step's own.
         """
         if not self.is_ending:
             return self._has_run_at_signal(step)
@@ -214,8 +217,8 @@ class AttemptRunner:
     def _has_run_at_signal(self, step: StepTask) -> bool:
         """Whether the step was running when the stop signal came.
 
-        Later steps do not count. A web server may go on for long, and would repeat a step that
-        fails by itself without end.
+        Later steps do not count. A web server may run for long after the signal, and would
+        endlessly retry a step that fails by itself.
         """
         is_pending = step.has_child_in_group and StopSignals.is_pending()
         if self._signalled is None and (is_pending or StopSignals.has_come()):
@@ -224,10 +227,10 @@ class AttemptRunner:
         return step in (self._signalled or ())
 
     def has_time_for(self, handler: str) -> bool:
-        """Whether a further step would end before the process does.
+        """Whether another step of this handler would finish before the process exits.
 
-        It assumes the handler's longest step so far, but at least half of the stop timeout, because
-        the next step may be longer than any before.
+        The estimate is the handler's longest step so far, but at least half of the stop timeout,
+        because the next step may be longer than any before.
         """
         needed_s = max(
             self._longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
@@ -235,10 +238,10 @@ class AttemptRunner:
         return self._now_s() + needed_s < self._end_s
 
     def leaves_steps_to_successor(self, execution: Execution) -> bool:
-        """Whether the steps are left to the process that replaces this one under gunicorn.
+        """Whether to defer the execution's steps to the gunicorn worker that replaces this one.
 
-        They are not if this worker's last HTTP requests may be waiting for these steps, or for the
-        slot that they hold.
+        They are not deferred if this worker's last HTTP requests may be waiting for these steps, or
+        for the concurrency slot that they hold.
         """
         if self.is_ending:
             return True
@@ -248,8 +251,10 @@ class AttemptRunner:
 
     @asynccontextmanager
     async def calling(self) -> AsyncGenerator[None]:
-        """Wait for the result of a call within the block. The node does not know that an attempt
-        waits here, so some slot and thread must stay for the callee. Raises EmbeddingError.
+        """Mark a block in which the caller waits for the result of a call. Raises EmbeddingError.
+
+        The node does not know that an attempt waits here, so a concurrency slot and a thread must
+        stay free for the callee.
         """
         attempt = CURRENT.get()
         if attempt is None or attempt.execution not in self._in_slots:
@@ -278,7 +283,7 @@ class AttemptRunner:
             self._calls.pop(wait, None)
 
     def drain(self) -> None:
-        """Take no further invocation, and begin no step. Running ones go on until `end`."""
+        """Take no further invocation, and begin no step. Running steps go on until `end`."""
         if not self.is_ending:
             self._is_draining = True
             self._begin_to_end()
@@ -335,8 +340,10 @@ class AttemptRunner:
                 await wait_at_most(CANCELLED_S_MAX, self._until_empty())
 
     def _has_busy_job(self) -> bool:
-        """Whether a job is at work. A parent that waits for its child does not count, because the
-        child may need the next worker.
+        """Whether any job is running, other than jobs that wait for a call.
+
+        A parent job that waits for its child does not count, because the child may need the next
+        worker.
         """
         return not set(self._calls.values()).issuperset(self._running_jobs())
 
@@ -354,7 +361,7 @@ class AttemptRunner:
             LongSteps.warn(conflict, execution.invocation)
 
     async def outlast_threads(self, stored_s_max: float) -> None:
-        """Wait for the threads that `end` has left, and then for their results to be stored."""
+        """Wait for the threads that still run after `end`, then for their results to be stored."""
         while self.in_threads:
             self._end_calls_of_threads()
             await asyncio.sleep(END_POLL_S)
@@ -382,8 +389,9 @@ class AttemptRunner:
             await asyncio.sleep(END_POLL_S)
 
     def _end_calls_of_threads(self) -> None:
-        """End the calls for which threads wait. Their callees may need this process, which takes no
-        further attempt.
+        """Abort the calls on which step threads are blocked.
+
+        Their callees may need this process, which takes no further attempt.
         """
         for wait, execution in self._calls.items():
             if execution.has_thread and not wait.expired():
@@ -438,10 +446,10 @@ class AttemptRunner:
             (self._follow if self._limit else self._free_slot)(execution)
 
     async def _take_slot(self, attempt: Attempt) -> bool:
-        """Wait for a free slot.
+        """Wait for a free concurrency slot. Returns False if the attempt has ended meanwhile.
 
-        Also wait for threads of earlier attempts that belong to no step, such as those of a
-        session. Returns False if the attempt has ended meanwhile.
+        It also waits for threads of earlier attempts that belong to no step, such as those of a
+        session.
         """
         stream, execution = attempt.stream, attempt.execution
         if self._backpressure is not None and not self.is_ending:
@@ -461,8 +469,9 @@ class AttemptRunner:
         return False
 
     def _has_hidden_work(self, execution: Execution) -> bool:
-        """Whether slots are taken by work that the node may not have known of when it sent this
-        attempt.
+        """Whether concurrency slots are taken by work that the node may not have counted.
+
+        The node may then have sent this attempt although no slot was free.
         """
         return execution.link is not None and self.slots_for(execution.link) != self._limit
 

@@ -45,7 +45,7 @@ class Backpressure:
     def __init__(
         self, threads: StepThreadPool, sessions: frozenset[str], on_limits: Callable[[], None]
     ) -> None:
-        """`sessions` are the handlers of sessions."""
+        """Create the backpressure for this thread pool. `sessions` names the session handlers."""
         self._threads = threads
         self._sessions = sessions
         self._on_limits = on_limits

@@ -87,7 +87,10 @@ class Execution:
     def __init__(
         self, invocation: str, handler: str, on_change: Callable[[Execution], None]
     ) -> None:
-        """`on_change` runs when work has ended while no attempt is open."""
+        """Create the state of an invocation that has no attempt yet.
+
+        `on_change` is called when a step or thread ends while no attempt is open.
+        """
         self.invocation = invocation
         self.handler = handler
         self._on_change = on_change
@@ -106,9 +109,9 @@ class Execution:
     # ------------------------------------------------------------ events
 
     def attach(self, link: LinkConnection, stream: LinkStream, headers: dict[str, str]) -> None:
-        """Attach a new attempt.
+        """Attach a new attempt, and abort the open one, if any.
 
-        It replaces the open one, whose leader or link the cluster has given up.
+        The cluster has given up the leader or the link of the former attempt.
         """
         self.state = TRANSITIONS[self.state][ExecutionEvent.ATTACH]
         if self.stream is not None:
@@ -181,10 +184,7 @@ class Execution:
 
     @property
     def queued_s(self) -> float | None:
-        """The time since which the execution has waited for a thread.
-
-        None if it needs none, or has one.
-        """
+        """When the execution began to wait for a thread. None if it needs no thread, or has one."""
         return None if self.has_thread else next((job.queued_s for job in self.jobs), None)
 
     def start(self, call: StepCall, cancellations: int) -> StepTask:
@@ -210,10 +210,10 @@ class Execution:
             self._on_change(self)
 
     def cancel_steps(self, *, spares_threads: bool = True) -> None:
-        """Cancel the steps that can be cancelled.
+        """Cancel the steps that can be cancelled. The next attempt starts them again.
 
-        The next attempt starts them again. An async step that waits for a thread is spared: the
-        thread would do its work all the same.
+        With `spares_threads`, an async step that waits for a thread is spared: the thread would do
+        its work all the same.
         """
         for step in self.running:
             if not (spares_threads and step.has_thread):
@@ -222,8 +222,8 @@ class Execution:
     def note_cancellation(self) -> None:
         """Stop the steps of a cancelled invocation.
 
-        This cannot be left to the handler of the next attempt, which may never see the
-        cancellation: it may wait for a lock that the former attempt holds.
+        The next attempt's handler cannot be relied on for this. It may be waiting for a lock that
+        the former attempt holds, and so never see the cancellation.
         """
         for step in self.running:
             if self.is_cancellable and not step.cancellations:

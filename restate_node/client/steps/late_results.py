@@ -26,7 +26,7 @@ attempt usually comes sooner."""
 
 
 class ResultClient(Protocol):
-    """What `LateResultSender` needs of the `ReconnectingClient`."""
+    """The methods of `ReconnectingClient` that `LateResultSender` calls."""
 
     async def ask(
         self, method: str, path: str, headers: Sequence[tuple[str, str]], body: bytes
@@ -36,7 +36,10 @@ class ResultClient(Protocol):
 
 
 class LateResultSender:
-    """Sends the results that no attempt stores. It runs a task only while results wait."""
+    """Sends the node the results of steps that have ended without an open attempt.
+
+    It runs a task only while results wait.
+    """
 
     def __init__(self, link: ResultClient, on_stored: Callable[[Execution], None]) -> None:
         self._link = link

@@ -38,7 +38,10 @@ class HandlerExit(RuntimeError):
 
 
 def fail_unless_signalled(attempt: Attempt, error: SystemExit) -> None:
-    """Fail the attempt for a `SystemExit`, or raise it again if a signal handler has raised it."""
+    """Fail the attempt because of a `SystemExit`.
+
+    The exit is raised again instead if it comes from a signal handler, or the attempt has ended.
+    """
     if not _is_alive(attempt) or _is_from_signal(error):
         raise error
     logger.error("an attempt of %s has failed", attempt.execution.invocation, exc_info=error)
@@ -73,7 +76,10 @@ class LoopHooks:
                 hooks._remove()
 
     def _remove(self) -> None:
-        """Remove the hooks. One that a library has wrapped stays, and passes everything through."""
+        """Remove the hooks from the loop.
+
+        A hook that a library has wrapped stays installed, and passes all calls through.
+        """
         if self._loop.run_in_executor == self._run_counted:
             self._loop.run_in_executor = self._run_in_executor
         if self._loop.get_task_factory() == self._new_guarded_task:
@@ -181,8 +187,9 @@ def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
 def _mark_context(function: object) -> None:
     """Set `IS_FROM_THREAD` in the context in which a thread will run the function.
 
-    A step and `asyncio.to_thread` both run as `Context.run`. Without a context, what the thread
-    hands to the loop belongs to no attempt, and does not use the threads of steps.
+    Steps and `asyncio.to_thread` both pass a `Context.run` as the function. Any other function has
+    no context: the work that its thread hands to the loop belongs to no attempt, and does not use
+    the step threads.
     """
     context = getattr(getattr(function, "func", function), "__self__", None)
     if isinstance(context, Context):
@@ -191,8 +198,9 @@ def _mark_context(function: object) -> None:
 
 
 def _is_from_signal(error: SystemExit) -> bool:
-    """Whether a signal's handler has raised the exit. Such a handler runs in the middle of any
-    code, and means to end the whole program.
+    """Whether a signal handler has raised this `SystemExit`.
+
+    A signal handler runs in the middle of any code, and its exit is meant for the whole program.
     """
     handlers = map(signal.getsignal, signal.valid_signals())
     codes = {getattr(handler, "__code__", None) for handler in handlers}

@@ -45,7 +45,10 @@ class StepOutput:
         self.size_bytes = 0
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """Keep a request, and send it. Only a cancellation or a refusal reaches the writer."""
+        """Send a stream write, and keep it for replay to a later attempt.
+
+        The writer sees no transient errors, only a cancellation or a refusal.
+        """
         async with self._sending:
             if self.size_bytes > KEPT_BYTES_MAX:
                 return _FULL
@@ -58,7 +61,7 @@ class StepOutput:
         self._transport.run_for_thread(work)
 
     async def flush(self, address: str) -> None:
-        """Wait until the attempt with this address has all requests, or has ended."""
+        """Send the kept writes to the attempt with this address, until it has all or has ended."""
         if address != self._address:
             self._address = address
             self._sent = 0

@@ -39,7 +39,11 @@ class StepRunner:
     """Owns the executions of one `embedded` or `connect` block, across all its links."""
 
     def __init__(self, link: ResultClient, on_change: Callable[[Execution], None]) -> None:
-        """`on_change` runs when an attempt has ended, or work that has outlived one."""
+        """Create a runner without executions.
+
+        `on_change` is called when an attempt ends, and when work that has outlived its attempt
+        ends.
+        """
         self._on_change = on_change
         self._late_results = LateResultSender(link, self._settle)
         self.executions: dict[str, Execution] = {}
@@ -78,7 +82,10 @@ class StepRunner:
         self._on_change(execution)
 
     def adopt(self, former: Execution) -> None:
-        """Take over the threads of an execution whose loop ends. That loop MUST wait meanwhile."""
+        """Take over the threads of an execution whose event loop is about to end.
+
+        The former loop MUST wait during this call.
+        """
         execution = self.executions[former.invocation] = former.successor(self._settle)
         for job, step in former.jobs.items():
             if job.thread is not None:
@@ -141,6 +148,6 @@ class StepRunner:
 
 
 def _continue(execution: Execution, step: StepTask, job: Job) -> StepTask:
-    """Continue a `def` step in this execution, as a step that ends with the job's outcome."""
+    """Continue a `def` step in another execution, as a step that awaits the thread's `job`."""
     call = StepCall(step.position, step.name, lambda: job.result, is_async=False)
     return execution.start(call, step.cancellations)

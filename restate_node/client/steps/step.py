@@ -38,9 +38,10 @@ class StepTask:
     def __init__(
         self, call: StepCall, cancellations: int, on_end: Callable[[StepTask], None]
     ) -> None:
-        """`cancellations` is the number of cancellations that the handler has already seen.
+        """Start the step in a new task.
 
-        Only later cancellations affect the step.
+        `cancellations` is the number of cancellations that the handler has already seen. Only later
+        cancellations affect the step.
         """
         self.position, self.name, work, self.is_async = call
         self.cancellations = cancellations

@@ -51,7 +51,7 @@ class Job:
     waited_s = 0.0
 
     def __init__(self, work: Callable[[], Any], on_end: Callable[[Job], None]) -> None:
-        """`on_end` is called when the job is withdrawn, or its thread has ended."""
+        """Create a job for `work`. `on_end` is called when it is withdrawn, or its thread ends."""
         self._work = work
         self._loop = asyncio.get_running_loop()
         self.at_end = [on_end]
@@ -155,7 +155,7 @@ class StepThreadPool:
 
     @contextmanager
     def with_one_more(self) -> Generator[None]:
-        """Let one further step run within the block."""
+        """Raise the limit of concurrent step threads by one within the block."""
         self._extra += 1
         try:
             self._start_queued()
@@ -221,10 +221,10 @@ class StepThreadPool:
 
 
 def _executor_of_program(loop: Any) -> Any:
-    """The loop's default executor, unless the loop has made that itself.
+    """The default executor that the program has set on the loop, or None if it has set none.
 
-    No loop has a public way to get it, and uvloop neither has an attribute for it nor names its
-    own.
+    No loop has a public way to get it. uvloop has no attribute for it, and gives the executor that
+    it creates itself no name.
     """
     if hasattr(loop, "_default_executor"):
         pool = loop._default_executor

@@ -68,10 +68,11 @@ class ChunkBatcher:
         number: int | None,
         name: str | None = None,
     ) -> None:
-        """`step` is the result of `python_sdk.running_step`, and `number` that of `step_number`.
+        """Create the batcher for one stream block.
 
-        `name` replaces the generated name of the block: for text written outside of steps, or to
-        amend the text of an earlier batcher.
+        `step` comes from `python_sdk.running_step`, and `number` from `step_number`. `name`
+        replaces the generated name of the block. It is used for text written outside of steps, and
+        to amend the text of an earlier batcher.
         """
         self._transport = transport
         self._destination = destination
@@ -96,10 +97,10 @@ class ChunkBatcher:
         return not (self._sequence or self._gathered or self._sending)
 
     async def write(self, chunk: bytes) -> None:
-        """Add a chunk.
+        """Add a chunk to the current batch.
 
-        It waits in three cases: until the very first chunk is sent, while the buffer is full, and
-        if the writer has blocked the loop so long that earlier chunks are overdue.
+        The call waits in three cases: until the very first chunk is sent, while the buffer is full,
+        and if the writer has blocked the loop so long that earlier chunks are overdue.
         """
         if (latest := _latest.get(self._key)) is not self:
             if latest is not None:
@@ -127,7 +128,7 @@ class ChunkBatcher:
     async def send_gathered(self) -> None:
         """Wait until the node has all chunks that were written so far.
 
-        An error stays for this batcher's writer.
+        An error is not raised here, but kept for this batcher's writer.
         """
         if self._sending is not None:
             await asyncio.wait([self._sending])
@@ -196,7 +197,7 @@ class ChunkBatcher:
             self._set_tick()
 
     async def _send(self, ending: bytes = b"") -> None:
-        """Send what is gathered, and keep any error for the caller."""
+        """Send the buffered chunks in one request, and store any error for the writer."""
         rest = b',"sequence":%d,"chunks":[%b]' % (self._sequence, self._take_gathered())
         self._is_broken = True
         try:

@@ -48,13 +48,14 @@ class StreamDestination:
         return f"{step}.{count}" if count else step
 
     def name_passage(self, part: str, steps: int) -> str:
-        """Name the stream text that a handler writes between steps, after it has begun `steps` of
-        them. The name is the same in each attempt.
+        """A stable name for the stream text that a handler writes between two steps.
+
+        `steps` is the number of steps begun so far. The name is the same in each attempt.
         """
         return self.name_block(part, f"after {steps}")
 
     def warn_of_loss(self, reason: str) -> None:
-        """Log each reason once."""
+        """Warn that the invocation's stream is incomplete, once for each reason."""
         if reason not in self._warnings and len(self._warnings) < WARNINGS_MAX:
             self._warnings.add(reason)
             logger.warning("the stream of %s is incomplete: %s", self._invocation, reason)

@@ -42,9 +42,9 @@ class HandlerText:
                 await self._open[part][1].write(chunk)
 
     async def end(self, part: str, before_step: int | None = None) -> None:
-        """End the open text of this part, unless it was begun after `before_step`.
+        """End the handler's open text in this stream part. Raises StreamError.
 
-        Raises StreamError.
+        Text that was begun after step number `before_step` stays open.
         """
         if part in self._open:
             async with self._changing:

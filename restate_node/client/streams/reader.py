@@ -27,7 +27,7 @@ PAUSE_S: Final = 0.1
 async def read_stream(
     link: ReconnectingClient, path: str, last_id: str
 ) -> AsyncGenerator[StreamEvent]:
-    """The events after `last_id`, up to the end. Raises EmbeddingError, `restate.HttpError`."""
+    """Yield a stream's events after `last_id`. Raises EmbeddingError, `restate.HttpError`."""
     if last_id and not is_name(last_id):
         raise ConfigurationError("after= is not the id of an event: pass `event.id`")
     is_first = True
@@ -46,7 +46,7 @@ async def read_stream(
 
 
 async def _next_bytes(response: LinkStream, *, is_first: bool) -> bytes:
-    """Read the next bytes. Empty at the end of the response, and if the reader should ask again."""
+    """Read the next bytes of the response. Empty at its end, or if the reader should reconnect."""
     with suppress(StreamBroken):
         status, _ = await response.started()
         if status == 200:

@@ -67,7 +67,10 @@ class StreamRelay:
             self.close()
 
     def close(self) -> None:
-        """Stop reading at the node. That also happens by itself, even if nobody reads the body."""
+        """Stop reading the stream from the node.
+
+        The relay also closes by itself, even if nobody reads the body.
+        """
         if self._rest is not None:
             self._rest.close()
 
@@ -140,7 +143,7 @@ class _Upstream:
             self._loop.call_soon_threadsafe(self._response.abort)
 
     def encode(self, data: bytes) -> bytes:
-        """Encode the events that the data completes, or else a heartbeat."""
+        """Encode the events that `data` completes for the browser, or a heartbeat if none."""
         events, end, self._partial_event = (self._partial_event + data).rpartition(b"\n\n")
         return self._encoder.encode(events + end or HEARTBEAT)
 

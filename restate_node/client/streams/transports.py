@@ -33,7 +33,10 @@ class StreamTransport(Protocol):
     """Carries the requests of a stream writer to a node."""
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """Make a request to the ingress. Raises OSError if it may work later, and StreamError."""
+        """Send a POST request to the ingress.
+
+        Raises StreamError, or OSError if a retry may help.
+        """
         ...
 
     def run_for_thread(self, work: Coroutine[Any, Any, None]) -> None:
@@ -47,7 +50,10 @@ of a test."""
 
 
 def run_on(loop: asyncio.AbstractEventLoop | None, work: Coroutine[Any, Any, None]) -> None:
-    """`StreamTransport.run_for_thread` for real threads."""
+    """Run `work` on the loop from another thread, and block until it is done.
+
+    This is `StreamTransport.run_for_thread` for real threads.
+    """
     if loop is None or asyncio._get_running_loop() is loop:  # pyright: ignore[reportPrivateUsage]
         work.close()
         raise StreamError("a plain `with` is for `def` steps: use `async with` here")
@@ -73,7 +79,10 @@ class HttpStreamTransport:
             return await self._exchange(path, body)
 
     async def _exchange(self, path: str, body: bytes) -> LinkResponse:
-        """Make one request. Only a success keeps the connection open, since it has no body."""
+        """Make one HTTP request.
+
+        The connection is reused only after a success, which has no body.
+        """
         url = self._url
         head = (
             f"POST {url.path.removesuffix(path)}{path} HTTP/1.1\r\nhost: {url.netloc}\r\n"

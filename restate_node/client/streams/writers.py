@@ -205,9 +205,9 @@ class WriterSession:
             return self._write([])
 
     def end(self, raised: type[BaseException] | None) -> Coroutine[Any, Any, None]:
-        """Return the coroutine that ends the block.
+        """Return the coroutine that ends the stream block.
 
-        Text before an exception is kept, unless the step opens the part again.
+        If the block has raised, its text so far is kept, unless the step opens the same part again.
         """
         if raised is GeneratorExit and self._is_in_step:  # The step has closed its generator.
             raised = None

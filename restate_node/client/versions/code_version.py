@@ -26,7 +26,11 @@ class CodeVersion:
     def __init__(
         self, app: object, given: str | None, caller: FrameType, *, lists_sources: bool = False
     ) -> None:
-        """`caller` has called `embedded` or `connect`, and `given` is its `version`."""
+        """Prepare to determine the application's version.
+
+        `caller` is the frame that has called `embedded` or `connect`, and `given` is the `version`
+        argument of that call.
+        """
         self._app = app
         self._given = given
         self._module = caller.f_globals.get("__name__", "")

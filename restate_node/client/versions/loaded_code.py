@@ -21,9 +21,9 @@ COARSE_CLOCK_S: Final = 2.0
 
 
 def first_import_s() -> float:
-    """A time at which no handler was loaded yet, even by a parent process before a fork.
+    """A timestamp from before any handler was loaded, even by a parent process before a fork.
 
-    It is the time of the import of `logging`, which the SDK needs.
+    It is the time at which `logging` was imported, which the SDK needs.
     """
     record = logging.LogRecord("", 0, "", 0, "", None, None)
     return record.created - record.relativeCreated / 1000 - COARSE_CLOCK_S

@@ -41,7 +41,7 @@ content."""
 
 
 class SourceVersion(NamedTuple):
-    """What the files say about the code of this process."""
+    """The version of this process's code, as derived from its source files."""
 
     digest: str
     problem: str | None = None
@@ -105,10 +105,10 @@ def _loaded_modules() -> Iterator[tuple[Path, ModuleType]]:
 def _anchors(
     application: object, functions: Sequence[object], caller: str, loaded: dict[Path, ModuleType]
 ) -> dict[Path, Path]:
-    """The files that define the application, each with its outermost package.
+    """Map each file that defines the application to its outermost package.
 
-    A library may define the handlers, as for an agent. Then the files are those of the modules that
-    hold the application, or run it.
+    If a library defines the handlers, as for an agent, the modules that hold or run the application
+    count as well.
     """
     names = {getattr(function, "__module__", None) or "" for function in functions}
     paths = [path for path, module in loaded.items() if module.__name__ in names]
@@ -150,7 +150,7 @@ def _source_tree(anchors: Mapping[Path, Path], siblings: Iterable[Path] = ()) ->
 
 
 def _imports(content: bytes) -> list[list[str]]:
-    """The words of each import statement. The first is its package, or empty if it is relative."""
+    """Split each import statement into words. The first word is the package, empty if relative."""
     return [re.split(r"\W+", found.decode(errors="replace")) for found in _IMPORT.findall(content)]
 
 
@@ -193,7 +193,7 @@ def _importable(roots: Iterable[Path]) -> Iterator[Path]:
 def _has_sources(top: Path) -> bool:
     """Whether a package or module looks like source code, not like tests or data.
 
-    Others count only if an import statement names them.
+    Tests and data count for the version only if an import statement names them.
     """
     return not _TESTS.fullmatch(top.stem) and any(map(_is_source, (top, *_entries(top))))
 

@@ -1,4 +1,4 @@
-"""The entry of `INSTALLED_APPS`. Its default label would be `django`."""
+"""The app config for `INSTALLED_APPS`. Without it, the app's label would be `django`."""
 
 # pyright: reportMissingTypeStubs=false
 

@@ -82,7 +82,7 @@ class Backend(BaseTaskBackend):
 
     @property
     def jobs(self) -> Tasks:
-        """The application that runs the queues."""
+        """The `Tasks` application that runs the jobs of this backend's queues."""
         return self._served.jobs
 
     def enqueue(
@@ -139,8 +139,10 @@ class Backend(BaseTaskBackend):
             return result("FAILED", TaskRun.of_failure(message))
 
     def run(self, call: TaskCall) -> TaskRun:
-        """The body of a job. If the task fails, this raises a TerminalError with the run. If a
-        stop may have caused the task's error, this raises that error, and the task runs again.
+        """Run a Django task as the body of a job, and return the record of its run.
+
+        If the task fails, this raises a TerminalError that contains the `TaskRun`. If a shutdown
+        may have caused the task's error, this raises that error, and the task runs again.
         """
         task, job = call.imported_task(), current_job()
         assert job is not None, "only a job calls this"
@@ -224,8 +226,10 @@ def _serve(service: str, handlers: frozenset[str], retention_s: float | None) ->
 
 
 def _call(task: DjangoTask, /, *args: object, **kwargs: object) -> object:
-    """`Task.call`, with an async task on a kept loop. `async_to_sync` looks for that loop where
-    `sync_to_async` notes its own. Queries run in this thread, also those of a clean-up.
+    """Call a task like `Task.call`, but run an async task on a reused event loop.
+
+    `async_to_sync` finds that loop in the thread-local where `sync_to_async` records its own.
+    Database queries run in the calling thread, also during a clean-up.
     """
     if not iscoroutinefunction(task.func):
         return task.call(*args, **kwargs)

@@ -23,12 +23,13 @@ thread still imports, whose lock would block a loop."""
 
 
 class QueueFunction(TaskFunction):
-    """The function of a queue. Its argument is a `TaskCall`, whose task may exist only in a later
-    release.
+    """The task function that runs the jobs of one Django queue.
+
+    Its argument is a `TaskCall`, whose task may exist only in a later release of the application.
     """
 
     async def why_unfit(self, attempt: JobAttempt) -> str | None:
-        """Why the job needs another release of its task. None if this one may try it."""
+        """Why this release of the application cannot run the job, or None if it may try."""
         try:
             call = TaskCall.of(json.loads(attempt.arguments.text))
         except (TypeError, ValueError, AttributeError):
@@ -49,7 +50,7 @@ class QueueFunction(TaskFunction):
 
 
 def checked_arguments(task: DjangoTask, call: TaskCall, text: str) -> EncodedArguments:
-    """Encode a call, and note how much of it fits the caller's code: all, its keywords, or nothing.
+    """Encode a call, and record which arguments fit the caller's code: all, keywords only, or none.
 
     Django accepts any arguments, and a decorator may add some. So a worker repeats only the check
     that has passed here. A call that fits no release then fails, instead of waiting for a release

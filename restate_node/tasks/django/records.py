@@ -1,4 +1,4 @@
-"""What the node stores of a Django task. So a result needs no table.
+"""The records that the node stores for a Django task, so that results need no database table.
 
     the job's input                  `TaskCall`
     its output, or its failure       `TaskRun`
@@ -46,7 +46,7 @@ class TaskCall:
         return TaskCall(**_known_fields(TaskCall, document))
 
     def without_times(self) -> str:
-        """The JSON that is the same in each attempt of the job that makes this call."""
+        """The call as JSON without timestamps, which is the same in each attempt of its caller."""
         times = "enqueued_at", "run_after"
         return json.dumps({name: one for name, one in vars(self).items() if name not in times})
 
@@ -65,7 +65,7 @@ class TaskCall:
 
 @dataclass(frozen=True)
 class TaskRun:
-    """The last attempt of a call. It is empty before the call has started."""
+    """The record of a Django task's last attempt. It is empty before the task has started."""
 
     started_at: str | None = None
     finished_at: str | None = None
