@@ -93,6 +93,6 @@ class AdminClient:
 
 @asynccontextmanager
 async def admin_client(url: str) -> AsyncGenerator[AdminClient]:
-    """A client for the length of the block."""
+    """Yield an `AdminClient` for the URL, and close it after the block."""
     async with aiohttp.ClientSession(url, headers={"accept": "application/json"}) as http:
         yield AdminClient(http)

@@ -39,7 +39,7 @@ _TARGETS: Final = "select id, target from sys_invocation_status where id in ({id
 
 
 class RowDeduplicator:
-    """Returns each row of a query once, although the times that it asks for overlap."""
+    """Polls a query over overlapping time ranges, and returns each row only once."""
 
     def __init__(self, admin: AdminClient, query: str, since_ms: int) -> None:
         self._admin = admin
@@ -60,7 +60,7 @@ class RowDeduplicator:
 
 
 class CallFeed:
-    """Follows the calls from a moment on."""
+    """Prints the calls that end or fail after a given time."""
 
     def __init__(self, admin: AdminClient, since_ms: int) -> None:
         self._admin = admin

@@ -67,7 +67,7 @@ async def _run(given: argparse.Namespace) -> None:
 
 
 def _default_roots(application: str | None) -> list[Path]:
-    """The working directory, and that of an application's file."""
+    """The directories to watch by default: the working directory, and the application file's."""
     file = parse_target(application).file if application else None
     return [Path(), file.parent] if file is not None and file.parent.is_dir() else [Path()]
 
@@ -96,7 +96,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
-    """The flags, and either `application` or `command`. Exits if they make no sense."""
+    """Parse the command line, which names an `application` or a `command`. Exits if invalid."""
     parser = _Parser(
         prog="restate-node dev",
         usage="%(prog)s [FLAGS] MODULE:APP\n       %(prog)s [FLAGS] -- COMMAND ...",

@@ -43,7 +43,7 @@ def _is_ignored(name: str) -> bool:
 
 
 class FileWatcher:
-    """The source files that have changed since the last call of `next`."""
+    """Collects the source files that have changed since the last call of `next`."""
 
     def __init__(self, roots: Sequence[Path], suffixes: Sequence[str]) -> None:
         self._roots = [root.resolve() for root in roots]

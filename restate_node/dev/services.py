@@ -30,7 +30,7 @@ _PROBE: Final = b"GET /health HTTP/1.1\r\nhost: localhost\r\nconnection: close\r
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """What to run after each save, and where it serves."""
+    """The user's service: the program to restart after each save, and its address."""
 
     program: Program
     address: ListenAddress

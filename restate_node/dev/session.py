@@ -101,7 +101,7 @@ class Session:
         say(f"the service has ended with code {code}: save a file to start it again")
 
     async def _introduce(self, errors: StderrFilter) -> None:
-        """Make the new code known to the node."""
+        """Wait for the service, register its new code, and pause or retry open invocations."""
         hint = f"waiting for the service to answer at {self.service.uri}"
         hinting = asyncio.get_running_loop().call_later(SILENT_S_MAX, say, hint)
         try:
@@ -145,7 +145,7 @@ class Session:
         return len(failing)
 
     def _announce(self, services: list[Json], retried: int) -> None:
-        """Print how to call the handlers that are new, or take another input."""
+        """Print the ready line, and a `curl` command for each new or changed handler."""
         before, self._curl_lines = self._curl_lines, [*curl_lines(self.node.ingress_url, services)]
         handlers = counted(sum(len(service["handlers"]) for service in services), "handler")
         retrying = f", retrying {counted(retried, 'call')}" if retried else ""

@@ -21,7 +21,10 @@ HELD_BYTES_MAX: Final = 1024 * 1024
 
 
 class StderrFilter:
-    """A pipe for one process. `log` gets the end of what was held back."""
+    """Forwards one process's standard error to the terminal, and can hold it back.
+
+    The last part of the output that was held back goes to the file `log`.
+    """
 
     def __init__(self, log: Path) -> None:
         self._log = log
@@ -48,7 +51,7 @@ class StderrFilter:
         self._held = bytearray()
 
     def release(self, *, shows: bool = False) -> None:
-        """End `hold`. The output goes to the terminal if it `shows`, and otherwise to the log."""
+        """End `hold`. The held output goes to the terminal if `shows` is true, else to the log."""
         self._read()
         held, self._held = self._held, None
         if held and shows:

@@ -11,7 +11,7 @@ _LIBRARY_FRAME: Final = re.compile(rf'^  File ".*/(?:{_LIBRARIES})/.*\n(?:    .*
 
 
 class TracebackDeduplicator:
-    """Two tracebacks are the same if their frames are, whatever their messages say."""
+    """Shows each traceback once. Tracebacks with the same frames count as the same."""
 
     def __init__(self) -> None:
         self._seen: set[tuple[str, ...]] = set()

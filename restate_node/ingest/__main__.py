@@ -82,7 +82,10 @@ def _first(error: BaseException) -> BaseException:
 
 
 def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
-    """The arguments, with `routes` by topic, the `token`'s source, and the first `settings`."""
+    """Parse the command line. The result also has `routes` by topic, `token` and `settings`.
+
+    `token` is the source of the token, and `settings` are the initial client settings.
+    """
     parser = _parser()
     arguments = parser.parse_intermixed_args(argv)
     try:
@@ -118,7 +121,10 @@ def _token_source(file: TokenFile | None) -> Callable[[], str]:
 
 
 def _settings(arguments: argparse.Namespace) -> ClientSettings:
-    """What the arguments and their files say now. Raises ValueError and OSError."""
+    """Build the client settings from the arguments and their files.
+
+    Raises ValueError and OSError.
+    """
     properties = for_librdkafka([*arguments.properties_file(), *arguments.property])
     for option, name in (("brokers", "bootstrap.servers"), ("group", "group.id")):
         if (value := getattr(arguments, option)) is not None:
@@ -240,7 +246,10 @@ def _checked(parse: Callable[[str], object]) -> Callable[[str], object]:
 
 
 def _reader(read: Callable[[str], object]) -> Callable[[str], object]:
-    """Checks a file, and returns a function that reads it again. A pipe can be read only once."""
+    """Make an argparse type that reads a file once, and yields a function to read it again.
+
+    A pipe can be read only once, so for a pipe that function returns the first content.
+    """
 
     def reader(path: str) -> Callable[[], object]:
         first = read(path)

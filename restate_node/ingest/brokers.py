@@ -83,7 +83,7 @@ class Topic:
 
 
 class _ConnectionFailures:
-    """A logger for librdkafka, whose requests report each failed connection as a timeout."""
+    """A logger that records why librdkafka failed to connect: its requests only time out."""
 
     def __init__(self) -> None:
         self.last = ""
@@ -106,9 +106,10 @@ class BrokerClient:
         self._has_answered = False
 
     def close(self) -> None:
-        """Close the clients.
+        """Close the Kafka clients.
 
-        Left to the garbage collector, one may end on its own thread, which aborts.
+        The garbage collector might destroy a client on that client's own thread, which aborts the
+        process.
         """
         self._discard(*self._admins)
 
@@ -165,10 +166,10 @@ class BrokerClient:
         return None
 
     async def _hedged(self, ask: Callable[[Any], Awaitable[Answer]]) -> Answer:
-        """The first answer to a question, which new admin clients repeat while none comes.
+        """Send a hedged request: repeat it on new admin clients, and return the first answer.
 
-        A client sends each question to the broker that its last metadata named as the controller.
-        With KRaft that is a random broker, and for some seconds perhaps a lost one.
+        A client sends each request to the broker that its last metadata named as the controller.
+        With KRaft that is a random broker, which for some seconds may be one that is down.
         """
         now_s = asyncio.get_running_loop().time
         begun_s, asked = now_s(), dict[asyncio.Future[Answer], Any]()
@@ -204,7 +205,7 @@ class BrokerClient:
         return f"{reason}; the broker may need another security.protocol than {protocol}"
 
     async def offsets(self, partitions: Collection[Partition]) -> dict[Partition, Offsets]:
-        """The range of each partition, and the offset of the group."""
+        """Fetch each partition's oldest and end offsets, and the group's committed offset."""
 
         def ask(reader: Any) -> dict[Partition, Offsets]:
             group = _by_partition(reader.committed([p.at(0) for p in partitions], TIMEOUT_S))
@@ -219,7 +220,7 @@ class BrokerClient:
     async def records_from(
         self, offsets: Mapping[Partition, int], reads_aborted: bool = True
     ) -> dict[Partition, FetchedRecord]:
-        """The first record of each partition at or after an offset; else the end."""
+        """Fetch each partition's first record at or after the given offset, or else its end."""
 
         def ask(reader: Any) -> dict[Partition, FetchedRecord]:
             oldest, ends = _ranges(reader, offsets)
@@ -232,7 +233,7 @@ class BrokerClient:
     async def records_after(
         self, times_ms: Mapping[Partition, int]
     ) -> dict[Partition, FetchedRecord]:
-        """The first record of each partition that is newer than a time; else the end."""
+        """Fetch each partition's first record newer than the given time, or else its end."""
 
         def ask(reader: Any) -> dict[Partition, FetchedRecord]:
             near = _offsets_at(reader, {p: time_ms + 1 for p, time_ms in times_ms.items()})
@@ -311,7 +312,7 @@ def _next_of(reader: Any) -> tuple[Partition, FetchedRecord]:
 async def _first_answered(
     questions: Collection[asyncio.Future[Answer]], timeout_s: float
 ) -> asyncio.Future[Answer] | None:
-    """A question that a broker has answered, perhaps with an error. None after the time."""
+    """Wait for a request that a broker answers, perhaps with an error. None after the timeout."""
     timer = asyncio.get_running_loop().create_future()
     handle = asyncio.get_running_loop().call_later(timeout_s, timer.set_result, None)
     try:

@@ -57,7 +57,7 @@ def open_channel(url: str, authorities: bytes | None = None) -> grpc.aio.Channel
 
 
 class IngressConnections:
-    """The nodes to which this program may send."""
+    """The gRPC channels to the ingress ports to which this program sends records."""
 
     def __init__(
         self, channels: Sequence[grpc.aio.Channel], token: Callable[[], str] = str
@@ -74,7 +74,10 @@ class IngressConnections:
         return (("authorization", f"Bearer {token}"),) if (token := self._token()) else ()
 
     def is_permanent(self, error: grpc.aio.AioRpcError, sent: Headers) -> bool:
-        """Whether a retry would fail, too. It may succeed if the token was renewed meanwhile."""
+        """Whether the error is permanent, so that a retry would fail, too.
+
+        It is not if the token has been renewed since the headers `sent` were built.
+        """
         return error.code() in _PERMANENT and sent == self.headers()
 
     def channels(self, first: int = 0) -> Iterator[grpc.aio.Channel]:
@@ -83,8 +86,10 @@ class IngressConnections:
         return cycle([*self._channels[first:], *self._channels[:first]])
 
     async def next_channel(self, channels: Iterator[grpc.aio.Channel]) -> grpc.aio.Channel:
-        """The next of `channels` that has connected or failed. One that takes longer, as with a
-        slow host name, goes on connecting while the others have their turn.
+        """Return the next of `channels` that has either connected or failed.
+
+        A slow channel, as with a slow DNS lookup, is skipped, and goes on connecting in the
+        background.
         """
         while True:
             channel = next(channels)

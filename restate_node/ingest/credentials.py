@@ -67,7 +67,7 @@ def read_ca_bundle(path: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class ClientSettings:
-    """What the clients of Kafka and of the cluster are created with."""
+    """The properties and certificates from which the Kafka and ingress clients are created."""
 
     properties: Mapping[str, str] = field(repr=False)
     authorities: bytes | None

@@ -70,7 +70,7 @@ _Code: Any = KafkaError
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """What to consume."""
+    """The topics to consume, with their routes and the consumer's settings."""
 
     properties: Mapping[str, str]
     """The configuration properties of librdkafka."""
@@ -123,10 +123,9 @@ def _with_defaults(given: Mapping[str, str]) -> dict[str, str]:
 
 
 def check_recovers(error: KafkaError) -> None:
-    """Check an error of `poll`.
+    """Raise KafkaException for an error of `poll` that the consumer cannot recover from.
 
-    Raises KafkaException unless the consumer recovers by itself. The exception is fatal unless a
-    new consumer can recover.
+    The exception is marked as fatal unless a new consumer could recover.
     """
     text = error.str()
     if error.fatal() or error.code() == _Code._FATAL:
@@ -167,7 +166,7 @@ async def consume(
 
 
 class _GroupConsumer:
-    """One membership in the consumer group. Its clients are new, so they know no former topic."""
+    """One membership in the consumer group. Its Kafka clients are new, and cache no old topic."""
 
     def __init__(
         self,
@@ -178,7 +177,10 @@ class _GroupConsumer:
         own: Collection[Partition] = (),
         on_joined: Callable[[], object] | None = None,
     ) -> None:
-        """With `own` partitions, the consumer stays outside the group and commits nothing."""
+        """Prepare a consumer for the subscription.
+
+        If `own` names partitions, it reads these without joining the group, and commits nothing.
+        """
         self._first_topics = first_topics
         self._hidden_policies = hidden_policies
         self._subscription = subscription
@@ -275,7 +277,7 @@ class _GroupConsumer:
             await asyncio.sleep(0 if has_more else IDLE_PAUSE_S)
 
     async def _unchanged(self, known: Mapping[str, Topic]) -> dict[str, Topic]:
-        """The topics as they are now. Raises OffsetsChanged unless they have the same ids."""
+        """Fetch the topics again. Raises OffsetsChanged if one was deleted or created again."""
         topics = await self._brokers.topics(self._subscription.routes)
         for name in sorted(known.keys() | topics.keys()):
             if name not in topics:
@@ -301,7 +303,10 @@ class _GroupConsumer:
                 feed.close()
 
     async def _open(self, context: ConsumerContext, topics: Mapping[str, Topic]) -> None:
-        """Create the feeds of new partitions. One without a leader must not hold up the others."""
+        """Create a `PartitionConsumer` for each newly assigned partition.
+
+        A partition without a leader is skipped for now, so that it does not delay the others.
+        """
         new = [p for p in self._inboxes.keys() - self._feeds if p.number in topics[p.topic].online]
         resume_points = await context.resolver.open(new, topics)
         seeks = {p: one.seek_to for p, one in resume_points.items() if one.seek_to is not None}
@@ -346,7 +351,7 @@ class _GroupConsumer:
         return True
 
     def _note_error(self, error: KafkaError) -> None:
-        """Remember an error that says that all brokers were down.
+        """Remember if this error says that all brokers were down.
 
         A broker that restarts alone may come back with an older log, and gives no other sign of
         that.

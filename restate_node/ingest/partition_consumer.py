@@ -44,7 +44,7 @@ class OffsetsChanged(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ConsumerContext:
-    """What all partitions of a consumer use."""
+    """The dependencies that all partitions of a consumer share."""
 
     consumer: Consumer
     cluster: IngressConnections
@@ -87,11 +87,11 @@ class PartitionConsumer:
             self._context.consumer.resume([TopicPartition(*self._partition)])
 
     def forget_offset(self) -> None:
-        """Commit nothing more: the broker would apply the offset to a topic that is new."""
+        """Discard the offset to commit, because the broker would apply it to a recreated topic."""
         self._store_offset(OFFSET_INVALID)
 
     async def drained(self) -> None:
-        """Wait until the cluster has all records that this feed has taken."""
+        """Wait until the cluster has acknowledged all records that this consumer has taken."""
         while self.pending_bytes:  # noqa: ASYNC110, only before a change or the end
             await asyncio.sleep(DRAIN_PAUSE_S)
 

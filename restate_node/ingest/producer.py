@@ -39,7 +39,7 @@ RECORD_OVERHEAD_BYTES: Final = 200
 
 
 class _Record(NamedTuple):
-    """A queued record is encoded, because a protobuf object takes about 2 kB more."""
+    """A queued record. It is kept encoded, because a protobuf object takes about 2 kB more."""
 
     offset: int
     window_bytes: int
@@ -63,8 +63,11 @@ class Producer:
         on_progress: Callable[[int], None],
         on_too_large: Callable[[int, str], None] | None = None,
     ) -> None:
-        """`on_progress` gets the offset below which everything is durable. `on_too_large` gets an
-        offset and a reason; unless it raises, the producer continues without that record.
+        """Create a producer that reports through two callbacks.
+
+        `on_progress` gets the offset below which all records are durable. `on_too_large` gets the
+        offset of an oversized record and a reason; unless it raises, the producer skips that
+        record.
         """
         self._cluster = cluster
         self._start = start
@@ -185,7 +188,10 @@ class Producer:
         return None if self._is_yielding and not self._unacknowledged else "the node closed it"
 
     def _failure(self, error: pb.Error) -> str | None:
-        """What `_stream` returns for this error. Raises FatalIngestError."""
+        """Handle an error that the node has sent, and return why the stream has failed.
+
+        Returns None if an oversized record was skipped. Raises FatalIngestError.
+        """
         text = error.message
         if error.HasField("invocation_offset"):
             text = f"offset {error.invocation_offset}: {text}"
@@ -218,7 +224,10 @@ def _unchanged(request: bytes) -> bytes:
 
 
 def _encoded(record: pb.IngestionInvocation, payload: bytes) -> tuple[int, bytes]:
-    """The size of the record, and its request. protobuf would hold four copies of the payload."""
+    """Encode a record as a request, and return the record's size with the request.
+
+    The payload is appended by hand, because protobuf would hold four copies of it.
+    """
     fields = record.SerializeToString()
     if payload:
         fields += _field_head(pb.IngestionInvocation.PAYLOAD_FIELD_NUMBER, len(payload))

@@ -35,7 +35,7 @@ NO_TOPIC_ID: Final = 0
 
 
 class Bookmark(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies a record. Clusters store it, so only append fields."""
+    """Identifies a Kafka record. Clusters store bookmarks, so add new fields only at the end."""
 
     topic_id: int
     first_offset: int
@@ -55,9 +55,9 @@ def checksum_of(key: bytes | None, value: bytes | None) -> int:
 
 @dataclass(frozen=True, slots=True)
 class ProducerEpoch:
-    """One series of a partition's records.
+    """A series: a stretch of a partition's records with unique offsets, and its own producer id.
 
-    Number 0 is the producer that release 0.2.0 uses, too.
+    Series 0 has the producer id that release 0.2.0 uses, too.
     """
 
     number: int = 0
@@ -155,14 +155,16 @@ def decide(
 def resume_offset(
     delivered: LastDelivered, offsets: Offsets, following: int, skips_bad_records: bool = False
 ) -> int | None:
-    """Where the same log continues. None if only an operator can know.
+    """The offset at which to resume a partition whose log is unchanged.
 
-    `following` is the offset of the first record after the delivered one, or any offset between the
-    two. The group's offset counts only if it skips no record and repeats none before the series.
+    Returns None if only an operator can know. `following` is the offset of the first record after
+    the delivered one, or any offset between the two. The group's offset is used only if it skips no
+    record, and repeats none from before the series.
 
-    If the group has passed records, the cluster may have been restored to the middle of a round, so
-    that round is repeated. With `skips_bad_records` it is not: the group then passes records in
-    normal operation, and after a change of the route a repeated record would run twice.
+    If the group is ahead of the cluster, the cluster may have been restored to the middle of a
+    round, so that round is repeated. With `skips_bad_records` it is not repeated. The group is then
+    ahead in normal operation too, and after a change of the route a repeated record would run
+    twice.
     """
     group, bookmark = offsets.group, delivered.bookmark
     if group is not None and group > delivered.offset:

@@ -50,7 +50,7 @@ class OffsetReset(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ResumePoint:
-    """How a partition continues."""
+    """The offset and the producer series with which a Kafka partition resumes."""
 
     series: ProducerEpoch
     seek_to: int | None = None
@@ -65,7 +65,7 @@ class ResumePoint:
 
 
 class ResumePointResolver:
-    """Opens partitions for one consumer of the group."""
+    """Decides where each assigned partition resumes, for one consumer of the group."""
 
     def __init__(
         self,
@@ -78,7 +78,9 @@ class ResumePointResolver:
         hidden_policies: set[str] | None = None,
         skips_bad_records: bool = False,
     ) -> None:
-        """`new_from` has the decisions of an operator: the first new offset of each partition.
+        """Create a resolver for the producers whose ids begin with `prefix`.
+
+        `new_from` has an operator's decisions: the first new offset of each partition.
         `first_topics` has the topics as they were when the program started. `hidden_policies`
         collects the topics about which the program has warned.
         """
@@ -156,11 +158,10 @@ class ResumePointResolver:
         offsets: Offsets,
         later: FetchedRecord | None,
     ) -> ResumePoint | None:
-        """The point at which a partition resumes in its present series; None if an operator must
-        decide.
+        """Where a partition resumes in its current series, or None if an operator must decide.
 
-        `later` is the record that follows the last delivered one. It was read only if the group's
-        offset is ahead.
+        `later` is the record after the last delivered one. It is given only if the group's offset
+        is ahead.
         """
         name, group = str(partition), offsets.group
         if self._reset is OffsetReset.ERROR and not offsets.is_group_valid:
@@ -258,9 +259,9 @@ class ResumePointResolver:
 
 
 def _first_start(offsets: Offsets | None) -> ResumePoint:
-    """Where a partition begins that has never delivered a record.
+    """The resume point of a partition that has never delivered a record.
 
-    Only `latest` needs the offsets.
+    `offsets` is needed only if the reset policy is `latest`.
     """
     seek_to = None if offsets is None or offsets.is_group_valid else offsets.end
     return ResumePoint(ProducerEpoch(), seek_to, is_new=True)

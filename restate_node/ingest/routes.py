@@ -130,7 +130,7 @@ class Route:
         return Route(topic, service, key, handler, scope, limit_key)
 
     def defaults(self, partition: int) -> pb.IngestionDefaults:
-        """What all records of a partition have in common."""
+        """The ingestion defaults of a partition: the fields that all its records share."""
         return pb.IngestionDefaults(
             service=self.service,
             handler=self.handler,

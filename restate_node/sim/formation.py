@@ -54,7 +54,7 @@ class Formation:
 
 
 def plain(hosts: Sequence[str]) -> Formation:
-    """As the manual shows it: one list, and the first node provisions."""
+    """The formation from the manual: all nodes know all addresses, and the first provisions."""
     starts = tuple((host, 0.0) for host in hosts)
     return Formation({host: tuple(hosts) for host in hosts}, starts, frozenset(hosts[:1]))
 
@@ -93,7 +93,11 @@ def _known(lists: SeedListKind, host: str, hosts: Sequence[str], rng: Random) ->
 def name_service(
     started: Callable[[], Sequence[str]], rng: Random
 ) -> Callable[[str], tuple[str, ...]]:
-    """The lookup of the shared name by a host, at the time of the call."""
+    """Simulate DNS for the name that all hosts share.
+
+    The returned lookup gives the asking host, and all or some of the other hosts that have started
+    by then.
+    """
 
     def lookup(asking: str) -> tuple[str, ...]:
         others = [host for host in started() if host != asking]

@@ -51,7 +51,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class CompareAndSwap:
-    """Set `value` if `expected` is there; the result is whether it was."""
+    """Set the register to `value` if it holds `expected`. The result is whether it did."""
 
     expected: Value
     value: Value
@@ -84,7 +84,7 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class KeyResult:
-    """Verdict for one key; `operation` is the return at which the search ended."""
+    """The linearizability verdict for one key. The search ended at the return of `operation`."""
 
     key: str
     verdict: Verdict
@@ -106,7 +106,10 @@ def check(
     initial: Value = None,
     configurations_max: int = CONFIGURATIONS_MAX,
 ) -> list[KeyResult]:
-    """One finding per key, in order of first appearance; all registers start as `initial`."""
+    """Check each key of a history for linearizability. All registers start as `initial`.
+
+    Returns one result per key, in order of first appearance.
+    """
     keys: dict[str, list[Operation]] = {}
     for operation in history:
         keys.setdefault(operation.key, []).append(operation)
@@ -127,7 +130,7 @@ def check_register(
     initial: Value = None,
     configurations_max: int = CONFIGURATIONS_MAX,
 ) -> KeyResult:
-    """Search for instants that explain the results of one key."""
+    """Check one key: search for linearization points that explain its operations' results."""
     search = Search(operations, initial, configurations_max)
     for _, is_return, index in events_of(operations):
         if not is_return:
@@ -224,9 +227,7 @@ class Search:
         return followers
 
     def _without_dominated(self, found: list[Configuration]) -> list[Configuration]:
-        """Drop each configuration that unanswered operations can still produce from another
-        configuration.
-        """
+        """Prune the configurations that another one can still reach by unanswered operations."""
         groups: dict[int, list[Configuration]] = {}
         # With the fewest used first, a configuration is only dominated by one before it.
         for state, done in sorted(dict.fromkeys(found), key=self._used_count):
@@ -239,7 +240,11 @@ class Search:
         return (configuration[1] & self._unanswered).bit_count()
 
     def _dominates(self, less: Configuration, more: Configuration) -> bool:
-        """Whether `less` can become `more`, or better, by at most one unanswered operation."""
+        """Whether configuration `less` makes `more` redundant.
+
+        It does if it can become `more`, or a better configuration, by at most one unanswered
+        operation.
+        """
         if less[1] & ~more[1]:
             return False
         if less[0] == more[0]:
@@ -259,7 +264,7 @@ class StateAfter:
 
 
 def step(state: Value, operation: Operation) -> StateAfter | None:
-    """What an operation does to a register; None when its client saw another result."""
+    """Apply an operation to a register's state. None if its client saw a different result."""
     known = operation.returned_at is not None
     match operation.request:
         case Write(value):

@@ -88,7 +88,7 @@ class QuiescenceWaiter:
         await asyncio.wait({task}, timeout=ORDER_SECONDS_MAX)
 
     def _left(self) -> list[str]:
-        """Invocations, schedules and backlogs of leaders that have not ended."""
+        """Describe the unfinished invocations, schedules and backlogs in the leaders' stores."""
         schedules = [text for store in self._led() for text in _busy_schedules(store)]
         backlogs = [f"{n} calls in backlogs" for n in map(waiting_calls, self._led()) if n]
         return [str(unfinished) for unfinished in self._unfinished()] + schedules + backlogs

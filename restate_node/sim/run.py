@@ -211,7 +211,7 @@ class SimulatedRun:
             self.found(f"{who} logged an ERROR at {self.recorder.now():.3f}s: {text}")
 
     def _serve(self, life: NodeIncarnation) -> None:
-        """Start the further members of a node that became ready, and its clients."""
+        """Once a node is ready, start its host's further members and its clients."""
         for member in self.world.options.further_members(life.host):
             self.world.start(member)
         if self.stage.writing:
@@ -289,8 +289,11 @@ class SimulatedRun:
         self._judge()
 
     def _judge(self) -> None:
-        """Check the invariants. If the cluster has lost records permanently, it may refuse
-        requests, and only the truth of its answers is checked."""
+        """Check the invariants on the history.
+
+        A cluster that has lost records permanently may refuse requests, so then only the truth of
+        its answers is checked.
+        """
         checkers = TRUTH_CHECKERS if self._is_beyond else CHECKERS
         self.findings.extend(map(str, violations(checkers, self.recorder.history)))
 
@@ -468,8 +471,10 @@ class SimulatedRun:
                 )
 
     def _tell_rule(self) -> None:
-        """Record the rule for trims. By default, records must be in a snapshot and on a disk, or
-        without a repository on the disks of all replicas.
+        """Record the durability rule that trims must obey.
+
+        By default, records must be in a snapshot and on a disk. Without a repository, they must be
+        on the disks of all replicas.
         """
         has_repository = self.scenario.snapshots is not None
         default = DurabilityMode.BALANCED if has_repository else DurabilityMode.REPLICA_SET_ONLY
@@ -485,7 +490,10 @@ class SimulatedRun:
                 dump_state(self.recorder, life.name, store)
 
     def _spawn(self, life: NodeIncarnation, client: Coroutine[Any, Any, None], name: str) -> None:
-        """Keep a reference to the task: the loop has none, and it would be collected."""
+        """Start a client task in the node's process.
+
+        It keeps a reference to the task, which would otherwise be garbage-collected.
+        """
         self._clients.append(self.loop.spawn(life.incarnation, client, name))
 
     async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:

@@ -67,8 +67,9 @@ class PollIntervals:
     durability: float = 0.8
 
     def patches(self) -> list[Patch]:
-        """Replace constants of the product during a run. Its partitions have few records, so their
-        buffers and turns are small, too.
+        """The patches that shorten the product's polling intervals for a run.
+
+        They also shrink buffers and work per turn, because a run's partitions have few records.
         """
         return [
             replaced(applier, "FLUSH_INTERVAL_S", self.flush),

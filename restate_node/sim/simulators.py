@@ -149,7 +149,10 @@ def _defects(options: RunOptions, sink: Sink | None) -> SeedResult:
 
 
 def _diagnosis(options: RunOptions, sink: Sink | None) -> SeedResult:
-    """Run one trial of the diagnosis. A wrong cause is only marked, since a few are allowed."""
+    """Run one trial of the diagnosis.
+
+    A wrong cause is counted, but is no failure: a few are allowed.
+    """
     outcome = run_trial(options.seed, sink)
     seen = {
         "wrong cause": outcome.wrong_cause,

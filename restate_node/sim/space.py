@@ -144,7 +144,7 @@ class _SpaceRun(HarnessRun):
                 return
 
     async def _fill(self) -> None:
-        """Write until two disks are full. Then no log has two log servers with room."""
+        """Write until two disks are full, so that no log has two log servers with free space."""
         for _ in range(BURST_WRITES_MAX):
             if len(self._full()) > 1:
                 return

@@ -290,7 +290,7 @@ class World:
         self.machines[host].excuses += 1 if excused else -1
 
     def is_excused(self, life: str) -> bool:
-        """Whether errors of that life are explained by a fault."""
+        """Whether a fault explains the errors of the process named `life`."""
         host = self.machines.get(life.split("#")[0])
         return host is not None and (host.excuses > 0 or host.has_lost_store)
 

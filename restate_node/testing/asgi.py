@@ -117,7 +117,7 @@ class AsgiRequest:
         return request_scope(head.method, head.path, head.headers)
 
     async def receive(self) -> Message:
-        """Cancellation is safe: no data is lost."""
+        """Receive the next ASGI message of the request. Cancellation-safe: no data is lost."""
         if self._is_read:
             # A disconnect is reported only when the caller is gone. The application notices that by
             # its cancellation. Nothing else ends this wait.

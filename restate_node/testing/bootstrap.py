@@ -58,7 +58,7 @@ class VirtualEnvironment:
         return self.in_memory.mount(incarnation)
 
     def query_program(self) -> None:
-        """There is none: SQL needs the admin port, which is open only in real time."""
+        """Return no query program: SQL needs the admin port, which is open only in real time."""
 
 
 @asynccontextmanager

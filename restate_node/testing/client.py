@@ -306,8 +306,9 @@ class Client:
         limit_key: str | None,
         body: bytes | None = None,
     ) -> tuple[Submission, PayloadCodec]:
-        """Create the invocation. Returns it with the formats of its handler. A `body` takes the
-        place of the argument, and is sent as it is.
+        """Build an invocation, and return it with the payload codec of its handler.
+
+        A `body` takes the place of the argument, and is sent as it is.
         """
         node = (await self._ready()).node
         assert node is not None, "a machine that is ready has a node"
@@ -378,9 +379,9 @@ class Client:
                     raise TestingError(f"no leader answered: {unanswered}") from None
 
     async def _ask_one(self, machine: Machine, ask: Ask[Reply]) -> asyncio.Task[Reply]:
-        """Run the request as a task of the node's process.
+        """Run the request as a task of the node's process, and wait for it.
 
-        It is done unless the process has ended before.
+        The returned task is done, unless the process has died first.
         """
         assert machine.node is not None and machine.incarnation is not None
         life = machine.incarnation
@@ -394,8 +395,9 @@ class Client:
         return asking
 
     async def _ready(self, avoided: Collection[str] = ()) -> Machine:
-        """A ready node with the newest services. Others may have been disconnected during the
-        registration.
+        """Wait for a ready node, and prefer the one with the newest schema.
+
+        Other nodes may have been disconnected while the services were registered.
         """
         for _ in range(POLLS_MAX):
             ready = [each for each in self._machines.ready if each.name not in avoided]

@@ -332,9 +332,7 @@ class Cluster(Client):
 
     @contextmanager
     def waited_for(self) -> Generator[None]:
-        """If the task in this block waits for something that will never happen, it gets
-        StuckError.
-        """
+        """Within the block, raise StuckError if the task waits for what can never happen."""
         former, self._waiting = self._waiting, asyncio.current_task()
         try:
             with self._stuck_raised():
@@ -389,7 +387,7 @@ class Cluster(Client):
     def _is_timed(self, failing: InvocationStatus) -> bool:
         """Whether `watch_failures` applies its timeout to this failing invocation.
 
-        It does unless a limit on failures or attempts will end them soon.
+        It does unless a limit on failures or attempts will soon end the retries.
         """
         node = next((machine.node for machine in self._machines.ready), None)
         if failing.status == "paused" or node is None:
@@ -428,7 +426,7 @@ class Cluster(Client):
     async def _ask(self, ask: Ask[Reply]) -> Reply:
         """Send a request.
 
-        If it is stuck, it raises StuckError itself, so `pytest.raises` can expect that.
+        A stuck request raises StuckError from this call, so that `pytest.raises` can expect it.
         """
         self._requests += 1
         try:
@@ -503,7 +501,7 @@ def _describe(open_one: InvocationStatus) -> str:
 
 
 def _origin_of_error(one: InvocationStatus) -> object:
-    """Identifies an error that a handler raises in each attempt.
+    """A key for the error with which a handler keeps failing.
 
     None if the handler does not raise.
     """

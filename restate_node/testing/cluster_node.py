@@ -172,7 +172,7 @@ class ClusterNode:
         return json.loads(status_answer(attached, (), is_job=True).body)
 
     def _is_handler(self, parts: list[str]) -> bool:
-        """Whether the last part is the name of a handler, which may be `send`."""
+        """Whether the path segments `parts` end in a handler's name, which may itself be `send`."""
         for machine in self._cluster._machines.ready:
             assert machine.node is not None, "a machine that is ready has a node"
             try:
@@ -205,7 +205,7 @@ class _Offered(LoopNode):
 
 
 def _at_once(call: Awaitable[Result]) -> Result:
-    """The result of a coroutine that does not wait. Raises NotPossible if it does."""
+    """Run a coroutine without an event loop. Raises NotPossible if it has to wait."""
     steps = call.__await__()
     try:
         next(steps)

@@ -81,7 +81,7 @@ class AsyncioProcessRunner:
 
 
 class Environment(Protocol):
-    """The clocks, services and programs of the machines."""
+    """The clocks, service transports and SQL query program that a test's nodes depend on."""
 
     def clock(self, host: str) -> Clock: ...
 
@@ -229,8 +229,10 @@ class Machines:
 
     @property
     def is_settled(self) -> bool:
-        """Whether every running node is ready and up to date, every partition has a leader, and all
-        nodes agree on the leaders and the living nodes. Then no request waits for a lost answer.
+        """Whether the cluster is stable, so that no request waits for a lost answer.
+
+        Every running node is then ready and up to date, every partition has a leader, and all nodes
+        agree on the leaders and the living nodes.
         """
         alive = [machine for machine in self.by_name.values() if machine.is_alive]
         if not alive or not all(machine.is_ready for machine in alive):
@@ -270,7 +272,7 @@ class Machines:
 
     @property
     def _is_asking(self) -> bool:
-        """Whether a call waits before its next attempt to reach a leader."""
+        """Whether a call is backing off before it retries to reach a leader."""
         nodes = (machine.node for machine in self.ready)
         return any(node and node.parts.calls.pausing_count for node in nodes)
 

@@ -91,9 +91,8 @@ class PayloadCodec:
     ) -> tuple[bytes, PayloadCodec]:
         """Encode an argument for a custom serde.
 
-        It is not known whether the test means the wire form or the typed form of a JSON value. The
-        form that survives a round trip through the serde unchanged is taken. Raises NotPossible if
-        both or neither do.
+        A test may mean a JSON value as the wire form or as the typed form. This takes the form that
+        survives a round trip through the serde unchanged. Raises NotPossible if both or neither do.
         """
         written = _written(serdes, argument, Exception)
         if written is None or json_or_bytes(written) == json.loads(plain):
@@ -145,7 +144,7 @@ def _as_json(value: object) -> bytes | None:
 
 
 def _written(serdes: Serdes, argument: object, *refusals: type[Exception]) -> bytes | None:
-    """What the serde writes, or None if the argument does not have its type."""
+    """Serialize the argument with the handler's input serde. None if the serde rejects it."""
     with suppress(*refusals):
         if isinstance(body := serdes.input.serialize(argument), bytes):
             return body
@@ -160,7 +159,7 @@ def _read(serdes: Serdes, body: bytes) -> object:
 
 
 def _is_same(one: object, other: object) -> bool:
-    """Whether they are the same JSON value. 25 and 25.0 differ."""
+    """Whether two values have the same JSON. 25 and 25.0 differ."""
     with suppress(TypeError):
         return json.dumps(one, sort_keys=True) == json.dumps(other, sort_keys=True)
     return False

@@ -66,7 +66,7 @@ def begin(wanted: Mapping[str, Any], seed: int) -> Generator[TestRun]:
 
 
 def _applications(given: Any) -> Sequence[AsgiApplication]:
-    """Accepts None, one application or several."""
+    """Normalize None, one application or several into a sequence."""
     if given is None:
         return ()
     if isinstance(given, list | tuple):

@@ -51,6 +51,6 @@ async def mismatch_of(node: Node, journal: Journal, timeout_s: float | None) -> 
 
 
 def mismatch_line(journal: Journal, mismatch: Mismatch) -> str:
-    """The invocation, and why it does not fit."""
+    """Format a replay mismatch as one line: the invocation, and why its journal does not fit."""
     detail = f" ({mismatch.detail})" if mismatch.detail else ""
     return f"{journal.target} {id_text(journal.invocation)}: {mismatch}{detail}"

@@ -27,7 +27,7 @@ class _ResultProxy:
 
     @abstractmethod
     def _plain(self) -> object:
-        """A copy in the form of the wire."""
+        """A copy of the result in its wire form."""
 
     @property
     def __class__(self) -> type:  # type: ignore[override]  # `isinstance` then accepts both.
@@ -80,7 +80,7 @@ class BytesResult(_ResultProxy, bytes):
 
 
 class CollectionResult(BytesResult):
-    """Bytes whose typed form has items, as a list has. Length and items are those of that form."""
+    """A bytes result whose typed form is a collection. `len` and iteration use that collection."""
 
     _typed: Any
 
@@ -102,7 +102,7 @@ class CollectionResult(BytesResult):
 
 
 class DictResult(_ResultProxy, dict[str, Any]):
-    """A JSON object. Its typed form follows the changes of its items."""
+    """A result that is a JSON object. Changes to its items also apply to its typed form."""
 
     __slots__ = ("_items_were", "_serde", "_typed", "_typed_was")
 

@@ -81,8 +81,9 @@ class TimestampRewriter:
 
 
 def patches(virtual_ms: Callable[[], int]) -> list[Patch]:
-    """The replacements in the SDK for Python, if it is loaded: they record durations and give
-    handlers the virtual time.
+    """The patches that make the Python SDK record durations and give handlers virtual time.
+
+    Empty if the SDK is not loaded.
     """
     return [Patch(*patch) for patch in python_sdk.clock_patches(_note, _Clock(virtual_ms))]
 
@@ -101,7 +102,7 @@ class _Clock:
 
 
 def _note(duration_ms: int) -> int:
-    """Record a duration. Returns the value that the SDK gets instead."""
+    """Record the duration of a sleep or delay, and return a placeholder for the SDK to use."""
     durations = _noted.get()
     if durations is None:
         return duration_ms

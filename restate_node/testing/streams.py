@@ -53,7 +53,10 @@ class MemoryStreamTransport:
             run_on(self._loop, work)
 
     async def catch_up(self) -> None:
-        """Make the writes of the `def` steps that have run. Raises what they raise."""
+        """Perform the stream writes that `def` steps have deferred.
+
+        Raises the errors of those writes.
+        """
         async with self._catching_up:
             while self._deferred:
                 await self._deferred.pop(0)

@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 class LibraryThreads:
-    """The threads of the libraries that are loaded."""
+    """Tracks whether the threads that libraries have started are busy."""
 
     def __init__(self, loop: SimLoop) -> None:
         self._loop = loop

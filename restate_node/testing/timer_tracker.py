@@ -1,5 +1,5 @@
-"""Observes what waits for the wall clock: timers of partitions, and invocations before their next
-attempt.
+"""Tracks the tasks that wait for the wall clock: timers of partitions, and invocations that wait
+for a retry.
 
     Timers.run ─┐ a probe records the tasks     earliest ─▶ how far time may jump
     Run.drive  ─┘ and drops those that ended    wakeup   ─▶ check the clock again
@@ -37,7 +37,7 @@ Drive: TypeAlias = Callable[[Any], Coroutine[Any, Any, None]]
 
 
 class TimerTracker:
-    """The waiting tasks of all nodes in one cluster."""
+    """Tracks the timers and retries that wait for the wall clock, on all nodes of a cluster."""
 
     def __init__(self, failures_max: int | None) -> None:
         self._failures_max = failures_max
@@ -48,7 +48,7 @@ class TimerTracker:
         """Runs that have interrupted their test once."""
 
     def patches(self) -> list[Patch]:
-        """The replacements. They must be active before the first node starts."""
+        """The patches that feed this tracker. They must be active before the first node starts."""
         return [
             replaced(timers, "EXPIRY_STEP_MS", 1),  # A test may advance time by just a retention.
             Patch(TimerService, "run", self._watch),
@@ -62,7 +62,7 @@ class TimerTracker:
         return any(one.has_waiters and (life is None or life.alive) for one, life in throttles)
 
     def earliest_ms(self, after_ms: int) -> int | None:
-        """When the first task after this time is due."""
+        """The earliest due time of a timer or retry after `after_ms`, or None."""
         moments = (_due_ms(watched) for watched in self._alive())
         return min((at for at in moments if at is not None and at > after_ms), default=None)
 
@@ -71,7 +71,7 @@ class TimerTracker:
         return any(_is_late(watched, now_ms) for watched in self._alive())
 
     def hopeless(self) -> list[InvocationRun]:
-        """The runs whose handlers have raised so often that their test should end."""
+        """The running invocations whose handlers have raised so often that the test should end."""
         runs = (run for run in self._alive() if isinstance(run, InvocationRun))
         return [run for run in runs if self._keeps_raising(run) and run not in self.given_up]
 
@@ -118,7 +118,7 @@ class TimerTracker:
 
 
 def is_modest(attempts_max: int | None) -> bool:
-    """Whether a test waits for the end of a policy with this limit."""
+    """Whether a retry policy's limit of attempts is low enough for a test to wait it out."""
     return attempts_max is not None and attempts_max <= MODEST_ATTEMPTS_MAX
 
 

@@ -14,7 +14,7 @@ ORIGINS_MAX: Final = 100
 
 
 class TracebackFilter(logging.Filter):
-    """Passes the first record for each line that raises, and drops the others."""
+    """A log filter that passes only the first traceback for each source line that raises."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -132,7 +132,7 @@ class VirtualTime:
                 on_stuck("nothing is running or due, but the test still waits")
 
     def _give_up(self) -> int:
-        """The failure count of a run that should end the test now, or 0.
+        """The failure count of an invocation that should end the test now, or 0 if there is none.
 
         It is 0 while the test advances the time or has a timer, because the test may still remove
         the cause of the failures.

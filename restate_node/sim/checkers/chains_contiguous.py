@@ -31,7 +31,7 @@ def find(history: History) -> Iterator[str]:
 
 
 def _records(seen: ChainObserved) -> list[SegmentObserved]:
-    """The segments without markers: the next segment may begin at a marker's LSN."""
+    """The chain's segments, except markers: the next segment may begin at a marker's LSN."""
     return [segment for segment in seen.segments if not segment.is_marker]
 
 

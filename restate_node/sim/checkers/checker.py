@@ -39,7 +39,7 @@ class Violation:
 
 
 def violations(checkers: Iterable[Checker], history: History) -> list[Violation]:
-    """The first violations of each checker."""
+    """Run all checkers on the history, and return the first few violations of each."""
     found: list[Violation] = []
     for checker in checkers:
         shown = islice(checker.find(history), VIOLATIONS_SHOWN_MAX)

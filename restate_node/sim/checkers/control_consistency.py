@@ -44,9 +44,9 @@ def find(history: History) -> Iterator[str]:
 
 
 def _broken_promises(history: History) -> Iterator[str]:
-    """Find answers whose result no replica had seen by then.
+    """Find answers to operators that claim a state which no replica had reached by then.
 
-    A leader answers only after it has applied the order.
+    A leader must answer only after it has applied the request.
     """
     ordered: dict[int, ControlRequested] = {}
     seen: set[tuple[str, str, str]] = set()
@@ -72,8 +72,9 @@ def _broken_promises(history: History) -> Iterator[str]:
 def _not_made_again(history: History) -> Iterator[str]:
     """Find restarts that were wrongly refused.
 
-    Operators request them only for ended invocations. `invocation_durability` checks the new
-    invocation. A retention counts from the time in the record, which is the same on all replicas.
+    Operators request restarts only for ended invocations, and `invocation_durability` checks the
+    new invocation. The retention counts from the time in the log record, which is the same on all
+    replicas.
     """
     ordered = {event.order: event for event in history.of(ControlRequested)}
     ended: dict[str, float] = {}

@@ -51,9 +51,10 @@ def _unled(
     recent: list[ReplicaProgress],
     begun: list[EpochStarted],
 ) -> Iterator[str]:
-    """Find healthy reports for a partition without a leader.
+    """Find partitions that had no leader while the status was reported as healthy.
 
-    One may exist between two observations, and then only its epoch shows it.
+    A leader may exist only between two observations. The start of its epoch then counts as
+    evidence.
     """
     partitions = {seen.partition for seen in all_of_it}
     led = {seen.partition for seen in recent if seen.is_leader}
@@ -73,10 +74,10 @@ def _behind(
     recent: list[ReplicaProgress],
     later: list[ReplicaProgress],
 ) -> Iterator[str]:
-    """Find healthy reports while a replica was behind.
+    """Find replicas that lagged behind while the status was reported as healthy.
 
-    A replica does not count if it has no `later` observations, or a gap between its observations:
-    the partition had moved away from it.
+    A replica is ignored if it has no `later` observations, or a gap between its observations: the
+    partition had moved away from it.
     """
     stayed = {(seen.partition, seen.node) for seen in later}
     owed: dict[int, int] = {}

@@ -31,7 +31,7 @@ def find(history: History) -> Iterator[str]:
 
 
 def _incidents(history: History) -> dict[tuple[str, str, int], float]:
-    """When a replica first saw each incident, by invocation, status and run."""
+    """When a replica first saw each failure or pause, by invocation, status and run number."""
     orders = {event.invocation for event in history.of(OrderRan)}
     incidents: dict[tuple[str, str, int], float] = {}
     for event in history.of(StageReached):

@@ -25,9 +25,9 @@ def find_too_many(history: History) -> Iterator[str]:
 
 
 def find_too_fast(history: History) -> Iterator[str]:
-    """Find starts beyond a rate limit.
+    """Find invocations that started faster than a rate limit allows.
 
-    It counts them under one rule, as long as no rule of the partition changes.
+    The count begins anew whenever any rule of the partition changes.
     """
     starts: dict[tuple[Path, float], list[int]] = defaultdict(list)
     changes = list(history.of(RuleApplied))
@@ -63,7 +63,7 @@ def find_overtaking(history: History) -> Iterator[str]:
 
 
 def _by_level(history: History) -> Iterator[tuple[QueueStateChanged, Path, RuleApplied | None]]:
-    """Each change on each of its levels, with the rule of that time."""
+    """Yield each queue change for each level of its path, with the rule in force at that time."""
     rules: dict[int, dict[str, RuleApplied]] = defaultdict(dict)
     for event in history.events:
         if isinstance(event, RuleApplied):

@@ -52,9 +52,9 @@ def _lost(history: History) -> Iterator[str]:
 
 
 def _is_owed(ack: AppendAcknowledged, start: ReadStarted, end: ReadEnded) -> bool:
-    """Whether a reader had to get this record.
+    """Whether a reader had to get this acknowledged record.
 
-    It finds the tail at its start, so later appends may lie above that tail.
+    A reader finds the tail when it starts, so it need not get records that are appended later.
     """
     if ack.lsn < start.lsn:
         return False

@@ -55,7 +55,11 @@ def _interleaved(history: History) -> Iterator[str]:
 
 
 def _operations(history: History) -> list[Operation]:
-    """All calls of registers with their results. A stopped call may have written before."""
+    """The calls of registers as operations for the linearizability check.
+
+    A failed or unanswered call has an unknown result, because it may have written before it
+    stopped.
+    """
     called = {
         event.call: event
         for event in history.of(InvocationCalled)

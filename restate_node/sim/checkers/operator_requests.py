@@ -28,7 +28,7 @@ class OperatorRequests:
     """The waiting caller of each invocation."""
 
     def is_ordered(self, control: str, invocation: str, at: float) -> bool:
-        """Whether an operator requested this before that time."""
+        """Whether an operator requested this `control` for the invocation before the time `at`."""
         return self.first.get((invocation, control), at) < at
 
     def may_be_unknown(self, invocation: str, at: float) -> bool:
@@ -48,7 +48,7 @@ class OperatorRequests:
 
 
 def orders_in(history: History) -> OperatorRequests:
-    """Collect the requests of a history."""
+    """Collect the operators' requests from a history."""
     orders = OperatorRequests()
     for event in history.events:
         match event:

@@ -10,10 +10,7 @@ from restate_node.sim.linearizability import Operation, check, violations
 
 
 def find(history: History) -> Iterator[str]:
-    """Find keys that are not linearizable.
-
-    A search without a result counts, too: it proves nothing.
-    """
+    """Find keys that are not linearizable. An inconclusive search also counts as a violation."""
     yield from map(str, violations(check(_operations(history))))
 
 

@@ -19,10 +19,10 @@ CAUGHT_UP_SECONDS_MAX = 20.0
 
 
 def find(history: History) -> Iterator[str]:
-    """Find living replicas that never applied their whole log after the healing.
+    """Find living replicas that never caught up with their log after the faults ended.
 
-    Replicas that the controller has withdrawn before, as after a move of the partition, do not
-    count.
+    A replica is ignored if the controller has withdrawn it before, as after a move of the
+    partition.
     """
     healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:

@@ -49,7 +49,7 @@ REPOSITORY_NOTICE_SECONDS = 40.0
 
 
 class DurableState:
-    """What is stored safely at a point in time, by partition."""
+    """Tracks, for each partition, how much of its log is safe on disks and in snapshots."""
 
     def __init__(self) -> None:
         self.mode = ""
@@ -70,7 +70,7 @@ class DurableState:
         hosts[host] = max(event.lsn, hosts.get(host, 0))
 
     def on_disks(self, partition: int, hosts: int) -> int:
-        """The highest LSN that this number of hosts have on disk."""
+        """The highest LSN of the partition that at least `hosts` hosts have on disk."""
         lsns = sorted(self._flushed.get(partition, {}).values(), reverse=True)
         return lsns[hosts - 1] if len(lsns) >= hosts else 0
 
@@ -143,7 +143,7 @@ def _too_far(facts: DurableState, trim: TrimStarted) -> Iterator[str]:
 
 
 def _forgotten(facts: DurableState, kept: SnapshotsRetained) -> Iterator[str]:
-    """Check that the repository still includes the trim point."""
+    """Check that the newest snapshot in the repository still covers the log's trim point."""
     trimmed = facts.trimmed.get(kept.partition, 0)
     if facts.mode in NEED_SNAPSHOTS and max(kept.lsns) < trimmed:
         yield (

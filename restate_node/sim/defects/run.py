@@ -199,7 +199,7 @@ def _unless_malformed(add: Callable[..., None], tracker: ProgressTracker, entry:
 
 
 def _as_former_leader() -> list[Patch]:
-    """Patches that let unchecked steps and eager reads into the log, as former leaders did."""
+    """Patches that let unchecked steps and eager reads into the log, as older releases did."""
     return [
         replaced(service_control, "check_command", service_commands.meaning),
         around(ProgressTracker, "add", _unless_malformed),

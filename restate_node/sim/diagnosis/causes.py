@@ -27,7 +27,7 @@ ALWAYS_SECONDS: Final = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class FaultContext:
-    """What a fault acts on. The hosts are in random order, and the first ones are the victims."""
+    """The cluster that a fault acts on. The first of the shuffled `hosts` are the victims."""
 
     console: Console
     hosts: Sequence[str]
@@ -35,7 +35,10 @@ class FaultContext:
 
 
 class RootCause(NamedTuple):
-    """A fault, and the finding that must name it. `strike` may run until it is cancelled."""
+    """A fault, and the finding that the diagnosis must report for it.
+
+    `strike` injects the fault, and may run until it is cancelled.
+    """
 
     name: str
     code: FindingCode

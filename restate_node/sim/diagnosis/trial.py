@@ -158,7 +158,7 @@ class _Trial:
         return judge(joined([first, *direct]))
 
     async def _red(self) -> list[str]:
-        """What the checkers say, as if all faults had ended a while ago."""
+        """The violations that the checkers report now, assuming all faults ended a while ago."""
         now, recorded = self._recorder.now(), self._recorder.history
         await survey(self._console)
         if (seen := recorded.last(ClusterObserved)) is None or seen.at < now:

@@ -1,1 +1,1 @@
-"""What goes wrong: `nemesis` plans faults within a `budget`, and `injection` causes them."""
+"""Fault injection: `nemesis` plans faults within a `budget`, and `injection` causes them."""

@@ -60,7 +60,7 @@ DISK_FAULTS: Final = {
 
 
 async def carry_out(schedule: Sequence[Fault], world: World, recorder: Recorder) -> None:
-    """Run the schedule, its times counted from now; returns when the last fault is over."""
+    """Inject the scheduled faults, timed from now. Returns when the last fault is over."""
     async with asyncio.TaskGroup() as group:
         for fault in schedule:
             group.create_task(_one(fault, world, recorder))

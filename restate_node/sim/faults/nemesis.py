@@ -210,8 +210,9 @@ def end(fault: Fault) -> float:
 def plan(
     randomness: Random, hosts: Sequence[str], budget: FaultBudget, given: Sequence[Fault] = ()
 ) -> tuple[Fault, ...]:
-    """A schedule within the budget, by time; times count from the start of the trouble. `given`
-    faults are in it.
+    """Draw a fault schedule within the budget, which includes the `given` faults.
+
+    It is sorted by time, counted from the start of the fault phase.
     """
     faults: list[Fault] = list(given)
     makers, weights = zip(*_kinds(randomness, hosts, budget), strict=True)
@@ -245,9 +246,11 @@ def plan_all(
 def _long_fault(
     rng: Random, hosts: Sequence[str], budget: FaultBudget, scenario: Scenario
 ) -> tuple[Fault, ...]:
-    """In some runs, cut off a host for longer than a status may be outdated (H1). In others,
-    fail a disk for so long that leaders leave it. Skip runs that also lose a store: the cluster
-    might then need two hosts that are both missing.
+    """Plan at most one long fault: an isolated host, or a failing disk.
+
+    The isolation lasts longer than a status may be outdated (H1). The disk fails for so long that
+    leaders move away. Runs that also lose a store get neither, because the cluster might then need
+    two hosts that are both missing.
     """
     seconds = round(rng.uniform(*LONG_SECONDS), 3)
     host, draw = rng.choice(list(hosts)), rng.random()
@@ -263,9 +266,10 @@ def _long_fault(
 
 
 def _companion(rng: Random, loss: StoreLoss, hosts: Sequence[str], budget: FaultBudget) -> Fault:
-    """Plan a crash of a second host, from just before a store is lost until after that is detected.
+    """Plan a crash of a second host that overlaps the loss of a store.
 
-    It tests that the one remaining log server does not decide alone which records were lost.
+    It lasts from just before the loss until after the loss is detected. It tests that the one
+    remaining log server does not decide alone which records were lost.
     """
     other = rng.choice([host for host in hosts if host != loss.host])
     at = max(0.0, loss.at - rng.uniform(0.01, 0.2))

@@ -38,7 +38,7 @@ are hard to detect."""
 
 
 class ObjectFault(Enum):
-    """What the object store does."""
+    """The ways in which the simulated object store can fail."""
 
     OUTAGE = "is out"
     REFUSED = "refuses"
@@ -163,7 +163,7 @@ def plan_storage(
 
 
 def _object_failures(rng: Random, budget: FaultBudget) -> list[StorageFault]:
-    """Plan faults one after the other, because the object store can have only one at a time."""
+    """Plan object store faults that do not overlap, because it can have only one at a time."""
     count = rng.randint(0, OBJECT_FAILURES_MAX)
     span = budget.seconds / max(1, count)
     return [

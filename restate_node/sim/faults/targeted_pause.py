@@ -63,7 +63,10 @@ class TargetedPause:
         rng: Random,
         later: Callable[[float, Callable[[], None]], object],
     ) -> None:
-        """`later` calls back after this many seconds, outside of all hosts."""
+        """Create a disarmed pause.
+
+        `later(seconds, callback)` must run the callback outside all hosts.
+        """
         self.armed = False
         self._hosts = hosts
         self._recorder = recorder
@@ -73,7 +76,7 @@ class TargetedPause:
         self._slow_until: dict[str, float] = {}
 
     def patches(self) -> list[Patch]:
-        """Functions of the product that detect the moment, and that slow the node down."""
+        """The patches that detect the critical moments, and that slow the node's reads down."""
         return [
             around(Leadership, "claimed", self._watch_claims),
             around(LogReader, "next", self._slow_reads),

@@ -6,7 +6,7 @@ from restate_node.sim.history.events import Event, Line
 
 
 class TripCharged(Event, frozen=True):
-    """An attempt of that invocation has taken the payment for a trip."""
+    """An attempt of the invocation has taken the payment for a trip."""
 
     invocation: str
     trip: str

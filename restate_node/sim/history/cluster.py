@@ -35,14 +35,17 @@ class TrimRequested(Event, frozen=True):
 
 
 class SnapshotTrimRequested(Event, frozen=True):
-    """An operator ordered a snapshot, and that the log be trimmed as far as it reaches."""
+    """An operator has requested a snapshot, and a trim of the log up to that snapshot."""
 
     log: int
 
 
 class StatusReported(Event, frozen=True):
-    """A node was asked for the status of the cluster: all nodes there, all partitions led, all
-    replicas caught up; or not."""
+    """A node has reported the status of the cluster.
+
+    `healthy` means that all nodes are alive, all partitions have a leader, and all replicas have
+    caught up.
+    """
 
     healthy: bool
 
@@ -52,7 +55,7 @@ class StatusReported(Event, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class NodeObserved:
-    """A node, by the metadata; `is_there` by the world."""
+    """A node as the metadata describes it. Only `is_there` comes from the simulator."""
 
     id: int
     name: str
@@ -78,8 +81,10 @@ class LogObserved:
 
 @dataclass(frozen=True, slots=True)
 class PartitionObserved:
-    """The replicas of a partition, the node that reports to lead it, and the appointed leader.
-    `is_bound`: pinned or frozen."""
+    """A partition's replicas, the node that reports to lead it, and the appointed leader.
+
+    `is_bound` says whether the partition is pinned or frozen.
+    """
 
     partition: int
     replicas: tuple[int, ...]
@@ -93,8 +98,11 @@ class PartitionObserved:
 
 
 class ClusterObserved(Event, frozen=True):
-    """The cluster at one moment; the configuration demands `copies` of logs, and `replicas` of
-    partitions. `voters` are those of the metadata store."""
+    """The state of the cluster at one moment.
+
+    `copies` and `replicas` are the configured replication of logs and of partitions. `voters` are
+    the voters of the metadata store.
+    """
 
     nodes: tuple[NodeObserved, ...]
     logs: tuple[LogObserved, ...]

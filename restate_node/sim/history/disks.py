@@ -27,7 +27,7 @@ class DiskFailureStarted(Event, frozen=True):
 
 
 class FailingDiskObserved(Event, frozen=True):
-    """The node of the disk, when the cluster has had time to leave it."""
+    """The state of the node with the failing disk, after the cluster had time to fail over."""
 
     process: str
     duties: tuple[str, ...]
@@ -38,7 +38,7 @@ class FailingDiskObserved(Event, frozen=True):
 
 
 class RecoveredDiskObserved(Event, frozen=True):
-    """The node of the failing disk, when that has worked again for a while."""
+    """The state of the node whose disk had failed, after the disk has worked again for a while."""
 
     process: str
     is_ready: bool

@@ -76,7 +76,7 @@ class AppendDropped(Event, frozen=True):
 
 
 class SegmentAcknowledged(Event, frozen=True):
-    """A loglet took a batch: `count` records from `lsn` on, as part of that segment."""
+    """A loglet has acknowledged a batch of `count` records, from `lsn` on, in `segment`."""
 
     node: str
     log: int
@@ -137,7 +137,7 @@ class ReadEnded(ReaderEvent, frozen=True):
 
 
 class TailFound(Event, frozen=True):
-    """A find-tail that began at `called_at` says where the log ends."""
+    """A find-tail call that began at `called_at` has returned the end of the log."""
 
     node: str
     log: int
@@ -200,9 +200,10 @@ class RegisterCalled(Event, frozen=True):
 
 
 class RegisterReturned(Event, frozen=True):
-    """A client's operation on a register has returned. With None, it certainly had no effect.
+    """A client's operation on a register has returned.
 
-    A call that is never followed by this may have taken effect, or may yet.
+    If `operation` is None, it certainly had no effect. A call without this event may have taken
+    effect, or may still do so.
     """
 
     node: str
@@ -266,7 +267,7 @@ class PartitionEvent(Event, frozen=True):
 
 
 class LeaderObserved(Event, frozen=True):
-    """A processor acts as the leader of its partition in that epoch."""
+    """A processor acts as the leader of its partition in `epoch`."""
 
     node: str
     partition: int
@@ -305,7 +306,7 @@ class CommandApplied(PartitionEvent, frozen=True):
 
 
 class ReplicaProgress(Event, frozen=True):
-    """How far a replica has got, against the tail of its log."""
+    """A replica's applied LSN, together with the tail of its log."""
 
     node: str
     partition: int
@@ -338,10 +339,10 @@ class PatchAcknowledged(PartitionEvent, frozen=True):
 
 
 class RecordApplied(PartitionEvent, frozen=True):
-    """A replica has read this record and passed it. Without a key it changes no state of users.
+    """A replica has processed a log record. A record without a `key` changes no user state.
 
-    `writer` and `number` identify duplicates: after a higher number of a writer, all lower ones are
-    duplicates.
+    `writer` and `number` identify duplicates: once a writer's record is applied, its records with
+    lower numbers are duplicates.
     """
 
     writer: str
@@ -355,8 +356,10 @@ class RecordApplied(PartitionEvent, frozen=True):
 
 
 class StateDumped(PartitionEvent, frozen=True):
-    """The users' state that a replica holds at an LSN, as key and value; when its store is opened
-    and at the end of the run."""
+    """The user state that a replica holds at an LSN, as pairs of key and value.
+
+    It is recorded when the replica's store is opened, and at the end of the run.
+    """
 
     state: tuple[tuple[str, str], ...]
 
@@ -369,8 +372,10 @@ class StateDumped(PartitionEvent, frozen=True):
 
 
 class DurabilityRule(Event, frozen=True):
-    """What must hold a record's effects before the log is trimmed; on how many replicas, where the
-    mode speaks of all of them."""
+    """The durability mode: where a record's effects must be stored before the log is trimmed.
+
+    `replicas` is the number of replicas, for the modes that require all of them.
+    """
 
     mode: str
     replicas: int
@@ -404,7 +409,7 @@ class NodeStarted(Event, frozen=True):
 
 
 class NodeReady(Event, frozen=True):
-    """The node says that it takes part, in the cluster with that fingerprint."""
+    """A node reports that it has joined the cluster whose fingerprint is `cluster`."""
 
     node: str
     cluster: int = 0

@@ -6,8 +6,10 @@ from restate_node.sim.history.events import Event, Line
 
 
 class OrderRan(Event, frozen=True):
-    """A workflow with a hook has passed the entries that a restart keeps. Its step returned
-    `number`, which it wrote to its state and to a promise. The others are what it read there.
+    """A workflow with a hook has got past the journal entries that a restart keeps.
+
+    Its step returned `number`, which it wrote to its state and to a promise. `state` and `promise`
+    are the values that it read back.
     """
 
     invocation: str
@@ -23,7 +25,7 @@ class OrderRan(Event, frozen=True):
 
 
 class HookCalled(Event, frozen=True):
-    """An attempt of the invocation `hook` got the event that another one failed or paused."""
+    """An attempt of the invocation `hook` got the event that `invocation` failed or paused."""
 
     hook: str
     invocation: str

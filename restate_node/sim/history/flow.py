@@ -29,7 +29,7 @@ class RuleApplied(Event, frozen=True):
 
 
 class QueueStateChanged(Event, frozen=True):
-    """An invocation in a scope begins to wait for slots, gets them, or does neither any more."""
+    """An invocation in a scope begins to wait for concurrency slots, gets them, or leaves."""
 
     partition: int
     record_ms: int

@@ -17,8 +17,11 @@ JOURNAL_KEPT_SECONDS = 3.0
 
 
 class InvocationCalled(Event, frozen=True):
-    """A client makes a call, and repeats it until it gets the outcome. `single` is a key with only
-    one result, of a workflow or for idempotency; empty if there is none."""
+    """A client makes a call, and retries it until it gets the outcome.
+
+    `single` is the call's workflow key or idempotency key, which must have only one result. It is
+    empty if the call has neither.
+    """
 
     node: str
     call: int
@@ -66,8 +69,10 @@ class InvocationUnknown(Event, frozen=True):
 
 
 class InvocationsSettled(Event, frozen=True):
-    """All clients have the outcomes of their calls, or have stopped waiting. `left` are invocations
-    of leaders that have not ended."""
+    """All clients have the outcomes of their calls, or have stopped waiting.
+
+    `left` lists the invocations that the leaders still hold unfinished.
+    """
 
     left: tuple[str, ...]
 
@@ -172,8 +177,10 @@ class HandlerReturned(Event, frozen=True):
 
 
 class OutcomeObserved(Event, frozen=True):
-    """A handler has asked for the outcome of another invocation, and got it. `other` is its id, or
-    the key with only one result (`InvocationCalled.single`)."""
+    """A handler has asked for the outcome of another invocation, and got it.
+
+    `other` is that invocation's id, or its workflow or idempotency key (`InvocationCalled.single`).
+    """
 
     observer: str
     other: str
@@ -188,8 +195,10 @@ class OutcomeObserved(Event, frozen=True):
 
 
 class StageReached(PartitionEvent, frozen=True):
-    """A replica has moved an invocation to another stage or run. `caller` is the invocation that
-    waits for its result; `outcome` is set if it has ended."""
+    """A replica has moved an invocation to another stage, or to a new run number.
+
+    `caller` is the invocation that waits for its result. `outcome` is set if it has ended.
+    """
 
     invocation: str
     stage: str
@@ -206,7 +215,7 @@ class StageReached(PartitionEvent, frozen=True):
 
 
 class EntryWritten(PartitionEvent, frozen=True):
-    """A replica put an entry into a journal. `is_command`: of the handler, not to it."""
+    """A replica has written a journal entry: a command if `is_command`, else a notification."""
 
     invocation: str
     index: int
@@ -228,8 +237,7 @@ class EntryDeleted(PartitionEvent, frozen=True):
 
 
 class ObjectWritten(PartitionEvent, frozen=True):
-    """A replica changed state of an object: because of what this invocation reported, or because of
-    a state patch, which is named instead."""
+    """A replica has changed an object's state. `writer` names the invocation or the state patch."""
 
     object: str
     writer: str

@@ -6,7 +6,10 @@ from restate_node.sim.history.events import Event
 
 
 class CutLinkCallStarted(Event, frozen=True):
-    """A client at one end of the link calls a partition. The nodes have had time to notice."""
+    """A client at one end of the cut link calls a partition.
+
+    The nodes have had time to notice the cut.
+    """
 
     process: str
     call: int
@@ -14,7 +17,7 @@ class CutLinkCallStarted(Event, frozen=True):
 
 
 class CutLinkCallCommitted(Event, frozen=True):
-    """The write of that call is committed."""
+    """The write of a call that `CutLinkCallStarted` announced is committed."""
 
     process: str
     call: int

@@ -6,8 +6,9 @@ from restate_node.sim.history.events import Event
 
 
 class ScheduleConfirmed(Event, frozen=True):
-    """An operator has created a schedule with these moments, in Unix seconds. `owed` are those that
-    must run, whatever happens.
+    """An operator has created a schedule that fires at `moments`, in Unix seconds.
+
+    `owed` are the moments that must run, whatever happens.
     """
 
     schedule: str

@@ -6,8 +6,10 @@ from restate_node.sim.history.events import Event, Line
 
 
 class StreamRead(Event, frozen=True):
-    """A reader has reached the end of an invocation that has succeeded. `events` are its chunks and
-    resets, as kind, part and text. `output` has the part and the text of each step's result.
+    """A reader has reached the end of the stream of an invocation that has succeeded.
+
+    `events` are the chunks and resets that it read, as kind, part and text. `output` has the part
+    and the text of each step's result.
     """
 
     node: str

@@ -52,7 +52,10 @@ class HostsResult:
 
 
 class _HostsRun(HarnessRun):
-    """A machine of the world is a member here: `a`, `a2` and `a3` share the host `a`."""
+    """One simulation run with hosts that have several members.
+
+    Each member is a simulated machine: `a`, `a2` and `a3` share the host `a`.
+    """
 
     progress_code = "W3"
 
@@ -103,7 +106,7 @@ class _HostsRun(HarnessRun):
         await self.bank.open(self._site)
 
     def _members_of(self, machine: str) -> list[str]:
-        """The nodes that end when this one ends."""
+        """The members that end together with `machine`, including itself."""
         return [one for one in self.machines if one.startswith(machine)]
 
     async def _strike(self) -> None:

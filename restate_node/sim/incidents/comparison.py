@@ -23,7 +23,7 @@ SPREAD_MIN: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Mechanism:
-    """Something that takes work from a node by itself."""
+    """An automatic mechanism that moves work away from a node, and a mutant that removes it."""
 
     name: str
     removal: Mutant

@@ -143,7 +143,7 @@ class _IncidentRun(HarnessRun):
         return [leadership for view in views for leadership in view.values()]
 
     def _term_of(self, key: str) -> _Term:
-        """The newest term of the key's partition."""
+        """The newest leadership term of the key's partition."""
         table = self._site.world.lives[0].node.cache.partition_table.value
         partition = table.partition_of(partition_key_of_key(key))
         assert partition is not None, "the table covers all keys"

@@ -27,7 +27,7 @@ class NodeAnswers:
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """One call through each node to each partition."""
+    """The results of one round of calls, one through each node to each partition."""
 
     at: float
     """Seconds since the fault began."""

@@ -91,7 +91,10 @@ def host_names(count: int) -> tuple[str, ...]:
 def choose_links(
     rng: Random, hosts: tuple[str, ...], members: Mapping[str, tuple[str, int]]
 ) -> tuple[tuple[str, str], ...]:
-    """At least one link, and none within a host or within some majority of the hosts."""
+    """Choose at least one link to break, leaving a majority of the hosts fully connected.
+
+    Links within a host are never chosen.
+    """
     majority = set(rng.sample(hosts, len(hosts) // 2 + 1))
     pairs = [pair for pair in permutations(hosts, 2) if not majority.issuperset(pair)]
     chosen = rng.sample(pairs, rng.randint(1, len(pairs)))

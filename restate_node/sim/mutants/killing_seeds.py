@@ -108,8 +108,10 @@ each."""
 
 
 def find_seed(simulator: str, mutant: str, seeds: Iterable[int] | None = None) -> int | None:
-    """The first of the seeds that finds the mutant. By default, the known seed is tried first, in
-    several orders: its faults suit the mutant also after the timing of the product has changed.
+    """The first of the seeds whose run detects the mutant, or None.
+
+    By default the known seed is tried first, with several callback orders. Its faults still suit
+    the mutant after the timing of the product has changed.
     """
     is_cluster = simulator == "cluster"
     code = TELLING.get(mutant, "") if is_cluster else ""

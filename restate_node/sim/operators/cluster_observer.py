@@ -58,7 +58,7 @@ async def read_table(console: Console) -> PartitionTable:
 
 
 async def say_status(console: Console) -> None:
-    """Record one answer to `status`, if there is one."""
+    """Ask for the cluster's `status`, and record the answer if there is one."""
     try:
         answer = await console.call(ClusterCtrlSvc.GetClusterState, ClusterStateRequest())
     except OperationRefused:
@@ -98,7 +98,7 @@ async def survey(console: Console) -> None:
 
 
 def leader_of(world: World, partition: int) -> int | None:
-    """The node that reports to lead; of several, the one with the highest epoch."""
+    """The node that reports to lead the partition. If several do, the highest epoch wins."""
     leaders = [
         (status.observed_epoch or 0, node)
         for node, status in _replicas(world, partition)
@@ -133,11 +133,11 @@ def _replicas(world: World, partition: int) -> Iterator[tuple[PlainNodeId, Proce
 
 
 def _seems_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) -> bool:
-    """Whether all nodes live, and every partition has a leader and only replicas that have caught
-    up.
+    """Whether all nodes are alive, all partitions have a leader, and all replicas caught up.
 
-    Under load no replica is at the tail. But it must have reached the tail of the previous status,
-    `tails`. So a single status, or one after a status with missing nodes, proves nothing.
+    Under load no replica is at the current tail, so it must only have reached `tails`, the tails of
+    the previous status. Therefore a first status, or one after a status with missing nodes, proves
+    nothing.
     """
     rows: list[tuple[int, PartitionProcessorStatus]] = [
         row for node in state.nodes.values() for row in node.alive.partitions.items()

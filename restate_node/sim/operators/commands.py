@@ -55,7 +55,7 @@ LSN_WORTH_IT: Final = 20
 
 @dataclass(slots=True)
 class OperatorState:
-    """The tools and the memory of the operator."""
+    """The console and the state that the simulated operator's commands share."""
 
     console: Console
     found: Callable[[str], None]
@@ -211,7 +211,10 @@ async def remove_node(operator_state: OperatorState) -> str:
 
 
 async def edit_node(console: Console, judged: Node, change: Callable[[Node], Node]) -> None:
-    """Replace the entry of that generation of a node. Raises OperationRefused."""
+    """Apply `change` to a node's entry in the nodes configuration.
+
+    Raises OperationRefused, also if the node has restarted since `judged` was read.
+    """
 
     def changed(nodes: NodesConfiguration) -> NodesConfiguration | None:
         present = nodes.find(judged.current_generation)

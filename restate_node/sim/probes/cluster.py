@@ -81,7 +81,10 @@ RecordProbe = Callable[[AppliedRecord], None]
 
 
 class Probes:
-    """The probes of one run. Each of the `others` gets every applied record."""
+    """The probes of one simulation run.
+
+    It passes each applied record on to the probes in `others`.
+    """
 
     def __init__(self, recorder: Recorder, others: Sequence[RecordProbe]) -> None:
         self._recorder = recorder
@@ -232,7 +235,7 @@ def dump_state(recorder: Recorder, who: str, store: PartitionStore) -> None:
 
 
 def _check_holders(store: PartitionStore) -> None:
-    """Each large value counts the rows that refer to it, whatever their kind."""
+    """Assert that each large value's reference count equals the number of rows that refer to it."""
     found = Counter(reference_in(row) for _, row in tables.all_rows(store))
     del found[None]
     values = [Reference(key[tables.KIND_BYTES :]) for key, _ in tables.rows_of(store, VALUE)]

@@ -15,7 +15,10 @@ from restate_node.types.ids import PartitionId
 
 
 def wrong_messages(stores: Mapping[PartitionId, TableReader]) -> Iterator[str]:
-    """Describe the messages that were accepted but not created, or deleted but not accepted."""
+    """Describe the messages between partitions that a restore has invented or lost.
+
+    An invented message was accepted but never created. A lost one was deleted but never accepted.
+    """
     for sender, rows in stores.items():
         created = tables.read_outbox_number(rows, sender) - 1
         deleted = next((number - 1 for number, _ in messages_from(rows, 1, 1)), created)

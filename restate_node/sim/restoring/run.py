@@ -188,8 +188,8 @@ class _RestoreRun(HarnessRun):
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> RestoreRunResult:
     """Run one seed that loses its cluster and restores it.
 
-    Every third seed cuts all values into pieces. In every second one, the leaders upload even the
-    smallest round.
+    Every third seed stores all values in pieces, like large values. In every second seed, the
+    leaders upload even the smallest backup round.
     """
     pieces = [
         replaced(value_splitter, "INLINE_BYTES_MAX", 2),

@@ -98,7 +98,10 @@ class Site:
             self.world.crash(host, CrashKind.POWER_LOST)
 
     async def ask(self, host: str, work: Callable[[Node], Coroutine[Any, Any, Result]]) -> Result:
-        """Run work in the process of a node, ready or not. Raises NodeDied, and what it raises."""
+        """Run `work` in a node's process, ready or not.
+
+        Raises NodeDied, and the errors of `work`.
+        """
         machine = self.world.machines[host]
         await asyncio.sleep(0)  # A process that was just started builds its node.
         life, node = machine.incarnation, machine.node
@@ -163,7 +166,10 @@ class Site:
         return list(found.values()) if len(found) == count else None
 
     def has_replicas(self, copies: int) -> bool:
-        """Whether all nodes are ready, and each partition has a leader and these active copies."""
+        """Whether all nodes are ready, and each partition has a leader and enough replicas.
+
+        Each needs at least `copies` active replicas.
+        """
         leaders = self.leader_stores()
         active = [
             status.partition

@@ -71,7 +71,7 @@ UNHEALTHY: Final = frozenset(
 
 
 class _RestoredTransfers(NamedTuple):
-    """The transfers that a restore has, or why it has failed."""
+    """The bank transfers that a restored cluster contains, or why the restore has failed."""
 
     transfers: frozenset[str]
     failure: str | None = None
@@ -193,7 +193,7 @@ class VerificationRun(HarnessRun):
         return {one.id for one in self._bank.transfers if (one.acknowledged_ms or inf) < at_ms}
 
     async def _restore(self, at_ms: int | None) -> _RestoredTransfers:
-        """Restore from a copy of the bucket as it is now, without faults except its order."""
+        """Restore from a copy of the current bucket, without faults except its listing order."""
         bucket, workspace = SimBucket(self.rng), self.workspace()
         bucket.objects, bucket.archived = dict(self._bucket.objects), set(self._bucket.archived)
         bucket.quirks, objects = self._lasting, bucket.mount(self.operator)

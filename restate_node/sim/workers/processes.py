@@ -25,7 +25,7 @@ SLOTS: Final = (1, 1, 2, 3, None)
 
 
 class ShopProcess:
-    """One life of a worker. Without a version, the process only calls."""
+    """One simulated worker process, from start to end. Without a version, it only makes calls."""
 
     def __init__(
         self, world: World, host: str, shop: Shop, version: str | None, rng: Random
@@ -69,8 +69,9 @@ class ShopProcess:
     def _check_slots(self, running: int, retried: set[str]) -> None:
         """Check K1: the worker neither runs nor receives more attempts than it has slots.
 
-        The process would make a surplus attempt wait, which hides it. So the attempts on its links
-        are counted, too, except retried ones: these may come for a lease, and need no free slot.
+        A surplus attempt would wait in the process unnoticed, so the attempts on its links are
+        counted, too. Retried attempts are exempt: they may come for a lease, and need no free
+        concurrency slot.
         """
         sent = max((len(_attempts_on(link) - retried) for link in self._dialer.pipes), default=0)
         if (slots := self._offer.slots) is not None and max(running, sent) > slots:

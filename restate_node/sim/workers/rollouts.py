@@ -54,7 +54,7 @@ class _QuoteService:
 
 
 class _Pod:
-    """One life of a worker. Without a version, it only calls."""
+    """One worker process in a rolling update. Without a version, it only makes calls."""
 
     def __init__(self, run: RolloutScenario, host: str, version: str | None) -> None:
         self._run = run

@@ -87,7 +87,7 @@ class _WorkersRun(HarnessRun):
         self.fault_count = 0
 
     def patches(self) -> Sequence[Patch]:
-        """No substitutions: frequent trims would only cost time here."""
+        """Return no patches: frequent trims would only cost time here."""
         return ()
 
     def logged(self, who: str, level: str, text: str) -> None:
@@ -178,7 +178,7 @@ class _WorkersRun(HarnessRun):
     # ------------------------------------------------------------ faults
 
     async def _interrupt(self) -> None:
-        """Inject short faults, which cost no worker its lease."""
+        """Inject faults that are too short for any worker to lose its lease."""
         for host in WORKERS:
             await self._reset(host, self.rng.uniform(0.5, 1.5))
         life = self.rng.choice(self._world.lives)
@@ -203,7 +203,7 @@ class _WorkersRun(HarnessRun):
     async def _fail_machine(self, host: str) -> None:
         """Inject two faults at a machine.
 
-        One of them ends a worker, which so gets the new version.
+        For a worker, one of the faults ends its process, which then restarts with the new version.
         """
         rng = self.loop.streams.stream(f"nemesis/{host}")
         faults = [rng.choice((self._freeze, self._cut, self._cut, self._reset)), self._reset]

@@ -13,7 +13,7 @@ JOURNAL_MISMATCH: Final = 570
 
 
 class SuspendedError(Exception):
-    """The handler waits for these notifications, and the server has closed its side."""
+    """The attempt suspends: the handler awaits notifications, but the server's side is closed."""
 
     def __init__(self, *awaited: NotificationId) -> None:
         super().__init__(*awaited)
@@ -21,8 +21,9 @@ class SuspendedError(Exception):
 
 
 class HungStepError(Exception):
-    """A step of the handler does not end. The SDK suspends although only it can complete the step,
-    as some SDKs do.
+    """A step of the handler never ends, and the attempt suspends.
+
+    Some SDKs suspend like this, although only they can complete the step.
     """
 
 

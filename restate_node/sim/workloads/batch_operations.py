@@ -53,8 +53,9 @@ _FIRST_HANDLERS: Final = {BatchAction.CANCEL: "plan", BatchAction.RESTART: "buy"
 
 @dataclass(frozen=True, slots=True)
 class TripService:
-    """The handlers, which run outside of the nodes. The argument names the trip, and each key
-    begins with that name and a dot.
+    """The handlers of the trip service, which run outside of the nodes.
+
+    A call's argument names the trip, and each key begins with that name and a dot.
     """
 
     recorder: Recorder

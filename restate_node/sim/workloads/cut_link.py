@@ -17,9 +17,9 @@ CUT_SECONDS: Final = NOTICE_SECONDS + SECONDS_MAX
 
 
 async def run(life: NodeIncarnation) -> None:
-    """Wait until the nodes have noticed the cut, then write to every partition.
+    """Wait until the nodes have noticed the cut link, then write to every partition.
 
-    Start it with the cut.
+    Start this at the moment of the cut.
     """
     await asyncio.sleep(NOTICE_SECONDS)
     partitions = life.node.cache.partition_table.value.partitions.values()

@@ -63,8 +63,9 @@ async def run(fault: FailingDisk, world: World) -> None:
 
 
 async def _write(life: NodeIncarnation) -> tuple[int, ...]:
-    """Write to all partitions for `SECONDS_MAX`. Returns those that have not confirmed the last
-    write.
+    """Write to all partitions for `SECONDS_MAX`.
+
+    Returns the partitions that have not confirmed the last write.
     """
     partitions = life.node.cache.partition_table.value.partitions.values()
     unanswered = {partition.id for partition in partitions}

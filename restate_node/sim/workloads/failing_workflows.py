@@ -99,7 +99,10 @@ class _Operator:
         self._control = InvocationControl(node.parts.calls, node.ports.stream())
 
     async def order(self) -> None:
-        """Follow one order through its restarts, until it succeeds or no leader answers."""
+        """Place one order, and restart it after each failure until it succeeds.
+
+        It gives up if no leader answers.
+        """
         handler = self._life.node.cache.schema.value.handler("Order", "run")
         if handler is None:
             return
@@ -130,7 +133,7 @@ class _Operator:
 
 
 async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
-    """Place orders concurrently, because a paused one waits for the end of the run."""
+    """Place orders concurrently, because a paused order blocks until the end of the run."""
     if stage.load is None or not stage.load.has_failures:
         return
     operator = _Operator(life, stage)

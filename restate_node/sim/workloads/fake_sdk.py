@@ -125,7 +125,7 @@ class SdkContext:
         return RawInvocationId(self._id)
 
     def command(self, kind: MessageType, message: Message, *, wants_ack: bool = False) -> bytes:
-        """Write a command unless the journal has it. Returns the payload in the journal."""
+        """Send a command, or replay it if the journal has it. Returns the journal's payload."""
         payload = message.SerializeToString()
         self._commands += 1
         if not self._replay:
@@ -441,7 +441,7 @@ class SdkContext:
         return start.known_entries
 
     def _is_stopped(self, awaited: tuple[NotificationId, ...]) -> bool:
-        """Whether the cancel signal comes before an awaited notification. True only once."""
+        """Whether the cancel signal came before an awaited notification, and was not raised yet."""
         if self._is_cancelled or CANCEL not in self._known:
             return False
         order = list(self._known)
@@ -471,8 +471,9 @@ class SdkContext:
         return [] if CANCEL in self._known else [CANCEL.number]
 
     def _is_lazy(self, kind: MessageType, *, is_known: bool) -> bool:
-        """Whether to use the lazy command. The journal decides, because attempts may start with
-        different state.
+        """Whether to read state with the lazy command, which asks the server.
+
+        During a replay the journal decides, because attempts may start with different state.
         """
         return self._replay[0].kind == kind if self._replay else not is_known
 
@@ -533,8 +534,9 @@ OnBroken = Callable[[str, str], None]
 
 
 def served(handlers: dict[str, Handler], on_broken: OnBroken | None = None) -> Service:
-    """A service that runs the handler with path `<service>/<handler>` for
-    `/invoke/<service>/<handler>`.
+    """Build a service that serves `/invoke/<service>/<handler>` from `handlers`.
+
+    The keys of `handlers` have the form `<service>/<handler>`.
     """
 
     async def service(call: ServiceCall) -> None:

@@ -55,11 +55,11 @@ DUE: Final = "due"
 
 
 class Handlers:
-    """All handlers of a run. They run outside of the nodes.
+    """The handlers of all simulated services in a run. They run outside of the nodes.
 
-    `now_ms` returns the time of the simulated world, and `skew_seconds` is the maximum difference
-    of the nodes' clocks. The tracker lists running invocations for operators. `may_pause` tells
-    that an operator will resume paused ones.
+    `now_ms` returns the simulated time, and `skew_seconds` is the maximum difference between the
+    nodes' clocks. The tracker lists running invocations for operators. `may_pause` says that an
+    operator will resume paused invocations.
     """
 
     def __init__(
@@ -195,8 +195,9 @@ class Handlers:
         return value
 
     async def _stop_child(self, ctx: SdkContext, name: str, ms: int) -> bytes:
-        """Cancel a child that sleeps for long. It is suspended after a while, and must still
-        receive the signal.
+        """Start a child call that sleeps for long, and cancel it.
+
+        The child is suspended after a while, and must still receive the cancel signal.
         """
         argument = json.dumps([["draw"], ["sleep", STOPPED_MS]]).encode()
         child = await ctx.callee(ctx.send("Program", "run", "", argument, 0, name))

@@ -76,8 +76,9 @@ class ControlClient:
             await self.order(control, rng.choice(found))
 
     async def _again(self, tracker: CallTracker, before: Invocation) -> None:
-        """Restart an ended call. The new invocation counts as acknowledged, and clients ask for its
-        outcome.
+        """Restart an ended invocation.
+
+        The new invocation counts as acknowledged, and clients ask for its outcome.
         """
         said = await self.order(ControlAction.RESTART_AS_NEW, before.id)
         if said is None or said.new_invocation is None:

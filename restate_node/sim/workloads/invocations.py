@@ -42,7 +42,7 @@ IN_PIECES_EVERY: Final = 4
 
 @dataclass
 class _RemainingPieces:
-    """The pieces that follow the first one."""
+    """The pieces of a call's argument that follow its first piece."""
 
     pieces: list[bytes]
 
@@ -89,8 +89,9 @@ class Caller:
     def wonder(self) -> None:
         """Sometimes check that the cluster knows an acknowledged call of any client.
 
-        The check is outside the limit of open calls, because all of those may be waiting, for
-        example when the node is disconnected together with a former leader.
+        The check does not count against the limit of open calls, because all open calls may be
+        waiting. That happens, for example, when the node is disconnected together with a former
+        leader.
         """
         promised = [call for call in self._tracker.open.values() if call.is_acknowledged]
         is_free = self._wondering < WONDERING_MAX

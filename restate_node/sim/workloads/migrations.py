@@ -80,7 +80,7 @@ class ServiceVersion:
 
 
 async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
-    """Keep some calls open, and move all that fit from one version to another."""
+    """Keep some invocations open, and move those whose journals fit to another version."""
     if stage.load is None or not stage.load.has_moves:
         return
     checks, tracker = replay_checks(life.node), stage.tracker

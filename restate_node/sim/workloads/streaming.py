@@ -163,7 +163,7 @@ class StreamWorkload:
     # ------------------------------------------------------------ readers
 
     async def run(self, life: NodeIncarnation, stage: WorkloadContext) -> None:
-        """Ask for stories, and serve the readers that have no node."""
+        """Start invocations that stream a story, and serve the readers whose node has died."""
         node = life.node
         client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
         async with asyncio.TaskGroup() as tasks:
