@@ -37,7 +37,7 @@ def address_of(scope: Scope) -> str:
 
 @dataclass(slots=True)
 class AuditRecord:
-    """What a caller has asked for. The code that serves the request completes it."""
+    """One entry of the audit trail. The code that serves the request fills in its result."""
 
     who: str
     address: str
@@ -51,7 +51,7 @@ class AuditRecord:
 
 @contextmanager
 def audited(change: AuditRecord) -> Generator[AuditRecord]:
-    """Log the change when its request ends, also if that is cancelled."""
+    """Log the audit record when the block ends, even if the request is cancelled."""
     try:
         yield change
     finally:
@@ -68,7 +68,7 @@ def audited(change: AuditRecord) -> Generator[AuditRecord]:
 
 
 class DenialLog:
-    """Counts all refusals of one port, and logs some."""
+    """Counts all refused requests of one port, and logs a rate-limited sample of them."""
 
     def __init__(self, port: str, clock: Clock, meters: Meters) -> None:
         self._port = port

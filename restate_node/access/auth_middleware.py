@@ -44,12 +44,13 @@ class AccessDenied(Exception):
 class Authenticator:
     """Identifies the callers of one port.
 
-    It lets all pass until `Authenticators.configure` gives it a mode.
+    It lets all callers pass until `Authenticators.configure` sets an authentication mode.
     """
 
     def __init__(self, port: str, clock: Clock, meters: Meters, *, is_for_ui: bool = False) -> None:
-        """An authenticator for the web UI also accepts its cookie, and never passes
-        credentials on.
+        """Create the authenticator of a port, with authentication switched off.
+
+        With `is_for_ui`, it also accepts the web UI's cookie, and never passes credentials on.
         """
         self.mode = AuthMode.OFF
         self.keyring = Keyring(AuthOptions())
@@ -65,7 +66,10 @@ class Authenticator:
         return self.mode is _REQUIRE
 
     def authenticate(self, scope: Scope) -> AuthContext:
-        """Identify the caller. A token wins over the network, even if it is invalid."""
+        """Identify the caller by its token, or else by its network address.
+
+        If the request has a token, the address is ignored, even if the token is invalid.
+        """
         authorization, has_cookie = None, False
         others: list[tuple[bytes, bytes]] = []
         for header in scope["headers"]:
@@ -113,7 +117,7 @@ class AuthContext:
 
     @property
     def name(self) -> str | None:
-        """The name of the caller, if it has proved it."""
+        """The name of the authenticated caller. None if the caller has not authenticated."""
         return self.caller.name if isinstance(self.caller, Principal) else None
 
     @property
@@ -123,15 +127,15 @@ class AuthContext:
 
     @property
     def is_limited(self) -> bool:
-        """Whether the caller may invoke only some services."""
+        """Whether the caller's access is restricted to a list of services."""
         return isinstance(self.caller, Principal) and self.caller.services is not None
 
     def may(self, role: AccessRole, service: str | None = None) -> bool:
-        """Whether `require` would let the caller pass. It reports nothing."""
+        """Whether `require` would let the caller pass. No refusal is counted or logged."""
         return self._authenticator.mode is not _REQUIRE or self.caller.denial(role, service) is None
 
     def require(self, role: AccessRole, service: str | None = None) -> None:
-        """Raise AccessDenied unless the caller has the role, for the `service` that it invokes."""
+        """Raise AccessDenied unless the caller has the access role, for `service` if given."""
         mode = self._authenticator.mode
         if mode is not _OFF and (denial := self.caller.denial(role, service)) is not None:
             self.report(denial, is_enforced=mode is _REQUIRE)

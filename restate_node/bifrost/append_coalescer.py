@@ -35,9 +35,9 @@ class AppendCoalescer:
         """Whether several logs sent together the last time."""
 
     def join(self, send: Callable[[], None], is_busy: bool) -> None:
-        """Call `send` once, in the same turn of the loop in which the other logs send.
+        """Schedule one call of `send`, for the turn of the loop in which the other logs send.
 
-        `is_busy` says that its log has several callers.
+        `is_busy` says that several callers append to the sender's log.
         """
         if not self._sends:
             if is_busy or self._was_shared:

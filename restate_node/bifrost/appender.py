@@ -221,7 +221,7 @@ class Appender:
             self._sent.append(joined)
 
     def _put_back(self, joined: list[_PendingAppend]) -> None:
-        """Queue batches again that the loglet has refused because its window was full."""
+        """Requeue batches that the loglet has refused because its append window was full."""
         self._unsent.extendleft(reversed(joined))
         if self._outstanding == 0 and self._retry_send is None:
             # Others have filled the window, so no acknowledgement of ours will cause a retry.

@@ -39,7 +39,10 @@ SHARE_OF_LOGS: Final = 3
 
 
 class AutoReconfigurer:
-    """Improves the logs that this node writes. `run` is a task of the node."""
+    """Reconfigures the logs that this node writes, when a better placement exists.
+
+    `run` is a task of the node.
+    """
 
     def __init__(
         self,
@@ -94,7 +97,7 @@ class AutoReconfigurer:
                 await self._balance()
 
     async def _balance(self) -> None:
-        """Move at most one log to a log server that has fewer."""
+        """Balance the log servers: move at most one log to a server that stores fewer logs."""
         logs, me = self._metadata.logs.value, self._metadata.me
         if me is None or not self._logs:
             return
@@ -105,12 +108,15 @@ class AutoReconfigurer:
                 await self._improve(log, decision)
 
     def _inputs(self) -> tuple[object, ...]:
-        """The values whose change starts a round. Chains change too often to be among them."""
+        """The values that trigger a reconfiguration round when they change.
+
+        The log chains are not among them, because chains change too often.
+        """
         configuration = self._metadata.logs.value.configuration
         return self._metadata.nodes.revision, self._added.revision, configuration
 
     async def _changed(self, inputs: tuple[object, ...]) -> bool:
-        """Wait for other inputs. Return False if the next regular round comes first."""
+        """Wait until `inputs` change. Return False if the next regular round is due first."""
         try:
             async with asyncio.timeout(ROUND_S * self._rng.uniform(0.5, 1.5)):
                 while self._inputs() == inputs:
@@ -121,7 +127,7 @@ class AutoReconfigurer:
         return True
 
     async def _round(self) -> bool:
-        """Improve up to a third of the logs. Return True if more logs need a change."""
+        """Reconfigure up to a third of the logs. Return True if more logs need a change."""
         taken = self._newly_taken()
         wanted = [log for log in sorted(self._logs - taken) if self._judge(log)]
         self._rng.shuffle(wanted)

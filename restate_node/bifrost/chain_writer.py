@@ -123,7 +123,7 @@ class ChainWriter:
             result = apply_edits(logs, edits)
 
     async def _write(self, former: Logs, logs: Logs) -> bool:
-        """Return False if another node has written this version first."""
+        """Store the new version of the logs object. Return False if another node wrote it first."""
         precondition = (
             MatchesVersion(former.version) if former.version > INVALID_VERSION else DoesNotExist()
         )

@@ -194,8 +194,9 @@ class Bifrost:
         return point
 
     async def drop_trimmed(self, log: LogId, trim_point: Lsn) -> None:
-        """Complete a trim that a log server has applied: drop the segments up to that LSN from the
-        chain. Raises LogUnavailable.
+        """Drop the segments up to `trim_point` from the chain. Raises LogUnavailable.
+
+        This completes a trim that a log server has already applied.
         """
         await self._chain_writer.edit(TrimLog(log, trim_point))
 
@@ -258,16 +259,18 @@ class Bifrost:
         return OpenSegment(tail.index, tail.base_lsn, self.loglet_of(tail))
 
     def use_of_log_servers(self) -> Use:
-        """The number of logs on each log server, by the last nodeset that this node chose for each
-        log. A nodeset counts even before it is stored.
+        """The number of logs on each log server.
+
+        Each log counts with the last nodeset that this node chose for it, even if that nodeset is
+        not stored yet.
         """
         return self._use
 
     def seal_would_hang(self, segment: Segment) -> bool:
         """Whether sealing the segment would have to wait for a disk that hangs.
 
-        The caller should not try then: the segment may still take appends, and an unfinished seal
-        would stop them.
+        If so, the caller should not seal: the segment may still take appends, and an unfinished
+        seal would stop them.
         """
         if not isinstance(segment, ReplicatedSegment) or not (hung := self._hung_disks()):
             return False
@@ -377,7 +380,7 @@ class Bifrost:
         return isinstance(tail, ReplicatedSegment) and tail.params.sequencer != self._metadata.me
 
     async def _take_over(self, log: LogId, tail: Segment) -> Segment:
-        """Open the next segment, sequenced here. If that fails, return the current segment."""
+        """Open a new segment with this node as sequencer. On failure, return the current one."""
         try:
             return (await self.reconfigure(log, tail.index, ANY_SEGMENT)).opened
         except (LogUnavailable, ReconfigurationError) as error:
@@ -466,11 +469,11 @@ class Bifrost:
         return choice.nodes
 
     async def _trim_segment(self, log: LogId, chain: Chain, segment: Segment, point: Lsn) -> None:
-        """Trim one segment.
+        """Trim one segment up to `point`.
 
-        If all of it is to go, but no write quorum answers, drop it from the chain instead, so that
-        a dead node does not block the trimming of all later segments. Its log servers delete their
-        records when they see the new chain.
+        If the whole segment is to be trimmed but no write quorum answers, drop the segment from the
+        chain instead. Otherwise a dead node would block the trimming of all later segments. The log
+        servers delete the records when they see the new chain.
         """
         if isinstance(segment, SealMarker) or segment.base_lsn > point:
             return

@@ -32,7 +32,7 @@ OnAppended = Callable[[AppendResult], None]
 
 
 class LogletUnavailable(LogUnavailable):
-    """Too few of the loglet's nodes answer, so the outcome is open. Retry after a pause."""
+    """Too few of the loglet's nodes answer, so the outcome is unknown. Retry after a pause."""
 
 
 class Loglet(Protocol):
@@ -52,9 +52,9 @@ class Loglet(Protocol):
 
     @property
     def tells_tail(self) -> bool:
-        """True if `known_tail` advances by itself.
+        """Whether `known_tail` advances without polling.
 
-        Otherwise it advances only during `wait_for_tail`.
+        If False, it advances only during `wait_for_tail`.
         """
         ...
 
@@ -93,7 +93,7 @@ class Loglet(Protocol):
         ...
 
     def read_newest(self, offset: LogletOffset) -> RecordBatch | None:
-        """The records from `offset` to the known tail, if they are one batch in memory."""
+        """The records from `offset` to the known tail. None unless they are one cached batch."""
         ...
 
     async def wait_for_tail(self, offset: LogletOffset) -> None:
@@ -103,7 +103,8 @@ class Loglet(Protocol):
         ...
 
     async def trim(self, trim_point: LogletOffset) -> LogletOffset:
-        """Delete records up to and including the offset, and return the trim point that holds now.
+        """Delete records up to and including `trim_point`, and return the new trim point.
+
         Raises LogletUnavailable.
         """
         ...

@@ -59,7 +59,7 @@ CloseLog: TypeAlias = Callable[[LogId, SegmentIndex], Awaitable[None]]
 
 
 class LogReader:
-    """Reads one log, and keeps the position."""
+    """Reads one log in order, and tracks the next LSN to deliver."""
 
     def __init__(
         self,
@@ -114,8 +114,9 @@ class LogReader:
         return max(to_lsn(segment.base_lsn, known), self._cursor.position)
 
     async def next(self, bytes_max: int) -> Sequence[Delivery]:
-        """Wait for at least one delivery. Cancellation is safe: the position advances only with
-        deliveries that are returned.
+        """Wait until the log has something to deliver, and return at least one delivery.
+
+        Cancellation is safe: the position advances only past deliveries that are returned.
         """
         self.is_abandoned = False
         try:

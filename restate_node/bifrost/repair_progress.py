@@ -64,12 +64,12 @@ class RepairProgress:
     planned: list[PlannedCopy] = field(default_factory=list[PlannedCopy])
 
     def refuse(self, problem: str) -> None:
-        """Add a problem. Only the first `PROBLEMS_MAX` are kept."""
+        """Record a problem that makes the repair fail. Only the first `PROBLEMS_MAX` are kept."""
         if problem not in self.problems and len(self.problems) < PROBLEMS_MAX:
             self.problems.append(problem)
 
     def plan(self, copy: PlannedCopy) -> None:
-        """Count a planned copy. Only the first `PLANNED_MAX` are kept."""
+        """Record a copy that a dry run would make. Only the first `PLANNED_MAX` are listed."""
         self.records_copied += copy.step.tail - copy.step.first
         if len(self.planned) < PLANNED_MAX:
             self.planned.append(copy)

@@ -50,9 +50,10 @@ SETTLE_S: Final = 0.5
 
 
 class Rereplicator:
-    """Re-replicates the ended segments of the logs of `reconfigurer`, and adds to its events.
+    """Re-replicates the ended segments of the logs that this node writes.
 
-    `run` is a task of the node.
+    It gets the logs from `reconfigurer`, and adds each move to the reconfigurer's events. `run` is
+    a task of the node.
     """
 
     def __init__(
@@ -113,7 +114,10 @@ class Rereplicator:
         )
 
     async def _move(self, move: RereplicationPlan) -> None:
-        """Seal, copy and switch a segment. Raises RepairRefused, TargetFailed, LogUnavailable."""
+        """Move a segment to new log servers: seal it there, copy it, and update the chain.
+
+        Raises RepairRefused, TargetFailed, LogUnavailable.
+        """
         work, generations = move.work, self._generations(move)
         await self._seal(move)
         trim_point = await self._copy(move)
@@ -133,9 +137,7 @@ class Rereplicator:
             await self._trim(move, last)  # the log was trimmed meanwhile, without the new copies
 
     async def _seal(self, move: RereplicationPlan) -> None:
-        """Seal the loglet on its new nodes, so that they reject its sequencer as the former ones
-        do.
-        """
+        """Seal the loglet on its new log servers, so that they too reject its sequencer."""
         request = Seal(move.params.loglet_id, move.params.sequencer)
         async for node, answer in ask_each(
             self._fabric, move.targets, request, LogletHeader, timeout_s=ANSWER_TIMEOUT_S

@@ -61,8 +61,9 @@ LOGLETS_AT_ONCE_MAX: Final = 4
 
 
 class LocalLogServer(Protocol):
-    """Operations of this node's log server that a repair needs besides storing. They return an
-    error text, or None for success.
+    """The operations that a repair needs from the local log server, besides storing records.
+
+    Each returns an error text, or None for success.
     """
 
     async def refresh(self) -> str | None: ...
@@ -75,7 +76,7 @@ class LocalLogServer(Protocol):
 
 
 class LocalVoter(Protocol):
-    """The vote of this node in the metadata cluster."""
+    """The local metadata server, whose lost Raft vote a repair can restore."""
 
     @property
     def has_lost_vote(self) -> bool: ...
@@ -160,9 +161,7 @@ class ServerRepair:
         return problem
 
     async def _try(self, logs: Logs) -> None:
-        """Plan what a repair would do. Loglets that are still open are checked up to their
-        committed tail.
-        """
+        """Do a dry run of the repair. Open loglets are checked up to their committed tail."""
         work = list(ended_loglets(logs, self._me.id))
         for log, segment in open_segments(logs, self._me.id).items():
             self.progress.closed.append(log)
@@ -195,8 +194,9 @@ class ServerRepair:
     # ------------------------------------------------------------ closing
 
     async def _close_open(self, logs: Logs) -> bool:
-        """Close the open segments on this node. Return True if there were any: the chains have then
-        changed.
+        """Close the open segments whose nodeset contains this node.
+
+        Returns True if there were any, in which case the chains have changed.
         """
         still_open = open_segments(logs, self._me.id)
         for log, segment in still_open.items():
@@ -205,8 +205,9 @@ class ServerRepair:
         return bool(still_open)
 
     async def _close(self, log: LogId, segment: ReplicatedSegment) -> None:
-        """Move the log to a nodeset without this node. If that fails and its segment accepts no
-        appends, seal it.
+        """Move the log to a nodeset without this node.
+
+        If the move fails and the segment accepts no appends, seal the log instead.
         """
         reason = ""
         for _ in range(ATTEMPTS_MAX):

@@ -1,4 +1,4 @@
-"""Tracks which log chains have changed, so that the change of one log costs the others nothing.
+"""Tracks which log chains have changed, so that a change of one log costs other logs nothing.
 
 The chains of all logs are one object. A node that has an older version fetches only the chains that
 have changed since, and a reader wakes only for its own chain.
@@ -37,7 +37,7 @@ class ChainChangeTracker:
         return self._watches[log]
 
     def follow(self, logs: Logs) -> None:
-        """Note the chains that differ in this newer version, and wake their readers."""
+        """Record which chains have changed in this newer logs object, and wake their readers."""
         former, self._logs = self._logs.chains, logs
         for log, chain in logs.chains.items():
             if (known := former.get(log)) is not chain and known != chain:
@@ -52,10 +52,10 @@ class ChainChangeTracker:
         return encode_logs(replace(self._logs, chains=changed, origin=None))
 
     def completed(self, changes: bytes, whole_checksum: int) -> Logs | None:
-        """Rebuild the sender's whole logs object from the changes that its `since` returned.
+        """Rebuild a peer's whole logs object from the changes that the peer's `since` returned.
 
-        The result's `origin` has the same bytes as the sender's. None if the changes do not
-        suffice. Raises CodecError.
+        The result's `origin` has the same bytes as the peer's object. Returns None if the changes
+        are not enough to rebuild it. Raises CodecError.
         """
         changed = decode_logs(changes)
         logs = replace(changed, chains={**self._logs.chains, **changed.chains}, origin=None)
@@ -64,5 +64,5 @@ class ChainChangeTracker:
 
 
 def checksum(blob: bytes) -> int:
-    """Identifies the bytes of a whole object."""
+    """A 64-bit hash of a whole encoded logs object."""
     return xxhash.xxh3_64_intdigest(blob)

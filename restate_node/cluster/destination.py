@@ -1,5 +1,7 @@
-"""The handler and deployment that an attempt calls: the HTTP request that begins the conversation,
-and the meaning of responses that refuse it.
+"""The destination of an attempt: the handler and deployment that it calls.
+
+This module builds the HTTP request that begins the conversation with the SDK, and interprets
+responses that refuse it.
 
     POST /invoke/<service>/<handler>   ─▶  200, content type of the same version: the conversation
     x-restate-service-key: <key>       ─▶  anything else: the attempt has failed
@@ -63,7 +65,7 @@ _UNAVAILABLE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)
 
 
 class Destination:
-    """The destination of attempts, and the options that apply to them."""
+    """The deployment and handler that attempts call, with the options for these attempts."""
 
     def __init__(
         self, deployment: Deployment, handler: ResolvedHandler, protocol_version: int, *, pins: bool
@@ -98,10 +100,10 @@ class Destination:
         trace: Headers = (),
         dispatch: DispatchInfo | None = None,
     ) -> RequestHead:
-        """Build the head of the attempt's request.
+        """Build the HTTP request head for an attempt.
 
-        The key lets proxies route all calls of an object to one instance; the signature covers it.
-        SDKs continue the trace in the spans of their handlers.
+        The key header lets proxies route all calls of an object to one instance, and the signature
+        covers it. SDKs continue the trace in the spans of their handlers.
         """
         own: Headers = (("x-restate-invocation-id", id_text(invocation)),)
         quoted = quote(key, safe="") if 0 < len(key) <= KEY_CHARACTERS_MAX else ""
@@ -113,14 +115,14 @@ class Destination:
         return RequestHead("POST", self._path, headers, key, dispatch)
 
     def adopt(self, head: RequestHead) -> RequestHead:
-        """Convert a request that was built for another version of the handler to this destination.
+        """Adapt a request that was built for another version of the handler to this destination.
 
-        It gets this destination's protocol version.
+        The request gets this destination's protocol version.
         """
         return replace(head, headers=self._first_headers + head.headers[len(self._first_headers) :])
 
     def is_conversation(self, head: ResponseHead) -> bool:
-        """Whether the response begins a conversation in the requested version."""
+        """Whether the response accepts the attempt, in the requested protocol version."""
         if head is self._accepted:  # a connection reuses the object for equal heads
             return True
         content_type = (head.header("content-type") or "").partition(";")[0].strip()
@@ -129,8 +131,7 @@ class Destination:
         return head is self._accepted
 
     def refusal(self, head: ResponseHead, body: bytes, now_ms: int) -> AttemptFailure:
-        """The failure for a response that does not begin a conversation; `body` is its
-        beginning."""
+        """The failure for a response that rejects the attempt. `body` is the start of its body."""
         shown = body[:BODY_SHOWN_MAX].decode("utf-8", "replace").strip()
         content_type = head.header("content-type") or "none"
         text = (
@@ -177,7 +178,7 @@ class DestinationResolver:
         """A cache of the destinations in `_schema`. The number of its handlers bounds it."""
 
     def find(self, target: Target, pinned: PinnedDeployment | None) -> Destination | AttemptFailure:
-        """The destination in the pinned deployment, or else in that of `Schema.home_of`."""
+        """Find the destination in the pinned deployment. Without a pin, use `Schema.home_of`."""
         schema, defaults = self._current.value, self._current_defaults.value
         if schema is not self._schema or defaults is not self._defaults:
             self._schema, self._defaults, self._found = schema, defaults, {}
@@ -190,7 +191,7 @@ class DestinationResolver:
         return destination
 
     def at(self, uri: str, target: Target, pinned: PinnedDeployment | None) -> Destination | None:
-        """The destination at this address, if the invocation may run there."""
+        """The destination in the deployment at `uri`. None if the invocation may not run there."""
         found = self.find(target, pinned)
         if isinstance(found, Destination) and found.deployment.uri == uri:
             return found

@@ -1,4 +1,4 @@
-"""Asks all nodes for their facts, at the same time. It needs no leader and no metadata server.
+"""Asks all nodes at once for their diagnostic facts. It needs no leader and no metadata server.
 
 A node before format 3 does not know the question. It is asked for the state of its processors and
 of its metadata server instead, so that a diagnosis can pace a rolling upgrade.
@@ -26,7 +26,10 @@ DETAILS_TIMEOUT_S: Final = 5.0
 async def ask_nodes(
     fabric: Fabric, nodes: Iterable[Node], request: GetFacts
 ) -> list[NodeFacts | UnresponsiveNode]:
-    """One answer or silence for each node. Cancellation-safe."""
+    """Ask each node for its diagnostic facts. Cancellation-safe.
+
+    A node that does not answer is returned as an `UnresponsiveNode`.
+    """
     return await asyncio.gather(*(_ask(fabric, node, request) for node in nodes))
 
 

@@ -77,7 +77,7 @@ class StartingNode(msgspec.Struct, frozen=True):
 
 
 class RestoreOrigin(msgspec.Struct, frozen=True):
-    """How a restored cluster begins."""
+    """The initial identity and hold of a cluster that is restored from a backup."""
 
     fingerprint: int
     restored_from: int
@@ -171,7 +171,7 @@ class ClusterFormation:
                 return step
 
     async def why_not_at(self, address: str, process: int) -> str | None:
-        """Connect to the address. Returns None if that process answers, and else the problem."""
+        """Check that `process` answers at the address. Returns the problem, or None."""
         question = DiscoverPeer(self._introduction())
         try:
             met = await self._fabric.call(
@@ -182,7 +182,7 @@ class ClusterFormation:
         return None if met.me.process == process else f"node '{met.me.name}' answers there"
 
     async def pause(self) -> None:
-        """Wait between two rounds. News about other nodes end the pause early."""
+        """Wait between two discovery rounds. News of other nodes ends the pause early."""
         seconds = BACKOFF.pause_s(self._pauses, self._rng)
         self._pauses += 1
         await wait_at_most(seconds, self._news.wait())
@@ -216,20 +216,20 @@ class ClusterFormation:
             self.order = None
 
     def settle(self, *, has_founded: bool) -> None:
-        """Answer a waiting operator, because the cluster now exists."""
+        """Complete an operator's pending provision command, because the cluster now exists."""
         if self.order is not None and not self.order.done.done():
             self.order.done.set_result(has_founded)
 
     def present_objection(self) -> str | None:
-        """Why a backup keeps this node from provisioning a cluster now."""
+        """The reason why a backup keeps this node from provisioning a cluster now, or None."""
         if self.order is not None:
             return None
         return "this node restores a backup" if self.is_restoring else self.objection
 
     def _note_addresses(self, me: PeerInfo) -> None:
-        """Note the new addresses of peers.
+        """Put the new addresses of peers into the metadata cache.
 
-        Voters must reach each other before they can register them.
+        Raft voters must reach each other before they can register their new addresses.
         """
         met = {name: other.who for name, other in self._known.items() if other.in_person}
         for who in {**met, me.name: me}.values():

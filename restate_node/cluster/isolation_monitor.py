@@ -35,7 +35,7 @@ class IsolationMonitor:
         self._is_cut_off = False
 
     def cut_off(self) -> str | None:
-        """Why clients should use another node. None if this one has contact."""
+        """The reason why clients should use another node. None if this node reaches its cluster."""
         if self._is_cut_off:
             return f"this node cannot reach {self._names()}: ask another node"
         if self._membership.is_demoted:

@@ -214,7 +214,7 @@ class Membership:
         return self._detector.any_needs_trim()
 
     def disk_reports(self) -> Mapping[PlainNodeId, DiskReport]:
-        """What the living nodes report of their disks."""
+        """The disk health reports of the living nodes."""
         return self._detector.disk_reports()
 
     def broken_links(self) -> tuple[BrokenLink, ...]:
@@ -222,11 +222,14 @@ class Membership:
         return self.links.value
 
     def reached_by(self) -> set[PlainNodeId]:
-        """The peers that have sent gossip on connections of their own, and need no detour."""
+        """The peers that reach this node directly.
+
+        They have sent gossip on connections that they opened, and need no detour.
+        """
         return self._callers - {to.source for to in self.links.value if to.target == self._me.id}
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
-        """How many milliseconds the clocks of living nodes are ahead of most others."""
+        """The living nodes whose clocks differ from most others, with the milliseconds ahead."""
         states = self.states.value
         others = [
             node for node in states if node != self._me.id and node not in self._shared_clocks
@@ -270,8 +273,10 @@ class Membership:
         self.disks.set(NodesByDiskHealth(frozenset(reports) - failing, failing))
 
     def _judge_links(self) -> None:
-        """Pass the answers to probes to the detector. While some node's release does not know a
-        kind of probe, all nodes count as answering that kind.
+        """Tell the failure detector which nodes have answered their link probes.
+
+        While any node runs a release that lacks a kind of probe, all nodes count as having answered
+        that kind.
         """
         has, now, everyone = self._cluster_format.has, self._clock.monotonic(), self.states.value
         answered = self._fabric.take_answered() if has(Feature.DETOURS) else everyone

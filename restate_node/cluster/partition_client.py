@@ -62,7 +62,7 @@ class LeaderView(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class CallTimeouts:
-    """How long to retry."""
+    """The timeouts and retry pauses for calls to the leader of a partition."""
 
     unanswered_s: float = 30.0
     """Give up after this time without any answer from a leader."""
@@ -112,7 +112,7 @@ class PartitionClient:
         """The number of such waiting calls, for each partition that has any."""
 
     def start(self, tasks: TaskCenter) -> None:
-        """Start the task that ends a round when its leader is gone."""
+        """Start the task that fails pending requests when their leader is gone."""
         tasks.spawn(TaskKind.MEMBERSHIP, "calls follow leaders", self._follow_leaders())
 
     @property
@@ -120,7 +120,7 @@ class PartitionClient:
         return len(self._rounds)
 
     def distance(self, partition_key: int) -> Locality:
-        """How far away the leader for a key is."""
+        """Whether the leader for a partition key is local, remote or unavailable."""
         partition, leader = self._route(partition_key)
         if partition is None or leader is None:
             return Locality.UNAVAILABLE
@@ -129,8 +129,10 @@ class PartitionClient:
         return Locality.LOCAL if leader == self._metadata.me else Locality.REMOTE
 
     def no_room(self, partition_key: int) -> str | None:
-        """Why the partition takes no new work; None if it does. A leader whose disk is full leads
-        as long as no other replica can, and continues with the work that it has.
+        """The reason why the key's partition takes no new work, or None if it takes work.
+
+        A leader with a full disk keeps leading while no other replica can, and continues the work
+        that it already has.
         """
         if not (full_for_s := self._leaders.full_disks()):
             return None
@@ -157,10 +159,11 @@ class PartitionClient:
         waits: bool = False,
         once: bool = False,
     ) -> Reply:
-        """Send a request, and return the leader's answer. With `waits`, the answer may take any
-        time. Raises LeaderTimeout, and with `once` OutcomeUnknown.
+        """Send a request to the leader of the key's partition, and return the answer.
 
-        After a cancellation it is unknown whether the request was executed.
+        With `waits`, the answer may take any time. Raises LeaderTimeout. With `once`, a request
+        that may have been executed is not repeated, and raises OutcomeUnknown. After a cancellation
+        it is unknown whether the request was executed.
         """
         timeouts, loop = self._timeouts, self._loop
         tries = _RetryState(timeouts, loop.time())
@@ -293,9 +296,9 @@ class _RetryState(msgspec.Struct, gc=False):
 
 
 def _round_lengths_s(mean_s: float) -> Iterator[float]:
-    """Yield varying lengths for the rounds after which a waiting call is repeated.
+    """Yield jittered timeouts, after each of which a waiting call is sent again.
 
-    Thousands of calls may begin at the same moment. With equal lengths, they would all repeat
+    Thousands of calls may begin at the same moment. With equal timeouts, they would all repeat
     together and block the loop again.
     """
     return cycle(mean_s * (0.75 + step * 97 % 256 / 512) for step in range(256))

@@ -124,11 +124,10 @@ class PeerDiscovery:
         )
 
     async def _ask_former_release(self, address: str) -> DiscoverPeerReply | RpcFailure:
-        """Ask the metadata server of an older release, which does not know `DiscoverPeer`, whether
-        it belongs to a cluster.
+        """Ask a node of an older release whether it belongs to a cluster.
 
-        If it does not, it counts as silent: it may found a cluster in its own way directly after
-        its start.
+        Such a node does not know `DiscoverPeer`, so its metadata server is asked. A node without a
+        cluster counts as silent, because it may provision one in its own way right after its start.
         """
         request = KvRequest(ReadVersion(NODES_CONFIGURATION_KEY))
         try:

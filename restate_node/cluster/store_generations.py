@@ -36,7 +36,10 @@ FILE: Final = "GENERATION"
 
 
 class StoreGenerations:
-    """The generations that the stores of one node have seen. A store is named by its directory."""
+    """Tracks the last node generation that each store of this node has recorded.
+
+    A store is named by its directory.
+    """
 
     def __init__(self, disk: Disk) -> None:
         """Read the generations on the disk. Raises StoreError."""
@@ -54,7 +57,7 @@ class StoreGenerations:
         self._required = max(self._required, generation)
 
     def is_behind(self, store: str) -> bool:
-        """Whether the store has missed a start. A new, empty store has missed all of them."""
+        """Whether the store has missed a start of this node. A new, empty store has missed all."""
         return self._of(store) < self._required
 
     def behind_text(self, store: str) -> str:
@@ -65,14 +68,16 @@ class StoreGenerations:
         )
 
     async def record(self, store: str, generation: int) -> None:
-        """Mark a store as current: it is sound, or empty, or the cluster has recorded its loss.
-        Waits while the disk is full. Raises StoreError.
+        """Write the generation into a store, which marks the store as current.
+
+        Call it if the store is sound or empty, or if the cluster has recorded its loss. Waits while
+        the disk is full. Raises StoreError.
         """
         async with self._writing:
             await self._record(store, generation)
 
     async def record_start(self, stores: Iterable[str], generation: int) -> None:
-        """Record the generation in the existing stores, and then beside them.
+        """Write the generation into the existing stores, and then into a file beside them.
 
         A store that is behind stays behind. Waits while the disk is full. Raises StoreError.
         """

@@ -18,8 +18,9 @@ OPENING: Final = b"retry: 1000\n\n"
 
 
 async def next_events(calls: PartitionClient, reading: StreamCursor) -> bytes:
-    """The next server-sent events, or a comment. Raises StreamUnavailable, LeaderTimeout.
-    Cancellation-safe.
+    """Wait for the stream's next server-sent events, and return them or a heartbeat comment.
+
+    Raises StreamUnavailable, LeaderTimeout. Cancellation-safe.
     """
     key = partition_key_of_id(reading.invocation)
     while True:

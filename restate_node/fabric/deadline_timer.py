@@ -15,7 +15,10 @@ SWEEP_INTERVAL_S: Final = 0.05
 
 
 class DeadlineTimer:
-    """Calls `expire`, which ends the overdue calls and returns the earliest remaining deadline."""
+    """One timer for the deadlines of many calls.
+
+    Its callback `expire` ends the overdue calls, and returns the earliest remaining deadline.
+    """
 
     def __init__(self, expire: Callable[[float], float]) -> None:
         self._expire = expire
@@ -24,7 +27,7 @@ class DeadlineTimer:
         self._deadline = inf
 
     def plan(self, deadline: float) -> None:
-        """Sweep at this time of the loop, unless an earlier sweep is planned."""
+        """Schedule a call of `expire` for this loop time, unless an earlier one is scheduled."""
         if deadline < self._deadline:
             self.cancel()
             self._deadline = deadline

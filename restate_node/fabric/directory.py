@@ -38,5 +38,8 @@ class Directory(Protocol):
         ...
 
     def observed(self, peer: Peer, versions: MetadataVersions) -> None:
-        """A peer has newer or other versions. Called when they change, not for every frame."""
+        """Report that a peer has newer or different metadata versions.
+
+        Called when the peer's versions change, not for every frame.
+        """
         ...

@@ -146,14 +146,14 @@ class Fabric:
         return self._pool.is_connected(node, lane)
 
     def connect_failures(self) -> Mapping[PlainNodeId, RpcFailure]:
-        """Why the last direct connection to each node failed to open.
+        """The error of the last failed attempt to connect directly, for each node.
 
         Older connections to these nodes may still work.
         """
         return self._pool.connect_failures
 
     def probe(self, node: PlainNodeId) -> None:
-        """Give the node something to answer on the direct link. See `take_answered`."""
+        """Ping the node on the direct link. `take_answered` reports whether it has answered."""
         self.submit(node, Ping(), partial(self._on_probed, node), timeout_s=PROBE_TIMEOUT_S)
 
     def take_answered(self) -> Container[PlainNodeId]:
@@ -173,7 +173,7 @@ class Fabric:
     def probe_detour(
         self, node: PlainNodeId, through: PlainNodeId, on_opened: Callable[[], None]
     ) -> None:
-        """Call back if a connection to the node opens through that third node."""
+        """Try to connect to `node` through the relay `through`. Call `on_opened` on success."""
 
         async def probe() -> None:
             if await self._pool.can_relay(node, through):
@@ -182,7 +182,7 @@ class Fabric:
         self._tasks.spawn(TaskKind.CONNECTION, f"probe a detour to N{node}", probe())
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
-        """Call these nodes through their third nodes from now on, and all others directly."""
+        """Route calls to each node in `detours` through its relay node, and all others directly."""
         self.detours = detours
         self._pool.reroute(detours)
 

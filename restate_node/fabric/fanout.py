@@ -37,7 +37,10 @@ def ask_each(
 
 
 class ResponseIterator(Generic[Asked, ReplyType]):
-    """An asynchronous iterator; a generator would need a task of its own to be left early."""
+    """An asynchronous iterator over the answers of several nodes, in order of arrival.
+
+    It is not a generator, because leaving a generator early would need a task of its own.
+    """
 
     def __init__(self, reply_type: type[ReplyType]) -> None:
         self._reply_type = reply_type
@@ -56,7 +59,7 @@ class ResponseIterator(Generic[Asked, ReplyType]):
         return self
 
     async def __anext__(self) -> tuple[Asked, ReplyType | RpcFailure]:
-        """Cancellation-safe: an answer is taken only when it is returned."""
+        """Wait for the next answer. Cancellation-safe: a cancelled wait consumes no answer."""
         while not self._arrived:
             if self._outstanding == 0:
                 raise StopAsyncIteration

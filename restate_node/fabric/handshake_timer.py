@@ -14,7 +14,11 @@ TICKS: Final = 20
 
 
 class HandshakeTimer:
-    """Calls `expire` after `timeout_s` on an idle loop, and never before `TICKS` turns."""
+    """A timeout that stretches when the event loop lags.
+
+    On an idle loop it calls `expire` after `timeout_s`. It always waits at least `TICKS` turns of
+    the loop.
+    """
 
     def __init__(self, timeout_s: float, expire: Callable[[], None]) -> None:
         self._tick_s = timeout_s / TICKS

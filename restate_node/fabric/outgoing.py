@@ -177,10 +177,10 @@ class OutgoingConnection:
             self._connection.send(frame)
 
     def take_answered(self) -> bool:
-        """Whether the peer has answered a request that was sent since the last call.
+        """Whether the peer has answered a request that was sent since the last `take_answered`.
 
-        Earlier requests may have waited at the peer for long, so their answers can still arrive
-        when this node has lost the ability to send.
+        Older requests do not count. They may have waited long at the peer, so their answers can
+        still arrive when this node can no longer send.
         """
         has_answered, self._has_answered = self._has_answered, False
         self._counted_from_id = self._next_rpc_id

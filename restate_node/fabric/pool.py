@@ -163,9 +163,7 @@ class LanePool:
         return link is not None and link.usable is not None
 
     def take_answered(self) -> set[Destination]:
-        """The destinations that have promptly answered on a direct connection since the last
-        call.
-        """
+        """The destinations that have promptly answered directly since the last `take_answered`."""
         return {
             destination
             for (destination, _), link in self._links.items()
@@ -184,8 +182,9 @@ class LanePool:
         return True
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
-        """Reach these peers through their third nodes, and all others directly. Calls that wait
-        for a connection take the new route.
+        """Reach each peer in `detours` through its relay node, and all other peers directly.
+
+        Calls that wait for a connection take the new route.
         """
         self._detours, self.seeks_detours = detours, False
         for (destination, lane), link in list(self._links.items()):
@@ -196,15 +195,17 @@ class LanePool:
             self._reconnect(node, Swimlane.GOSSIP, self._links[node, Swimlane.GOSSIP])
 
     def fail_fast(self, peers: Set[PlainNodeId]) -> None:
-        """Keep no connections to these peers, except those of the failure detector."""
+        """Make calls to these peers fail at once. Only the failure detector's lanes stay open."""
         changed, self._unusable = self._unusable ^ peers, peers
         for destination, lane in list(self._links):
             if destination in changed and lane not in _DETECTOR_LANES:
                 self._renew(destination, lane)
 
     def readdress(self, node: PlainNodeId) -> None:
-        """Renew the links to a node whose address has changed, unless the node has identified
-        itself on them. Such links have failed, or lead to whoever has the former address now.
+        """Reconnect to a node whose address has changed.
+
+        Links on which the node has identified itself stay open. The other links have failed, or
+        lead to whoever has the former address now.
         """
         for (destination, lane), link in list(self._links.items()):
             if destination == node and not link.is_identified:
@@ -300,9 +301,7 @@ class LanePool:
     def _share(
         self, destination: Destination, lane: Swimlane, link: _PooledLane, failure: RpcFailure
     ) -> None:
-        """Let a lane that could not open its own connection share another one, and plan its
-        retry.
-        """
+        """Handle a lane's failure to connect: share another lane's connection, and plan a retry."""
         if self._is_unusable(destination, lane):
             return
         if link.through is None and not isinstance(destination, str):
@@ -343,7 +342,7 @@ class LanePool:
     def _open_connection(
         self, destination: Destination, through: Destination | None
     ) -> OutgoingConnection | None:
-        """The connection on that route that is best to share."""
+        """The open connection on this route that is best for another lane to share, or None."""
         links = (self._links.get((destination, lane)) for lane in _SHARING_ORDER)
         able = (link for link in links if link and link.is_open and link.through == through)
         return next((link.connection for link in able), None)
@@ -434,7 +433,7 @@ def _result_of(
 
 
 def _abandon(link: _PooledLane, lane: Swimlane | None) -> list[_WaitingCall]:
-    """End a link. Returns the calls that it has not sent."""
+    """Close a link. Returns its calls that were not sent yet."""
     link.is_abandoned = True
     if link.shared is not None:
         link.shared.fail_calls(REROUTED, lane)

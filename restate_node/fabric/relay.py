@@ -33,7 +33,10 @@ callers retry."""
 
 
 class Relay:
-    """Joins two connections; the `FrameReceiver` of the one to the target."""
+    """Forwards frames between the connections of a caller and a target.
+
+    It is the `FrameReceiver` of the connection to the target.
+    """
 
     def __init__(self, caller: FrameConnection, opened: dict[Relay, None]) -> None:
         self._caller = caller
@@ -92,7 +95,7 @@ class RelayRegistry:
         self._opened: dict[Relay, None] = {}
 
     def open(self, caller: FrameConnection, request: OpenRelay, reply: Reply) -> Relay | None:
-        """The relay that gets all further frames of the caller. None if the request is refused."""
+        """Open a relay, which gets all further frames of the caller. None if it is refused."""
         if not self._directory.is_node_address(request.address):
             reply(RpcFailure(RpcCode.FORBIDDEN, f"no node has the address {request.address}"))
             return None

@@ -1,4 +1,4 @@
-"""Claims: how a leader gets the slot of a worker, on its own node or on another.
+"""Claims: how a leader gets a concurrency slot of a worker, on its own node or on another.
 
 ASKED ─┬▶ QUEUED ─▶ GRANTED ─▶ `open` or `cancel`
        └──────────▶ GRANTED             any state ─▶ LOST, with the node that was asked
@@ -24,13 +24,16 @@ class ClaimState(Enum):
 
 
 class SlotClaim(Protocol):
-    """A claim for a worker's slot. Its owner MUST end it with `open` or `cancel`."""
+    """A claim for a concurrency slot of a worker.
+
+    Its owner MUST end it with `open` or `cancel`.
+    """
 
     state: ClaimState
 
     @property
     def process(self) -> ProcessId | None:
-        """The worker that has granted it, if that can hold leases."""
+        """The worker process that has granted the claim. None unless it can hold leases."""
         ...
 
     def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
@@ -44,11 +47,12 @@ OnChange: TypeAlias = Callable[[SlotClaim], None]
 
 
 class SlotProvider(Protocol):
-    """A node that has workers."""
+    """A node whose workers offer concurrency slots."""
 
     def claim(self, wanted: SlotRequest, on_change: OnChange) -> SlotClaim:
-        """Claim a slot.
+        """Claim a concurrency slot of one of the node's workers.
 
-        The claim may be queued or granted already, and `on_change` gets all later states.
+        The returned claim may already be queued or granted. `on_change` is called for each later
+        change of its state.
         """
         ...

@@ -100,7 +100,10 @@ class FabricPipes:
     """All pipes of a node."""
 
     def __init__(self, fabric: Fabric, accept: Callable[[], LinkConnection]) -> None:
-        """`accept` returns the link for a pipe that another node opens."""
+        """Register the handlers for pipe messages on the fabric.
+
+        When another node opens a pipe, `accept` is called to create the link for it.
+        """
         self._fabric = fabric
         self._accept = accept
         self._numbers = count(1)
@@ -110,11 +113,11 @@ class FabricPipes:
         fabric.router.on(ClosePipe, self._on_close)
 
     def open(self, peer: GenerationalNodeId, link: LinkConnection) -> None:
-        """Give the link a pipe to that node. It can be used at once."""
+        """Open a pipe to `peer`, and attach the link to it. The link can be used at once."""
         self._add(peer, next(self._numbers), link)
 
     def close(self, is_kept: Callable[[GenerationalNodeId | None], bool]) -> None:
-        """Close the pipes to all other nodes."""
+        """Close the pipes to all nodes for which `is_kept` returns False."""
         for (peer, _), pipe in list(self._pipes.items()):
             if not is_kept(peer):
                 pipe.abort()

@@ -34,7 +34,7 @@ class StartThrottle(Protocol):
 
 
 class HeldTokens:
-    """Takes, spends and gives back the tokens of one queue. Any token serves any request."""
+    """The throttle tokens that one wait queue holds. Any token can serve any request."""
 
     def __init__(self, throttle: StartThrottle, on_arrival: Callable[[], None]) -> None:
         """`on_arrival` is called when an awaited token has arrived."""
@@ -55,7 +55,10 @@ class HeldTokens:
         self._held.append((self._now_s(), token))
 
     def acquire(self, count: int) -> bool:
-        """Take tokens until `count` are held. Returns False, and waits, if one is lacking."""
+        """Take tokens from the throttle until `count` are held.
+
+        If the throttle has too few, return False, and queue for its next token.
+        """
         self._drop_expired()
         while len(self._held) < count:
             if not self._throttle.take_now():
@@ -65,17 +68,18 @@ class HeldTokens:
         return True
 
     def acquire_for_claim(self, unanswered: int) -> bool:
-        """Take the token for one more claim, beside the `unanswered` ones. Returns False, and
-        waits, if it is lacking.
+        """Take a token for one more claim, in addition to those of the `unanswered` claims.
+
+        If the throttle has none, return False, and queue for its next token.
         """
         return self.acquire(self._needed_by(unanswered) + 1)
 
     def spend(self) -> None:
-        """Use the oldest token for a start."""
+        """Spend the oldest token on the start of an attempt."""
         self._held.popleft()
 
     def keep_for(self, unanswered: int) -> None:
-        """Give back all tokens but those of the `unanswered` claims."""
+        """Return all tokens to the throttle, except those that the `unanswered` claims need."""
         needed = self._needed_by(unanswered)
         while len(self._held) > needed:
             self._held.pop()[1]()

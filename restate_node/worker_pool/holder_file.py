@@ -57,7 +57,7 @@ class HolderFile:
         """The revision since which each worker is in the file."""
 
     def update(self) -> None:
-        """Write the file again if the `current` holders have changed."""
+        """Rewrite the file if the lease holders from `current` have changed."""
         if len(self.holders) <= PROMPT_HOLDERS_MAX:
             self._write()
         elif not self._is_write_due:

@@ -1,4 +1,4 @@
-"""Keeps the table of leases, and lets those of absent workers expire.
+"""Keeps the table of leases, and lets the leases of absent workers expire.
 
 Each node reports the workers that are connected to it, and those that it waits for: after their
 link has dropped, after their node has died, and after its own restart. For the last case it keeps
@@ -111,7 +111,10 @@ class LeaseManager:
     async def until_stored(
         self, process: str, is_on_other_host: Callable[[GenerationalNodeId], bool]
     ) -> None:
-        """Wait until this node or another host would remember the worker after a crash."""
+        """Wait until the worker is in this node's holder file, or is known to another host.
+
+        The worker is then remembered even if this node crashes.
+        """
         informed = partial(self._presence.informed, self._presence.own.version)
         await self._file.until_written(
             self.me.id, process, lambda: any(map(is_on_other_host, informed()))
@@ -129,7 +132,7 @@ class LeaseManager:
             self._on_change()
 
     def renew(self, process: str) -> None:
-        """Extend the leases of a process by `LEASE_S`: it is alive, although it may not answer."""
+        """Extend the leases of a process by `LEASE_S`, because it is alive, even if silent."""
         if (holder := self.table.value.living(process)) is not None:
             is_known = holder.state is HolderState.DISCONNECTED
             self._await(holder if is_known else _missing(holder), LEASE_S)
@@ -144,8 +147,10 @@ class LeaseManager:
     # ------------------------------------------------------------ leaders
 
     async def fence(self, partition: int, epoch: int, fenced: set[GenerationalNodeId]) -> None:
-        """Wait until no living node runs attempts of earlier leaders, and the table has their
-        leases. Adds each node to `fenced`.
+        """Fence the attempts of the partition's earlier leaders on all living nodes.
+
+        Returns when no such attempt runs, and the lease table has their leases. Each node that has
+        confirmed is added to `fenced`.
         """
         request = FenceAttempts(partition, epoch)
         while nodes := self.unfenced(fenced):
@@ -169,7 +174,7 @@ class LeaseManager:
     def release(
         self, holder: LeaseHolder, invocation: str, leader: DispatchInfo, note: str = ""
     ) -> None:
-        """Let a worker of the table stop the steps of the invocation. The message may be lost."""
+        """Tell a lease holder that it may stop the invocation's steps. The message may be lost."""
         node = self.table.value.nodes[holder.process]
         message = ReleaseLease(holder.process, invocation, leader.partition, leader.epoch, note)
         self._fabric.notify(node, message)
@@ -193,7 +198,7 @@ class LeaseManager:
     # ------------------------------------------------------------ the table
 
     def refresh(self) -> None:
-        """Build the table again, and send this node's part to the others."""
+        """Rebuild the lease table, and send this node's lease holders to the other nodes."""
         self._is_refresh_due = False
         others = dict(self._presence.reports())
         self._adopt_workers_of_dead_nodes({self.me, *others})
@@ -249,7 +254,7 @@ class LeaseManager:
         self._unheard = [(node, holder) for node, holder in self._unheard if node not in alive]
 
     def _await(self, holder: LeaseHolder, seconds: float) -> None:
-        """Report the absent worker for at least so long."""
+        """Keep reporting an absent lease holder for at least `seconds`, before it expires."""
         due_s = self._loop.time() + seconds
         if (timer := self._timers.get(holder.process)) is not None:
             former = self._absent[holder.process].state

@@ -41,16 +41,17 @@ _LOSSES: Final = (FailureCause.DISCONNECTED, FailureCause.DISCONNECTED_SHARED)
 
 
 class ProcessId(NamedTuple):
-    """A worker's process, and one of its connections. See `ServeRequest`."""
+    """Identifies a worker's process and one of its connections. See `ServeRequest`."""
 
     process: str
     connection: int
 
 
 class LinkedProcess:
-    """The `WorkerConnection` of a process with a link.
+    """The `WorkerConnection` of a worker process that is connected by a link.
 
-    Invariant: an attempt that ends without a release leaves a lease, until the process returns it.
+    Invariant: if an attempt ends without being released, the process gets a lease on the
+    invocation. The lease lasts until the process returns it.
     """
 
     def __init__(self, link: LinkConnection, signer: RequestSigner) -> None:
@@ -74,12 +75,12 @@ class LinkedProcess:
         self.on_leases: Callable[[], None] = lambda: None
 
     def use_leases(self, offer: ServeRequest) -> None:
-        """Let the steps of further attempts outlive them."""
+        """Enable leases for this process, so that steps can outlive their attempt from now on."""
         self.id = ProcessId(offer.process, offer.connection)
         self._first_limit = offer.handler_slots or inf
 
     def limit(self, path: str) -> float:
-        """How many attempts of this handler the process takes."""
+        """The process's limit of concurrent attempts for the handler at `path`."""
         return self.limits.get(path, self._first_limit)
 
     def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
@@ -101,7 +102,7 @@ class LinkedProcess:
         return newest is not None and not newest.is_answered
 
     def add_lease(self, invocation: str) -> None:
-        """Assume that the process has steps of the invocation, until it denies that."""
+        """Give the process a lease on the invocation, until it reports no steps of it."""
         former = self.leases.get(invocation)
         stream = self.link.open("GET", LEASE, [(INVOCATION_HEADER, invocation)])
         stream.is_answered = True  # Its answer may take hours, which is no stall.
@@ -113,7 +114,7 @@ class LinkedProcess:
         self.on_leases()
 
     def end_attempts(self, is_meant: Callable[[RequestHead], bool]) -> None:
-        """Turn these attempts into leases."""
+        """Abort the attempts that `is_meant` selects, which turns them into leases."""
         for stream, head in list(self._attempts.items()):
             if is_meant(head):
                 stream.abort(LEFT)
@@ -147,7 +148,7 @@ def invocation_of(head: RequestHead) -> str:
 
 
 def relayed_reason(error: ServiceError) -> str:
-    """The reason of the reset with which a relay passes the error on."""
+    """Encode the error as the reason of a stream reset, for a relay to pass on."""
     if error.cause in _LOSSES:
         return f"{error.cause.value}\n{error.detail}"
     return {FailureCause.LEFT: LEFT, FailureCause.DECLINED: BUSY}.get(error.cause, error.detail)
@@ -199,9 +200,9 @@ class LinkExchange:
             raise self._broken() from None
 
     def release(self) -> None:
-        """End the exchange with a reset.
+        """End the exchange by resetting its stream.
 
-        That costs nothing here, and the service first reads the end of the request.
+        A reset costs nothing on a link, and the service still reads the end of the request first.
         """
         self._stream.finish()
         self._stream.abort(RELEASED)

@@ -82,7 +82,10 @@ class LocalWorkers:
         return (*self._departed, *dict.fromkeys(self._draining.values()))
 
     def abandoned_threads(self) -> dict[str, int]:
-        """The handlers with the most threads that no invocation needs."""
+        """The number of abandoned threads for the handlers that have the most.
+
+        A thread is abandoned if it still runs although no invocation needs it.
+        """
         counts = Counter[str]()
         for worker in self:
             counts.update(worker.process.abandoned if worker.process else {})
@@ -249,8 +252,8 @@ class LocalWorkers:
 def _has_lease(worker: Worker, invocation: str) -> bool:
     """Whether the worker has a lease on the invocation.
 
-    If an attempt of the invocation is still open, it is first turned into a lease: its leader has
-    lost its relay to it.
+    An attempt of the invocation that is still open is first turned into a lease, because the
+    attempt's leader has lost its relay to the worker.
     """
     assert worker.process is not None
     if invocation not in worker.process.leases:

@@ -58,7 +58,10 @@ class WaitingAttempts(NamedTuple):
 
 
 class WorkerPool:
-    """The `ServiceTransport` of a node: workers for their deployments, `others` for the rest."""
+    """The `ServiceTransport` of a node, which sends attempts to connected workers.
+
+    Requests for deployments without workers go to the transport `others`.
+    """
 
     def __init__(
         self,
@@ -121,8 +124,10 @@ class WorkerPool:
         redirect: Redirect | None = None,
         token: Token | None = None,
     ) -> Awaitable[Exchange]:
-        """Begin an exchange. With `redirect`, the request may overflow to the previous version.
-        With a `token`, it passes the throttle if a worker has room now.
+        """Begin an exchange with a worker, or with an ordinary deployment.
+
+        With `redirect`, the request may overflow to the previous version. A request that brings a
+        throttle `token` skips the throttle if a worker has room now.
         """
         if address.uri.startswith(self.schemes):
             return self._open(address, head, redirect, token)
@@ -170,7 +175,7 @@ class WorkerPool:
         return any(group.uri == uri and service in group.services for group in self._all_groups())
 
     def waits_for_token(self, uri: str, service: str, handler: str) -> bool:
-        """Whether the throttle keeps attempts of this handler from their workers."""
+        """Whether attempts of this handler wait for a token of the throttle."""
         meant = uri, f"{INVOKE}{service}/{handler}"
         queues = self._queues.items()
         return any((one.uri, one.path) == meant and queue.waits_for_token for one, queue in queues)
@@ -199,11 +204,11 @@ class WorkerPool:
         }
 
     def waiting_suspects(self, uri: str) -> int:
-        """How many attempts of this node wait for isolation."""
+        """How many attempts of this node wait to run in isolation, as suspects of a crash."""
         return sum(map(len, self._queues_of_suspects(uri)))
 
     def suspects_wait_for_token(self, uri: str) -> bool:
-        """Whether the throttle keeps an attempt that waits for isolation from a worker."""
+        """Whether an attempt that must run in isolation waits for a token of the throttle."""
         return any(queue.waits_for_token for queue in self._queues_of_suspects(uri))
 
     def _queues_of_suspects(self, uri: str) -> list[WaitQueue]:
@@ -269,7 +274,7 @@ class WorkerPool:
             queue.overflow_to(previous, self._holders(previous) if previous else {})
 
     def _holders(self, wanted: SlotRequest) -> dict[SlotProvider, int]:
-        """The nodes that have workers for this request, with their number."""
+        """The nodes that have workers for this request, each with its number of such workers."""
         if wanted.holder:
             return self._node_of(wanted.holder)
         holders: dict[SlotProvider, int] = {}
@@ -315,7 +320,7 @@ class WorkerPool:
         self._refresh()
 
     def _refresh(self) -> None:
-        """Follow a change of workers or nodes. Queues in which nothing waits are built again."""
+        """Update leases and wait queues after a change of workers or nodes. Drop empty queues."""
         if self._is_closed:
             return
         if self.leases is not None:

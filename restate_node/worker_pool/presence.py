@@ -1,4 +1,4 @@
-"""Tells all other nodes which workers this one has, and keeps what they tell.
+"""Tells all other nodes which workers this node has, and stores their reports in turn.
 
 This is soft state: a node sends it to each new generation of the others, and what a dead node has
 said does not count. A cluster without workers sends nothing, and runs no task for it.
@@ -34,7 +34,7 @@ _NOTHING: Final = WorkerReport(())
 
 
 class Presence:
-    """Lets the leaders of each node find the workers that are connected to the others."""
+    """Exchanges worker reports with the other nodes, so that each leader finds all workers."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Presence:
         return ((node, report.groups) for node, report in self.reports())
 
     def reports(self) -> Iterator[tuple[GenerationalNodeId, WorkerReport]]:
-        """What the other living nodes have said last."""
+        """The latest worker report of each other living node."""
         return (heard for heard in self._heard.values() if heard[0] in self.alive.value)
 
     @property
@@ -71,7 +71,7 @@ class Presence:
         return self._own.value
 
     def informed(self, version: int) -> Iterator[GenerationalNodeId]:
-        """The other living nodes that have confirmed this version of `own`, or a later one."""
+        """The other living nodes that have confirmed this version of the report `own`, or later."""
         for node, known in self._confirmed.values():
             if known is not None and known >= version and node in self.alive.value:
                 yield node
@@ -88,7 +88,7 @@ class Presence:
             self._start()
 
     def hear(self, node: GenerationalNodeId, report: WorkerReport) -> None:
-        """Keep the report of another node, unless a later one has overtaken it."""
+        """Store the worker report of another node, unless a newer report has already arrived."""
         sender, known = self._heard.get(node.id, (node, _NOTHING))
         if (node.generation, report.version) >= (sender.generation, known.version):
             self._heard[node.id] = node, report
@@ -111,8 +111,9 @@ class Presence:
             await first_change(*seen)
 
     def _send(self, node: GenerationalNodeId) -> None:
-        """Send this node's report to another, one at a time, so that an older one cannot arrive
-        last.
+        """Send this node's worker report to `node`, if that node lacks the latest version.
+
+        Only one report is in flight at a time, so that an older one cannot arrive last.
         """
         generation, known = self._confirmed.get(node.id, (node, 0))
         is_news = self.own.version != (known if generation == node else 0)

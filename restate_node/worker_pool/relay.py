@@ -105,7 +105,7 @@ class _RemoteClaim:
 
 
 class RelayedRequest:
-    """Serves one stream of another node with a worker of this one."""
+    """Serves one relayed request from another node with a local worker."""
 
     def __init__(self, stream: LinkStream, workers: SlotProvider, tasks: TaskCenter) -> None:
         method, self._uri, headers = stream.head

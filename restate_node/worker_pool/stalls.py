@@ -1,4 +1,4 @@
-"""Notices that the loop of a linked worker is blocked, and takes back what it has not begun.
+"""Detects that a linked worker's event loop is blocked, and takes back its unstarted attempts.
 
     a request is unanswered for a tick      the worker is stalled, until it answers a probe
     … for two, and its pings still arrive   its unanswered attempts go to other workers
@@ -25,7 +25,7 @@ class StallDetector:
     """Detects that the worker on one link has blocked its loop."""
 
     def __init__(self, link: LinkConnection, offer: Callable[[Worker], None]) -> None:
-        """`offer` gets the worker when its stall ends."""
+        """Start with no stall. `offer` is called with the worker when a stall ends."""
         self._link = link
         self._offer = offer
         self._probe: LinkStream | None = None
@@ -34,7 +34,10 @@ class StallDetector:
         """For how long the oldest unanswered request has been the oldest."""
 
     def tick(self, worker: Worker, *, is_heard: bool) -> None:
-        """Check the worker, once a second. `is_heard`: anything has arrived since the last call."""
+        """Check whether the worker has stalled. Call it once a second.
+
+        `is_heard` says whether anything has arrived on the link since the last check.
+        """
         if self._probe is None and (worker.exchanges or self._link.asked):
             self._probe = self._link.open("GET", PROBE)
             self._probe.on_end = partial(self._probed, worker)

@@ -1,4 +1,4 @@
-"""What this node knows of the workers of each connected version, from the reports of all nodes.
+"""Tracks the workers of each connected version, from the reports of all nodes.
 
 Drives `Availability` of `protocol.workers.versions`.
 """
@@ -56,9 +56,9 @@ class VersionStates:
             self._availability.reconnected(uri)
 
     def forget(self) -> None:
-        """Forget what was observed.
+        """Forget which workers were observed.
 
-        This node is cut off, so the absence of workers proves nothing.
+        Call it when this node is cut off, because the absence of workers then proves nothing.
         """
         self._availability = Availability()
         self._observed = None
@@ -81,9 +81,9 @@ class VersionStates:
         return previous and previous.uri
 
     async def until_routed(self, uri: str) -> None:
-        """Wait briefly if new calls are about to be routed back to this version.
+        """If new calls are about to be routed back to this version, wait briefly until they are.
 
-        Before that, the version's own process would get 404 for a handler that only its version
+        Until then, the version's own process would get 404 for a handler that only this version
         has.
         """
 

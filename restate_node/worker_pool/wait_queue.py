@@ -79,10 +79,11 @@ class _Waiter(NamedTuple):
 
 
 class WaitQueue:
-    """Slots go to the oldest request and to the oldest resumed one, in turn.
+    """The requests that wait for a concurrency slot of one handler's workers.
 
-    So an invocation that wakes up does not wait behind a backlog of new invocations. If resumed
-    requests always came first, handlers that poll would keep all new invocations from starting.
+    Slots go alternately to the oldest request and to the oldest resumed request. So an invocation
+    that wakes up does not wait behind a backlog of new invocations. If resumed requests always came
+    first, handlers that poll would keep all new invocations from starting.
     """
 
     def __init__(
@@ -92,7 +93,10 @@ class WaitQueue:
         loads: Counter[SlotProvider],
         throttle: StartThrottle | None = None,
     ) -> None:
-        """`loads` counts the open exchanges at each holder, for all services of the deployment."""
+        """Create an empty queue for requests that need a slot like `wanted`.
+
+        `loads` counts the open exchanges at each node, for all services of the deployment.
+        """
         self._wanted = wanted
         self._local = local
         self._loads = loads
@@ -124,7 +128,7 @@ class WaitQueue:
 
     @property
     def waits_for_token(self) -> bool:
-        """Whether the throttle keeps its requests from their workers."""
+        """Whether the queue has workers, but waits for a token of the throttle."""
         return self._tokens is not None and self.has_workers and self._tokens.is_waiting
 
     @property
@@ -132,12 +136,16 @@ class WaitQueue:
         return bool(self._unshared or self._overflow)
 
     def waiting_since(self) -> dict[str, float]:
-        """Since when each request that may overflow has waited, by its invocation."""
+        """The start time of the wait of each request that may overflow, by invocation id."""
         waiters = self._waiters.values()
         return {invocation_of(one.head): one.since_s for one in waiters if one.redirect}
 
     def overflow_to(self, wanted: SlotRequest | None, holders: Mapping[SlotProvider, int]) -> None:
-        """Let the requests that have waited long enough use these workers, too. None ends that."""
+        """Let requests that have waited `OVERFLOW_S` also use the workers of another version.
+
+        `wanted` and `holders` describe that version's workers. With `wanted` None, the overflow
+        ends.
+        """
         if self._overflow is not None and self._overflow._wanted != wanted:
             self._overflow.use({})
             self._unshared = self._overflow._waiters | self._unshared
@@ -152,7 +160,7 @@ class WaitQueue:
         self._overflow.use(holders)
 
     def use(self, holders: Mapping[SlotProvider, int]) -> None:
-        """From now on, these nodes have this many workers."""
+        """Set the nodes at which this queue claims slots, each with its number of workers."""
         for holder in [holder for holder in self._sources if holder not in holders]:
             self._sources.pop(holder).cancel_claims()
         for holder, count in holders.items():

@@ -16,7 +16,7 @@ from restate_node.worker_pool.link_exchange import LinkedProcess, LinkExchange, 
 
 
 class SlotRequest(NamedTuple):
-    """What a request needs."""
+    """The requirements that a worker must meet to serve a request."""
 
     uri: str
     service: str | None
@@ -81,8 +81,9 @@ class SlottedExchange:
         return self._inner.unsent_bytes
 
     def ask(self, preemption: PreemptionReason) -> None:
-        """Ask the attempt to give up its slot, unless it has already got an equally or more urgent
-        request.
+        """Ask the attempt to give up its concurrency slot.
+
+        Does nothing if the attempt has already got an equally or more urgent request.
         """
         if _URGENCY.index(preemption) > _URGENCY.index(self.preemption):
             self.preemption = preemption
@@ -98,7 +99,7 @@ class SlottedExchange:
         self._end()
 
     def time_out(self) -> None:
-        """Abort it, and let the worker cancel its steps."""
+        """Abort the exchange after a timeout, and let the worker cancel the attempt's steps."""
         if isinstance(self._inner, LinkExchange):
             self._inner.abort(TIMED_OUT)
         self.abort()
@@ -111,7 +112,7 @@ class SlottedExchange:
 
 @dataclass(frozen=True, slots=True)
 class WorkerInfo:
-    """What operators want to know of a worker."""
+    """The details of a worker's connection that operators see."""
 
     kind: str = "link"
     """The kind of connection: `link` or `tunnel`."""
@@ -159,7 +160,7 @@ class Worker:
         self.process = link if isinstance(link, LinkedProcess) and link.id else None
 
     def accepts(self, wanted: SlotRequest) -> bool:
-        """Whether the worker would give a free slot to such a request."""
+        """Whether the worker serves this request, within its limits for handler and isolation."""
         if wanted.service not in self.services or (wanted.is_isolated and self._has_isolated):
             return False
         if self.process is None:
@@ -167,7 +168,7 @@ class Worker:
         return self._by_handler[wanted.path] < self.process.limit(wanted.path)
 
     def competes(self, running: SlotRequest, waiting: SlotRequest) -> bool:
-        """Whether an attempt here holds what a waiting claim needs."""
+        """Whether the `running` attempt occupies capacity that the `waiting` claim needs."""
         is_limited = self.slots is not None or (running.is_isolated and waiting.is_isolated)
         return is_limited and waiting.service in self.services
 
@@ -191,8 +192,9 @@ class Worker:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the worker is stalled, or all its slots are held by attempts that have ended
-        here.
+        """Whether the worker is stalled, or has no usable concurrency slot left.
+
+        It has none left if all are held by attempts that this node has already ended.
         """
         return self.is_stalled or (self.slots is not None and self.slots <= 0)
 

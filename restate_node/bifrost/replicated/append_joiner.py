@@ -36,7 +36,7 @@ class AppendJoiner:
         self._size_bytes = 0
 
     def append(self, sequencer: LocalSequencer, batch: RecordBatch, reply: Reply) -> None:
-        """Take a batch that has at least one record, and is well-formed."""
+        """Queue a batch for the sequencer. The batch must be well-formed and not empty."""
         if self._size_bytes + len(batch.body) > JOINED_BYTES_MAX:
             self._submit()
         if (requests := self._waiting.get(sequencer)) is None:

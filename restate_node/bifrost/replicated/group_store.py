@@ -63,7 +63,7 @@ def _open_tail() -> Watch[LogletTail]:
 
 @dataclass(slots=True)
 class SequencerContext:
-    """What the sequencer shares with its store groups."""
+    """The dependencies and state that a sequencer shares with each of its `GroupStore` objects."""
 
     nodes: LogletNodes
     fabric: Fabric
@@ -77,14 +77,18 @@ class SequencerContext:
 
 
 class GroupStore:
-    """Stores one group: runs the effects of its `AppendWave`."""
+    """Writes one group of batches to the log servers, as its `AppendWave` decides."""
 
     __slots__ = ("_began_s", "_context", "_group", "_on_ended", "_store", "_wave")
 
     def __init__(
         self, context: SequencerContext, group: Group, store: Store, on_ended: OnEnded
     ) -> None:
-        """`on_ended` is called once, or never if the loglet is sealed for another reason before."""
+        """Prepare to store the group.
+
+        `on_ended` is called once. It is never called if the loglet is first sealed for another
+        reason.
+        """
         self._context = context
         self._group = group
         self._on_ended = on_ended

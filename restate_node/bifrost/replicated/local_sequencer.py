@@ -122,8 +122,9 @@ class LocalSequencer:
     # ------------------------------------------------------------ announcing the global tail
 
     def _announce_tail(self) -> None:
-        """Send the global tail to the nodeset, unless a store has carried it. The commit of that
-        store sets the timer again.
+        """Send the global tail to the nodeset, unless a `Store` request has already carried it.
+
+        In that case, the commit of that request restarts the timer for the next announcement.
         """
         self._release, tail = None, self.known_tail.value
         if tail.offset == self._carried_tail and not tail.is_sealed:

@@ -32,9 +32,9 @@ class LocalStore:
         self._now_s = context.clock.monotonic
 
     def start(self, group: Group, store: Store) -> None:
-        """Store a group, as `GroupStore` does.
+        """Send a group of batches to the local log server, as `GroupStore` does to a nodeset.
 
-        Its offsets are new, so the log server cannot confirm them at once.
+        The group's offsets are new, so the log server cannot confirm them at once.
         """
         self._dispatch(self._me, store, partial(self._replied, group, store, self._now_s()))
 

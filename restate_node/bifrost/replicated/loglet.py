@@ -159,8 +159,9 @@ class ReplicatedLoglet:
         return tail
 
     async def wait_for_tail(self, offset: LogletOffset) -> None:
-        """Wait for one round. May also return early; the caller then checks the tail and calls
-        again.
+        """Wait for the tail to reach `offset`, with at most one poll of a log server.
+
+        It may return early. The caller then checks the tail and calls again.
         """
         if self._sequencer is not None:
             await self._sequencer.known_tail.until(lambda t: t.offset >= offset or t.is_sealed)
@@ -214,11 +215,10 @@ class ReplicatedLoglet:
         return LogletTail(TailState.OPEN, state.known_global_tail)
 
     def _poll_target(self) -> PlainNodeId:
-        """Choose the log server to poll for the tail.
+        """Choose the log server to poll for the tail: usually the local one, else a random one.
 
-        Usually that is this node's own. Sometimes it is a random one, because the own log server
-        may be disconnected and hear of no new tail, or be the only one on which the loglet is
-        sealed.
+        The local log server alone is not enough. It may be disconnected and hear of no new tail, or
+        it may be the only server on which the loglet is sealed.
         """
         order = self._nodes.reading_order(self._rng)
         if not order:
@@ -227,8 +227,10 @@ class ReplicatedLoglet:
         return order[0] if own else self._rng.choice(order)
 
     async def _hear_sequencer(self) -> None:
-        """Ask the sequencer for the tail when the log servers have nothing new. Its last release
-        may have been lost, and an idle sequencer does not repeat it.
+        """Ask the sequencer for the tail, because the log servers have nothing new.
+
+        The sequencer's last tail update may have been lost, and an idle sequencer does not repeat
+        it.
         """
         tail = await self._ask_sequencer()
         has_no_news = tail is not None and tail.offset == self._remote_tail.value.offset
@@ -237,8 +239,9 @@ class ReplicatedLoglet:
             self._learned(tail.offset)
 
     def _found(self, tail: LogletTail) -> None:
-        """Store the result of a search. The first sealed tail is kept, so that this node always
-        returns the same.
+        """Record the result of a search for the tail.
+
+        The first sealed tail is kept, so that this node always reports the same end of the loglet.
         """
         if tail.is_sealed:
             self._proven_end = self._proven_end or tail

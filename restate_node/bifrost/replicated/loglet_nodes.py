@@ -44,7 +44,10 @@ class LogletNodes:
 
     @property
     def lowered(self) -> NodesetChecker | None:
-        """The quorums under the cluster's replication, if the loglet's own demands more."""
+        """A quorum checker for the cluster's replication, if that is lower than the loglet's.
+
+        None otherwise.
+        """
         configuration, params = self._metadata.logs.value.configuration, self.params
         wanted = configuration.replication
         is_lower = not wanted.survives_as_much_as(params.replication)

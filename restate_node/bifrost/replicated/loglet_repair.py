@@ -66,7 +66,7 @@ class _TransientError(Exception):
 
 
 class LogletRepair:
-    """Restores one loglet in one repair."""
+    """Restores the missing records of one loglet on one log server."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class LogletRepair:
         self._copied = 0
 
     async def to_known_tail(self) -> RepairTask:
-        """The repair task for a loglet that stays open, up to its committed tail."""
+        """The repair task for an open loglet, ending at the highest tail known to be committed."""
         tail = OLDEST_OFFSET
         request = GetLogletInfo(self._work.params.loglet_id)
         async for _, answer in ask_each(
@@ -156,8 +156,10 @@ class LogletRepair:
             self._progress.plan(PlannedCopy(self._work.log, self._work.params.loglet_id, step))
 
     def _no_server_has(self, first: LogletOffset, tail: LogletOffset) -> None:
-        """Raise RepairRefused if all peers have answered. Otherwise raise _TransientError, and ask
-        all peers again.
+        """Raise the error for records that no peer has offered.
+
+        If all peers have answered, that is RepairRefused. Otherwise it is _TransientError, and the
+        next try asks all peers again.
         """
         where = self._where(first, tail)
         if not self._silent:
@@ -210,7 +212,7 @@ class LogletRepair:
             position = span(runs[-1]).tail
 
     async def _read(self, step: CopyStep, position: LogletOffset) -> list[StoredRun]:
-        """Read at least one run, starting at `position`."""
+        """Read at least one stored run of records from a peer, starting at `position`."""
         request = GetRecords(
             self._work.params.loglet_id,
             position,

@@ -98,9 +98,9 @@ class QuorumOperations:
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 
     async def find_tail(self, *, sequencer_is_gone: bool, follows_seal: bool = False) -> LogletTail:
-        """Find the tail that the quorums confirm. Raises LogletUnavailable.
+        """Find the tail that a quorum of log servers confirms. Raises LogletUnavailable.
 
-        With `follows_seal`, the search returns an open tail only if no sealed log server answers.
+        With `follows_seal`, an open tail is returned only if no sealed log server answers.
         """
         waited = 0
         for _ in range(TAIL_ROUNDS_MAX):
@@ -197,7 +197,10 @@ class QuorumOperations:
     # ------------------------------------------------------------ tail
 
     async def _tail_round(self, checker: NodesetChecker, follows_seal: bool) -> TailDecision:
-        """Run one round. Returns early when further answers cannot change the decision."""
+        """Ask each log server for its tail once, and decide from the answers.
+
+        Returns early when further answers cannot change the decision.
+        """
         nodes = self._nodes
         tracker = TailQuorumTracker(
             checker, nodes.all_provisioning, nodes.under_repair, nodes.lowered
@@ -314,7 +317,7 @@ class QuorumOperations:
 
 
 def contiguous(runs: Sequence[StoredRun], first: LogletOffset) -> list[StoredRun]:
-    """The runs from `first` up to the first gap. Empty if `first` itself is missing."""
+    """The runs of records from offset `first` up to the first gap. Empty if `first` is missing."""
     found: list[StoredRun] = []
     for run in runs:
         if run.first_offset != first:
@@ -325,5 +328,8 @@ def contiguous(runs: Sequence[StoredRun], first: LogletOffset) -> list[StoredRun
 
 
 def _has_reached(header: LogletHeader, tail: LogletOffset) -> bool:
-    """Whether the log server has reached the tail. It also answers after its waiting time."""
+    """Whether the log server's answer shows that it has reached the tail.
+
+    An answer alone proves nothing, because the server also answers when its wait times out.
+    """
     return max(header.local_tail, header.known_global_tail) >= tail

@@ -29,12 +29,11 @@ COMPACT_ABOVE: Final = 64
 
 @dataclass(slots=True)
 class _CachedRuns:
-    """Runs of one loglet.
+    """The cached runs of records of one loglet.
 
-    The runs before `head` are dropped, and deleted from the lists now and then.
-
-    Deleting the first item of a list takes time in proportion to its length, and a deque does not
-    support bisection.
+    The runs before index `head` are evicted, but are deleted from the lists only now and then,
+    because deleting the first item of a list takes linear time. A deque would not support
+    bisection.
     """
 
     runs: list[StoredRun | None] = field(default_factory=list[StoredRun | None])
@@ -69,7 +68,7 @@ class _CachedRuns:
 
 
 class RecordCache:
-    """Runs by loglet, in offset order. The oldest run of all loglets is dropped first."""
+    """Caches runs of records by loglet, in offset order. The oldest run is evicted first."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -83,7 +82,7 @@ class RecordCache:
         return self._bytes
 
     def add(self, loglet: LogletId, run: StoredRun) -> None:
-        """Cache a run. The runs of one loglet MUST come in offset order."""
+        """Cache a run of records. The runs of one loglet MUST be added in offset order."""
         size_bytes = cost(run)
         if size_bytes > self._quarter_bytes:
             self.forget(loglet)
@@ -101,9 +100,10 @@ class RecordCache:
     def read(
         self, loglet: LogletId, first: LogletOffset, tail: LogletOffset, bytes_max: int
     ) -> list[StoredRun]:
-        """Cached runs from `first` on, without gaps, below `tail`. Empty if `first` is not cached.
+        """Return the cached runs of records from offset `first` up to `tail`, without gaps.
 
-        The first run may begin before `first`, and the last may end after `tail`.
+        Empty if `first` is not cached. The first run may begin before `first`, and the last may end
+        after `tail`.
         """
         runs = self._loglets.get(loglet)
         index = runs.find(first) if runs is not None else None
@@ -122,7 +122,7 @@ class RecordCache:
     def read_newest(
         self, loglet: LogletId, first: LogletOffset, tail: LogletOffset
     ) -> StoredRun | None:
-        """The newest run, if it is exactly `[first, tail)`."""
+        """The newest cached run of records if it covers exactly `[first, tail)`, otherwise None."""
         runs = self._loglets.get(loglet)
         if runs is None or not runs.runs:
             return None
@@ -133,7 +133,7 @@ class RecordCache:
         return run
 
     def forget(self, loglet: LogletId) -> None:
-        """Drop all runs of a loglet, because it is sealed or would have a gap."""
+        """Evict all records of a loglet, because it is sealed or its cache would have a gap."""
         runs = self._loglets.pop(loglet, None)
         if runs is None:
             return
@@ -142,5 +142,5 @@ class RecordCache:
 
 
 def cost(run: StoredRun) -> int:
-    """Bytes that a run counts towards the limit."""
+    """The bytes that a run of records counts towards the size limit of the cache."""
     return len(run.body) + RUN_OVERHEAD_BYTES

@@ -119,7 +119,7 @@ class MetadataCache:
         self._identity = Identity(self.cluster_name, fingerprint, self.me)
 
     def stores_generation_of(self, node: PlainNodeId) -> int:
-        """The newest generation that the stores of that node are known to have seen."""
+        """The newest generation that the stores of `node` are known to have recorded."""
         entry = self.nodes.value.node(node)
         return entry.stores_generation if entry is not None else 0
 
@@ -178,9 +178,10 @@ class MetadataCache:
         return self._new_addresses.get(entry.current_generation, entry.pinned_address)
 
     def note_address(self, name: str, address: str) -> None:
-        """Use this address for a node instead of its registered one.
+        """Use this address for a node instead of its registered address.
 
-        That lasts until the node joins again, or its registered generation turns out to be alive.
+        The override lasts until the node joins again, or until its registered generation turns out
+        to be alive.
         """
         if (entry := self.nodes.value.by_name(name)) and self.address_of(entry.id) != address:
             with self._changing_addresses():
@@ -213,8 +214,9 @@ class MetadataCache:
     # ------------------------------------------------------------ details
 
     def check_cluster(self, configuration: NodesConfiguration) -> None:
-        """Raise ClusterMismatchError if the object belongs to another cluster. The first one binds
-        this node to its fingerprint.
+        """Raise ClusterMismatchError if the nodes configuration belongs to another cluster.
+
+        The first configuration that is checked binds this node to its cluster fingerprint.
         """
         if configuration.version == INVALID_VERSION:
             return
@@ -263,7 +265,7 @@ class MetadataCache:
                 listener()
 
     def _unreadable(self, blob: bytes, error: CodecError) -> Schema:
-        """The schema to use when a new one cannot be decoded: the known one, under the new version.
+        """The fallback for a schema that cannot be decoded: the old schema with the new version.
 
         Another server may have registered something that is not supported here. By taking the new
         version, this node forwards the blob and does not fetch it again and again.

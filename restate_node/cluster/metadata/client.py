@@ -113,10 +113,10 @@ class MetadataClient:
         self._grace_s = 0.0
 
     def patient(self) -> MetadataClient:
-        """A copy of this client that waits beyond its timeout for a server that has its request.
+        """A copy of this client that waits past its timeout once a server has its request.
 
-        It is for work that could only start over after a timeout, such as an election. The wait
-        ends when gossip reports the server dead, because its connections are then closed.
+        Use it for work that would have to start over after a timeout, such as an election. The wait
+        ends when gossip reports the server dead, because the server's connections are then closed.
         """
         client = copy(self)
         client._grace_s = GRACE_S

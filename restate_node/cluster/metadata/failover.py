@@ -70,7 +70,7 @@ class ServerResponse(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class FailoverRound:
-    """One round: the servers to ask, and the answers so far."""
+    """One pass over the metadata servers: the servers still to ask, and the answers so far."""
 
     queue: deque[Target]
     name_of: Callable[[Target], str]
@@ -86,14 +86,14 @@ class FailoverRound:
         return None
 
     def prefer(self, target: Target) -> None:
-        """Ask this server next, unless it was already asked, or the hints form a circle."""
+        """Ask this server next, unless it was already asked, or the leader hints form a cycle."""
         if self.hints < HINTS_PER_ROUND_MAX:
             self.hints += 1
             self.queue.appendleft(target)
 
     @property
     def is_hopeless(self) -> bool:
-        """Whether every server would give the same answer again."""
+        """Whether a retry is useless, because every server would give the same answer again."""
         return ResponseKind.LATER not in self.findings.values()
 
 
@@ -137,7 +137,7 @@ class RequestState:
         self._note(address, str(failure), ResponseKind.NEVER if is_final else ResponseKind.LATER)
 
     def finding(self, address: str) -> ResponseKind:
-        """What the server's last answer means."""
+        """The classification of the last answer from the server at this address."""
         return self._findings[address]
 
     def _note(self, address: str, reason: str, finding: ResponseKind = ResponseKind.LATER) -> None:
@@ -180,9 +180,7 @@ class CandidateServers:
         return deque(targets[name] for name in ordered)
 
     def follow(self, hint: LeaderHint) -> Target | None:
-        """Where to send the next request: the hinted node if the cache knows its address, and
-        otherwise the hinted address.
-        """
+        """The server that a leader hint names: its node id if that is cached, else its address."""
         if self._cache.address_of(hint.node) is not None:
             return hint.node
         return hint.address
@@ -218,7 +216,10 @@ class CandidateServers:
         return [*leader, *self._useful(resolved, known), *known]
 
     def _useful(self, configured: list[Target], known: list[Target]) -> list[Target]:
-        """Leave out configured nodes without the role if there are known metadata servers."""
+        """Filter the configured servers: drop known nodes that are no metadata servers.
+
+        If that leaves none and no metadata server is known, keep all configured servers.
+        """
         return [
             target for target in configured if isinstance(target, str) or target in known
         ] or configured * (not known)

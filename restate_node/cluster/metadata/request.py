@@ -1,4 +1,4 @@
-"""One request to the metadata store, on its way through the servers of `failover`.
+"""One request to the metadata store, sent to the servers in the order that `failover` gives.
 
 The request is hedged: if a server is silent, the next one is asked too, and the first result
 counts. So a hung server costs a second, and the late answer of a slow leader is not lost.
@@ -71,7 +71,7 @@ class HedgedRequest:
         return any(self._asked_s[name] < time_s for name in self._open.value)
 
     async def go_round(self) -> FailoverRound:
-        """Ask each server that has no open call, until there is a `response`."""
+        """Ask the servers in turn until there is a `response`. Skip those with a call in flight."""
         round_ = FailoverRound(self._candidates.all(), self._candidates.name_of)
         while self.response is None and (target := round_.next()) is not None:
             if (left_s := self._deadline - self._clock.monotonic()) <= 0:
