@@ -30,7 +30,7 @@ from restate_node.types.nodes import NodesConfiguration
 
 @dataclass(frozen=True, slots=True)
 class ClusterAccess:
-    """Tells which nodes are alive, and calls the leaders of partitions."""
+    """A node's clients for its cluster: gossip membership, and calls to partition leaders."""
 
     me: GenerationalNodeId
     membership: Membership

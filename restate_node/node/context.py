@@ -54,13 +54,13 @@ class NodeContext(NodeCore):
 
     @property
     def parts(self) -> NodeParts:
-        """The parts of a node that is ready, or was."""
+        """The running parts of the node. Use it only after the node has become ready."""
         assert self.running is not None, "the node has started"
         return self.running
 
     @property
     def partitions(self) -> PartitionManager | None:
-        """The partitions of a worker that has started."""
+        """The partition manager. None while the node starts, or if it lacks the worker role."""
         worker = self.running and self.running.worker
         return worker and worker.partitions
 

@@ -36,7 +36,10 @@ def start_job_process(directory: Path) -> RealCoprocess:
 
 
 async def serve() -> None:
-    """Run one job after the other. It blocks between them, since no other task runs."""
+    """Run the parent's jobs one at a time.
+
+    The wait for the next job blocks the event loop, which has no other task.
+    """
     disk, requests = RealDisk(Path(os.environ[DIRECTORY_VARIABLE])), SimpleQueue[bytes]()
     threading.Thread(target=_receive, args=(requests,), daemon=True).start()
     with os.fdopen(os.dup(sys.stdin.fileno()), "wb") as sending:

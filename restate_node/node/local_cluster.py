@@ -133,7 +133,7 @@ def stop(children: Sequence[NodeProcess], within_s: float = STOP_WITHIN_S) -> No
 
 
 def ending(child: NodeProcess) -> str:
-    """How a child ended, and what to do about it."""
+    """A message that says how a node's process ended, and how to start it again."""
     code = child.process.returncode
     how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with code {code}"
     again = child.node.shortcut or " ".join(child.node.command)
@@ -141,7 +141,7 @@ def ending(child: NodeProcess) -> str:
 
 
 def _last_words(log: Path) -> str:
-    """The last line of a log: a node that refuses to start says there what to change."""
+    """The last line of a node's log, where a node that refuses to start says what to change."""
     with log.open("rb") as file:
         file.seek(max(0, log.stat().st_size - LAST_WORDS_BYTES_MAX))
         lines = file.read().decode("utf-8", "replace").splitlines()

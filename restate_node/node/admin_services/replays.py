@@ -20,7 +20,7 @@ from restate_node.types.execution.replays import Compatibility, Journal, Verdict
 def replay_checks(node: NodeContext, transport: ServiceTransport | None = None) -> ReplayChecker:
     """Create the replay checker of a node that is ready.
 
-    By default, it reaches code as it does for calls.
+    Without `transport`, it reaches deployments the same way as ordinary attempts do.
     """
     assert node.ports.services is not None, "an admin node can call services"
     return ReplayChecker(

@@ -65,7 +65,7 @@ Flags win over variables, and variables over the file.
 
 @dataclass(frozen=True, slots=True)
 class Flags:
-    """What the command line asked for."""
+    """The parsed command line of `restate-node`."""
 
     overrides: Mapping[str, Any]
     defaults: Mapping[str, Any]

@@ -52,9 +52,10 @@ _SHOWN_CHARACTERS_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """A configuration that a node may run with.
+    """A validated configuration, ready to run a node with.
 
-    `warnings` and `notices` are lines to log; when `output` is set, print it and exit with 0.
+    `warnings` and `notices` are lines to log. If `output` is set, the caller prints it and exits
+    with 0.
     """
 
     options: NodeOptions
@@ -77,7 +78,10 @@ def load_config(
     loopback: str = "127.0.0.1",
     stored_name: Callable[[NodeOptions], str | None] = lambda _: None,
 ) -> LoadedConfig:
-    """The configuration of this process (`argv` without the program's name), or ConfigError."""
+    """Load the configuration of this process. Raises ConfigError.
+
+    `argv` does not include the program's name.
+    """
     flags = parse_flags(argv)
     if flags.output is not None:
         return LoadedConfig(NodeOptions(), output=flags.output)

@@ -106,7 +106,10 @@ def _validate(
 
 
 def load_options(sources: Sources) -> NodeOptions | dict[str, str]:
-    """The options that the sources give, or else the remedy for each key with a wrong value."""
+    """Validate the sources, and return the options.
+
+    If any value is wrong, return the remedy for each wrong key instead.
+    """
     arguments: dict[str, Any] = {"sources": sources}
     keys = sources.written().keys()
     try:

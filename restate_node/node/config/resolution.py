@@ -46,7 +46,7 @@ Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
 
 @dataclass(frozen=True, slots=True)
 class InferredOptions:
-    """Records which values the node has chosen itself, which resolved options no longer show."""
+    """Records which options the node has chosen itself, since resolved options hide that."""
 
     automatic_addresses: frozenset[str] = frozenset()
     """The ports that advertise loopback only until another machine joins
@@ -62,7 +62,10 @@ NOTHING_INFERRED: Final = InferredOptions()
 
 
 def automatic_addresses(options: NodeOptions) -> frozenset[str]:
-    """The ports whose advertised address these unresolved options leave open."""
+    """The ports whose advertised address the node may choose itself.
+
+    `options` must not be resolved yet.
+    """
     listeners = {"fabric": options, "admin": options.admin, "ingress": options.ingress}
     ports = frozenset(
         port
@@ -103,10 +106,10 @@ def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") ->
 
 
 def follow_limits(options: NodeOptions, given: Container[str]) -> NodeOptions:
-    """Set each dependent limit to the value of the limit that it follows.
+    """Derive each dependent limit from the limit that it follows.
 
-    If its own key is in `given`, that value is only its upper bound. No limit exceeds what a record
-    can hold.
+    If the user has set the dependent limit (its key is in `given`), the followed limit only caps
+    it. No limit exceeds what a record can hold.
     """
     values = {key: value for key, _, value in walk(options)}
 

@@ -65,9 +65,9 @@ MISSED: Final = ("ingress.kafka-clusters",)
 
 @dataclass(frozen=True, slots=True)
 class UnsupportedKey:
-    """A key with which a node must not start, and why.
+    """A configuration key that prevents the start of a node, with the reason.
 
-    It applies to `values`, or to all values but `allowed`.
+    The refusal applies to the listed `values`, or to all values except `allowed`.
     """
 
     reason: str
@@ -113,7 +113,7 @@ def respelled(key: str, raw: Any) -> Any:
 
 
 def renamed(key: str, raw: Any) -> tuple[str, Any]:
-    """The option that an older name stands for, with its value; other keys stay as they are."""
+    """Translate an older key and its value to the current form. Other keys stay as they are."""
     if key == "worker.invoker.disable-eager-state" and str(raw).lower() == "true":
         return "worker.invoker.eager-state-size-limit", 0
     if key.endswith("-client.address") and isinstance(raw, str):
@@ -142,7 +142,7 @@ def refusals(given: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def missed(given: Mapping[str, Any]) -> list[str]:
-    """Unsupported options that the user has switched on, in order."""
+    """The sorted keys that the user has switched on, but that this server does not support."""
     switched_on = (key for key, raw in given.items() if raw not in _SWITCHED_OFF and raw != [])
     return grouped(switched_on, MISSED)
 

@@ -135,7 +135,7 @@ def unused(keys: Iterable[str]) -> Iterator[str]:
 
 
 def matches(key: str, patterns: Iterable[str]) -> bool:
-    """Whether one of the patterns matches."""
+    """Whether the key matches one of the glob patterns."""
     return any(fnmatchcase(key, pattern) for pattern in patterns)
 
 

@@ -78,7 +78,7 @@ def parse(setting: Setting, raw: object) -> Any:
 
 
 def remedy(setting: Setting) -> str:
-    """What to write instead of a value of the wrong type."""
+    """The hint that tells a user how to correct a value of the wrong type."""
     if setting.choices is not None:
         return "choose from " + ", ".join(choice.value for choice in setting.choices)
     return _REMEDIES[setting.kind] + (f', or "{setting.unset}"' if setting.unset else "")
@@ -260,7 +260,10 @@ def _parse_word(raw: object) -> str:
 
 
 def _toml(value: object) -> str:
-    """A text, number or list as TOML; JSON's escapes are a subset of TOML's but for DEL."""
+    """Format a text, number or list as TOML.
+
+    JSON's escapes are valid in TOML, so only DEL needs an escape of its own.
+    """
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 

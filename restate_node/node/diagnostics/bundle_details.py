@@ -13,7 +13,10 @@ from restate_node.types.options.settings import HIDDEN, ValueKind, walk
 
 
 async def read_details(live: LiveSettings, metrics_page: PageHandler) -> BundleDetails:
-    """The node's details, without secrets, ids of access keys, and the headers that it sends."""
+    """Collect the node's options, metrics and recent log lines for a support bundle.
+
+    Secrets, ids of access keys and configured headers are hidden.
+    """
     texts = option_texts(live.options)
     for key, about, value in walk(live.options):
         if value and (about.kind is ValueKind.HEADERS or key.endswith("access-key-id")):

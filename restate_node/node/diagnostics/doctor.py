@@ -29,7 +29,7 @@ FACTS_ONLY: Final = GetFacts()
 
 
 class Doctor:
-    """Collects the facts of the cluster, on any node. An admin node also runs `watch`."""
+    """Collects diagnostic facts from all nodes. Each node has one; admins also run `watch`."""
 
     def __init__(self, node: NodeContext) -> None:
         self.own = LocalFactCollector(node)
@@ -42,7 +42,7 @@ class Doctor:
     async def collect(
         self, request: GetFacts = FACTS_ONLY, *, only_own: bool = False
     ) -> ClusterFacts:
-        """The facts of this node and of all other nodes. Cancellation-safe."""
+        """Collect diagnostic facts from this node and from all other nodes. Cancellation-safe."""
         node, cache, running = self._node, self._node.cache, self._node.running
         others = [
             one for one in cache.nodes.value.all_nodes() if one.name != node.options.node_name
@@ -60,7 +60,7 @@ class Doctor:
         )
 
     async def recent(self) -> ClusterFacts:
-        """Recent facts, at a cost that does not grow with the number of callers."""
+        """The cluster's diagnostic facts, cached for `FRESH_S` and shared by all callers."""
         clock = self._node.ports.clock
         async with self._collecting:
             if self._recent is None or clock.monotonic() - self._recent[0] > FRESH_S:

@@ -19,8 +19,9 @@ POLL_S: Final = 0.1
 
 
 def why_not_embedded(home: Path) -> str | None:
-    """The error if the directory has the data of an ordinary node, otherwise None. Beside that
-    data, an embedded node would begin a second, empty cluster.
+    """The error if the directory has the data of an ordinary node, otherwise None.
+
+    An embedded node in that directory would begin a second, empty cluster.
     """
     names = sorted(marker.parent.name for marker in home.parent.glob(f"*/{MARKER_FILE}"))
     if not names or home.name in names:
@@ -32,7 +33,7 @@ def why_not_embedded(home: Path) -> str | None:
 
 
 def make_durable(home: Path) -> None:
-    """Sync the directories above a new one, which the application may just have created."""
+    """Sync the parents of a new data directory, which the application may just have created."""
     if not (home / MARKER_FILE).exists():
         for parent in home.parents:
             with suppress(OSError):  # This user cannot read it, so it is not new.
@@ -52,8 +53,10 @@ def publish_sockets(home: Path, sockets: Path, resources: ExitStack) -> None:
 
 
 async def remove_former_sockets(home: Path) -> None:
-    """Clean up after a node that was killed. In a copy of a directory, the symbolic links lead to
-    the sockets of the original's node, which stay.
+    """Remove the socket files and their symbolic links that a killed node has left.
+
+    In a copied directory, the links lead to the live sockets of the original's node. Those sockets
+    are kept.
     """
     for name in (LINK_SOCKET, FABRIC_SOCKET):
         with suppress(OSError):

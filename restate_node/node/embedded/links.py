@@ -51,7 +51,7 @@ logger = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class NodeComponents:
-    """The parts of a node that is ready."""
+    """The parts of a ready node that serve the links of an embedded application."""
 
     apis: LinkApis
     code: VersionManager
@@ -125,9 +125,9 @@ class LinkServer:
         self._serving.set(serving)
 
     def refuse(self, reason: str | None) -> None:
-        """Admit no further process.
+        """Refuse all further processes that try to join.
 
-        If no reason is given, processes retry and start another node.
+        Without a `reason`, the refusal is temporary: the processes retry and start another node.
         """
         self._last_answer = (NOT_NOW, "") if reason is None else (REFUSED, reason)
         for stream in self._joins:
@@ -146,9 +146,10 @@ class LinkServer:
         await wait_at_most(time_s, asyncio.gather(*drains))
 
     def check_installation(self) -> None:
-        """Step down if this node's installation was deleted, as with the directory of an old
-        release. The node could no longer import a module, or start a query. It still waits until a
-        connected process has an intact installation, from which the next node can start.
+        """Stop this node if its installation was deleted, such as an old release's directory.
+
+        The node could no longer import a module, or start a query. It stops only once a connected
+        process has an intact installation, from which the next node can start.
         """
         if not _exist(own := installation_paths()):
             others = {user.installation for user in self._users.values()} - {own}

@@ -15,7 +15,7 @@ from restate_node.runtime.telemetry import report_drops
 
 
 class LogRelay(LogQueue):
-    """The output of the log. Lines wait while no process reads."""
+    """Forwards the node's log to the application. Lines are queued while no process reads."""
 
     def __init__(self) -> None:
         super().__init__(report_drops)
@@ -34,7 +34,7 @@ class LogRelay(LogQueue):
         self.send()
 
     def send(self) -> None:
-        """Send the waiting lines to the oldest process that keeps up."""
+        """Send the queued lines to the oldest reading process that has no unsent bytes."""
         for reader in self._readers:
             while not reader.is_over and not reader.unsent_bytes and (line := self.take()):
                 reader.send(line.text.encode())

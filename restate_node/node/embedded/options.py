@@ -119,8 +119,9 @@ def remember_run(disk: Disk, given: EmbeddedOptions) -> None:
 
 
 def resume_last_run(home: Path) -> EmbeddedOptions:
-    """The options of the last run. This process changes into its working directory, to which the
-    paths among them are relative.
+    """Return the options of the node's last run, and change to that run's working directory.
+
+    Paths in the options are relative to that directory.
     """
     try:
         last = msgspec.json.decode((home / LAST_RUN_FILE).read_bytes(), type=_LastRun)

@@ -105,7 +105,11 @@ class _EmbeddedServer:
         links: LinkServer,
         shutdown: ShutdownMonitor,
     ) -> None:
-        """`given` is None if a process that only makes calls has started the node."""
+        """Prepare the server, without starting the node.
+
+        `given` has the application's options. It is None if the node was started by a process that
+        only makes calls.
+        """
         self._home = home
         self._lock = lock
         self._given = given
@@ -166,10 +170,10 @@ class _EmbeddedServer:
             logger.warning(line)
 
     async def _serve(self, node: Node, hosting: ProcessHooks) -> None:
-        """Serve the links. Only this user can open one, so its requests need no token.
+        """Serve the links. Only this OS user can open a link, so requests need no token.
 
-        If a process that only makes calls has started this node, no application may use it, because
-        the node lacks the application's environment variables.
+        If a process that only makes calls has started this node, no application may use the node,
+        because it lacks the application's environment variables.
         """
         given = self._given
         text = given and config_text(given)
@@ -205,7 +209,7 @@ async def _wait_for_ports(config: EmbeddedConfig) -> None:
 
 
 async def _check_former_processes(node: Node, home: Path) -> None:
-    """Renew the leases of the previous node's processes while these live, and then revoke them."""
+    """Renew the leases of each process of the previous node until it ends, then revoke them."""
     leases = node.workers.leases
     assert leases is not None, "the node has started"
     while missing := leases.table.value.missing():

@@ -34,7 +34,7 @@ async def until_idle(node: Node, code: VersionManager, is_wanted: Callable[[], b
 
 
 def _idle_at(node: Node) -> list[int] | None:
-    """The applied LSN of each partition. None if a partition has work, or may have."""
+    """The applied LSN of each partition, if all are idle. None if any has or may have work."""
     assert node.partitions is not None, "an embedded node has all roles"
     stores = node.partitions.stores().values()
     led = sum(

@@ -43,7 +43,7 @@ class ShutdownMonitor:
         self._signals.set(self._signals.value + 1)
 
     async def wait(self, links: LinkServer, *, lingers: bool) -> str:
-        """Return the reason when the node must stop. It then admits no process."""
+        """Wait until the node must stop, then refuse further processes and return the reason."""
         count, reason, signals = links.count, self._reason, self._signals
         while reason.value is None and not signals.value:
             seen = revisions(count, reason, signals)

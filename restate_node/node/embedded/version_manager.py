@@ -66,10 +66,10 @@ class _CodeFile(msgspec.Struct):
     """A digest of each service of each version."""
 
     def replace_digest(self, service: str, former: str, digest: str) -> None:
-        """Replace a service's digest from release 0.10.0, which also covered the task declarations.
+        """Replace a service's digest in the form of release 0.10.0 by the current form.
 
-        If that release made several versions of one code, only the first of them gets the new
-        digest.
+        The old digest also covered the task declarations, so that release may have made several
+        versions of the same code. Only the first of these versions gets the new digest.
         """
         named = ((name.partition("#")[0], digests) for name, digests in self.manifests.items())
         have_it = {base for base, digests in named if digests.get(service) == digest}
@@ -210,12 +210,14 @@ class VersionManager:
         return is_new and not (offer.digest and any(one.digest == offer.digest for one in others))
 
     def _identify(self, offer: ServeRequest, found: Deployment) -> tuple[str, str]:
-        """The version of the process's source tree, and the version that the process joins.
+        """Return two versions: that of the process's source tree, and the one that it joins.
 
-        Changed handlers or options under a known name make a version of their own, but the limits
-        and schedules of tasks do not. A process with the code that runs now joins its version,
-        whatever else has changed in the source tree. It stays there when it reconnects, unless
-        another process has released that tree.
+        If handlers or options have changed under a known version name, they form a new version.
+        Changed limits and schedules of tasks do not.
+
+        If the process has the code that runs now, it joins the running version, whatever else has
+        changed in the source tree. It stays in that version when it reconnects, unless another
+        process has released its source tree.
         """
         stored = self._stored
         digests = {
@@ -245,10 +247,10 @@ class VersionManager:
         return not running.keys().isdisjoint(sources) and agree(sources, running)
 
     async def _choose(self, *, at_once: bool = False, starting: Worker | None = None) -> bool:
-        """Choose the best version, and run it. With `at_once`, no absent version is expected back.
+        """Choose the best version, and run it. With `at_once`, wait for no absent version.
 
-        Returns False if a write has failed, and chooses again later. If that write was for the
-        version of the `starting` process, the process is refused.
+        If a write fails, return False and choose again later. If the failed write was for the
+        version of the `starting` process, that process is refused.
         """
         async with self._choosing:
             self._choices += 1
@@ -331,8 +333,8 @@ class VersionManager:
     def _state(self, version: str) -> WorkerState:
         """CONNECTED if the version has processes and may run, otherwise LEFT.
 
-        A version that lacks some of the services now served may run only if it was given a name, or
-        if one of its programs also serves in the current version.
+        A version may lack some of the services that are now served. It may then run only if it was
+        given a name, or if one of its programs also serves in the current version.
         """
         new = self._usable(version)
         serving = self._usable(self._stored.history.current)
@@ -399,8 +401,9 @@ class VersionManager:
             await self._register(refused)
 
     async def _declare(self, processes: list[_Process]) -> None:
-        """Register the limits and schedules of the process that has joined last, for each service.
-        Raises MetadataError.
+        """Register the limits and schedules of each service. Raises MetadataError.
+
+        If several processes serve a service, the process that has joined last wins.
         """
         found = {name: one for process in processes for name, one in process.found.services.items()}
         decide = partial(redeclare, uri=APPLICATION_URI, found=found)

@@ -61,7 +61,11 @@ class Compactor:
     def __init__(
         self, databases: Databases, flush: Callable[[], Awaitable[None]] = _nothing
     ) -> None:
-        """`flush` gives the databases the rows that their owners still hold in memory."""
+        """Set the databases to compact.
+
+        `flush` is called before compacting, to write out the rows that are still buffered in
+        memory.
+        """
         self.databases = databases
         self._flush = flush
         self._compacting = asyncio.Lock()

@@ -47,12 +47,15 @@ class DiskMonitor:
         self.report = DiskReport()
 
     def start(self, store_wait_s: Callable[[], float]) -> None:
-        """Begin to probe the disk. `store_wait_s` returns the longest present wait for a store."""
+        """Start probing the disk.
+
+        `store_wait_s` returns how long the slowest pending operation of a store has waited.
+        """
         self._store_wait_s = store_wait_s
         self._node.tasks.spawn(TaskKind.MEMBERSHIP, "disk monitor", self._run())
 
     def failure(self) -> str | None:
-        """Why clients should use another node. None while the disk is sound."""
+        """The message for clients if this node's disk hangs or is slow, otherwise None."""
         if not self.report.is_failing and self._store_wait_s() < STALLED_S:
             return None
         return "the disk of this node hangs or is slow: ask another node"
@@ -93,7 +96,7 @@ class DiskMonitor:
             await asyncio.sleep(PROBE_INTERVAL_S - waited_s)
 
     def _peers(self) -> list[PlainNodeId]:
-        """The nodes on other hosts. Those on this host share its disk."""
+        """The nodes on other hosts. Nodes on this host are left out: they share the same disk."""
         host = host_of(str(self._node.options.node_name))
         return [node.id for node in self._node.cache.nodes.value.all_nodes() if node.host != host]
 

@@ -40,7 +40,7 @@ class DiskSpaceMonitor:
     """Tracks the free space of the node's disk. `run` is its task."""
 
     def __init__(self, disk: Disk, clock: Clock) -> None:
-        """Take a first look at the disk. Raises StoreError."""
+        """Measure the free disk space for the first time. Raises StoreError."""
         self._disk = disk
         self._clock = clock
         self._polled_s = 0.0
@@ -60,14 +60,14 @@ class DiskSpaceMonitor:
         self._poll()
 
     def no_room(self) -> str | None:
-        """Why this node takes no new work; None while it does."""
+        """The reason why this node takes no new work, or None while its disk has room."""
         if self._clock.monotonic() - self._polled_s > POLL_BUSY_S:
             with suppress(StoreError):  # `run` reports it
                 self._poll()
         return None if self.has_room else self._reason()
 
     def needs_compaction(self, store_bytes: Callable[[], int]) -> bool:
-        """Whether the disk is nearly full, and the size of the stores matters for that."""
+        """Whether the disk is nearly full, and the stores are large enough to be a cause."""
         room, size = self._room_bytes, self._disk_bytes
         return is_short(room, size) and crowds_disk(store_bytes(), room, size)
 

@@ -35,7 +35,7 @@ first."""
 
 
 class ReadinessMonitor:
-    """Sets `obstacle` to why the node is not ready, and to None once it is."""
+    """Keeps `obstacle` set to the reason why the node is not ready, or to None once it is."""
 
     def __init__(self, node: NodeContext, obstacle: Watch[str | None]) -> None:
         self._obstacle = obstacle
@@ -98,9 +98,10 @@ class ReadinessMonitor:
         return [] if self._node.partitions is None else self._node.partitions.statuses()
 
     async def _not_started(self, me: Node) -> set[PartitionId]:
-        """The partitions whose replicas the controller has not yet told this node to start.
+        """The partitions that are placed on this node, but that it has not been told to start.
 
-        It costs a read for each partition, so it comes last. Raises MetadataError, CodecError.
+        This costs one metadata read for each partition, so it is the last readiness check. Raises
+        MetadataError, CodecError.
         """
         if not me.has_role(Role.WORKER):
             return set()

@@ -50,7 +50,10 @@ def watch_health(node: NodeContext, me: PlainNodeId, running: NodeParts) -> None
 
 
 def _store_wait_s(running: NodeParts) -> float:
-    """The longest present wait for a store, which may lie on another disk than the probes."""
+    """How long the slowest pending operation of any store has waited.
+
+    The disk probes are not enough, because a store may lie on another disk.
+    """
     wait_s = 0.0 if running.worker is None else running.worker.partitions.blocked_s()
     if running.log_server is None:
         return wait_s
@@ -76,7 +79,10 @@ async def step_down(running: NodeParts, server: MetadataServer | None) -> None:
 
 
 async def leave_metadata(me: PlainNodeId, membership: Membership, server: MetadataServer) -> None:
-    """Let a voter with a sound disk lead the metadata store. Runs until cancelled."""
+    """While this node's disk is failing, hand the metadata leadership to a healthy voter.
+
+    Runs until cancelled.
+    """
     while True:
         disks = await membership.disks.until(lambda disks: me in disks.failing)
         await server.hand_over(successors=disks.sound)

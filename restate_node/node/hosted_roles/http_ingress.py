@@ -38,10 +38,11 @@ class HttpIngressRole(HostedRole):
         listener: Listener,
         members: RealProcesses | PortSharing | None = None,
     ) -> None:
-        """Build the server.
+        """Build the ingress server.
 
-        On a host with several members, the first member passes the others' processes as `members`,
-        and each further member passes its share of the first one's port.
+        On a host with several members, `members` depends on the caller. The first member passes the
+        processes of the further members. A further member passes its share of the first member's
+        port.
         """
         super().__init__(node)
         self._supervisor = node.members

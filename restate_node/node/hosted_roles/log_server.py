@@ -39,7 +39,10 @@ class LogServerRole(HostedRole):
     def __init__(
         self, node: NodeCore, metadata_server: MetadataServer | None, *, has_moved: bool
     ) -> None:
-        """`has_moved` says that the node has joined with another address than last time."""
+        """Prepare the role, without opening the log store yet.
+
+        `has_moved` says that the node has joined with another address than last time.
+        """
         super().__init__(node)
         self._metadata_server = metadata_server
         self._has_moved = has_moved

@@ -28,4 +28,7 @@ class HostedRole(ABC):
         """Ask other nodes to take over, while the role's tasks still run."""
 
     async def stop(self) -> None:  # noqa: B027
-        """Close what outlives the role's tasks. Also called if `start` has not finished."""
+        """Close the resources that outlive the role's tasks.
+
+        Also called after a partial `start`.
+        """

@@ -169,7 +169,7 @@ def report_no_partitions(node: NodeCore, log_server: LogServerRole | None) -> No
 
 
 def services_of(node: NodeCore, calls: PartitionClient) -> InvokerServices:
-    """Build what the worker role needs to call services."""
+    """Build the dependencies that the worker role needs to call services."""
     assert node.ports.services is not None, "a worker can call services"
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")

@@ -31,7 +31,7 @@ class AdvertisedAddresses:
         return self.fabric_at(self.host)
 
     def pinned(self) -> str:
-        """The address that other nodes dial."""
+        """The fabric address that other nodes dial, pinned to the advertised IP if one is set."""
         return pinned(self.fabric(), self._options.advertised_ip)
 
     def admin(self) -> str:

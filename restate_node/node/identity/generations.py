@@ -35,8 +35,9 @@ async def record_generation(
 
 
 async def stop_if_outdated(generations: StoreGenerations) -> None:
-    """Raise StartupError if the log store proves to be an older copy while it serves. The next
-    start reports the loss to the cluster.
+    """Raise StartupError if the running log store turns out to be an older copy.
+
+    The next start reports the data loss to the cluster.
     """
     await generations.outdated.wait()
     if generations.is_behind(log_store.DIRECTORY):

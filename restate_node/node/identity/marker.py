@@ -118,8 +118,9 @@ class NodeMarker:
         )
 
     async def write(self, cluster_format: int) -> None:
-        """Record that the directory may hold data of that format. Waits while the disk is full.
-        Raises StoreError.
+        """Record in the marker that the directory may hold data of `cluster_format`.
+
+        Waits while the disk is full. Raises StoreError.
         """
         if cluster_format > self._marker.format:
             marker = replace(self._marker, format=cluster_format)

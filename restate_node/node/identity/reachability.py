@@ -86,7 +86,10 @@ class ReachabilityChecker:
     # ------------------------------------------------------------ before joining
 
     async def choose_address(self, configuration: NodesConfiguration) -> None:
-        """Set the automatic address by the known nodes, or else by the configured addresses."""
+        """Choose the automatically advertised address, from the route to a known node.
+
+        Without such a route, use the route to a configured address.
+        """
         if not self.own.automatic:
             return
         routes = await self._routes(route_targets(configuration, self._name))
@@ -104,12 +107,12 @@ class ReachabilityChecker:
             await self._ask(AddressCheck((contact,)))
 
     async def _remote_contact(self) -> str | None:
-        """Where this node has found the cluster, if that is another machine."""
+        """The address at which this node has found the cluster. None unless it is remote."""
         contact = self._forming.contact
         return contact if contact and await self.remote_routes([contact]) else None
 
     async def socket_conflict(self, configuration: NodesConfiguration) -> str | None:
-        """Why this node must not start with only a unix socket."""
+        """The reason why this node must not start with only a unix socket, or None."""
         for other in of_other_hosts(configuration, self._name) if self._is_socket_only else ():
             if await self.remote_routes([other.pinned_address]):
                 return (
@@ -119,7 +122,7 @@ class ReachabilityChecker:
         return None
 
     async def obstacle(self, configuration: NodesConfiguration) -> str | None:
-        """Why this node must not join yet."""
+        """The reason why this node must not join yet, or None if it may."""
         await self.choose_address(configuration)
         is_new_host = configuration.by_name(host_of(self._name)) is None
         hidden, on_sockets = on_loopback(configuration), only_on_sockets(configuration)
@@ -136,10 +139,10 @@ class ReachabilityChecker:
         return await self._ask(address_check(configuration, self._name, self.own.pinned()))
 
     async def changed_address_problem(self) -> str | None:
-        """Why the cluster cannot reach this node at its new address, or None.
+        """The reason why the cluster cannot reach this node at its new address, or None.
 
-        It is the check of `obstacle`, but from the cached nodes configuration, for a node that has
-        joined before.
+        This is the check of `obstacle` for a node that has joined before. It uses the cached nodes
+        configuration.
         """
         known = self._cache.nodes.value
         if known.by_name(self._name) is None:
@@ -185,9 +188,9 @@ class ReachabilityChecker:
         return AddressChecked(problem)
 
     async def follow_cluster(self) -> None:
-        """Advertise a routable address while other nodes do.
+        """Advertise a routable address for as long as other nodes do.
 
-        Go back to loopback when the last of them is removed. Runs until cancelled.
+        Go back to loopback when the last such node is removed. Runs until cancelled.
         """
         nodes = self._cache.nodes
         had_targets = False
@@ -206,10 +209,10 @@ class ReachabilityChecker:
                 await asyncio.sleep(RETRY_S)
 
     async def _move(self, host: str | None) -> bool:
-        """Switch the automatically advertised address to this host, and register it.
+        """Switch the automatically advertised address to `host`, and register the address.
 
-        This is done only if the node reaches itself there, since its certificate may not name that
-        host. Returns whether it has that address now.
+        The switch happens only if the node can reach itself there, because its certificate may not
+        name that host. Returns whether the node now has the address.
         """
         async with self._moving:
             address = self.own.fabric_at(host)

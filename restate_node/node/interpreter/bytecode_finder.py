@@ -74,5 +74,5 @@ class _CodeLoader(SourceFileLoader):
         self._unused = [code]
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """Return the module's code, and keep no reference: it takes memory, and runs only once."""
+        """Return the module's code, and drop the reference: code takes memory, and runs once."""
         return self._unused.pop() if self._unused else super().get_code(fullname)

@@ -100,7 +100,7 @@ async def _serve(inherited: InheritedState, settings: MemberSettings) -> int:
 
 
 class _ChildMember:
-    """Answers the first member, and serves the clients that it passes on."""
+    """A further member. It answers the first member, and serves the clients passed to it."""
 
     def __init__(self, node: Node) -> None:
         self.serving = asyncio.Event()

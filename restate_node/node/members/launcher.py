@@ -38,7 +38,7 @@ def plan_host(options: NodeOptions) -> MemberPlan:
 
 
 def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
-    """Why the further members could not run, and what to change."""
+    """The reason why the further members cannot start, with the remedy. None if they can."""
     if plan.further and sys.platform != "linux":
         return "several members need Linux: set members = 1"
     if options.listen_mode is ListenMode.UNIX and plan.further:
@@ -68,7 +68,7 @@ def member_processes(
 
 
 def supervise(first: NodeCore, processes: RealProcesses, plan: MemberPlan) -> MemberSupervisor:
-    """The supervisor, which starts each member with the options that are in force then."""
+    """Create the supervisor of the further members. Each start uses the current options."""
 
     def start_member(number: int) -> ChildProcess:
         options = first.live.options

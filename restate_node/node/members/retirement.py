@@ -54,9 +54,10 @@ class MemberRetirement:
         return self._first.cache.nodes.value.by_name(self._name)
 
     async def action(self, *, is_wanted: bool) -> MemberAction:
-        """Decide what to do with the member, by the newest nodes configuration.
+        """Decide the member's next action from the newest nodes configuration.
 
-        Mark the member if it retires. Its process MUST have ended. Raises FAILURES.
+        A member that retires gets a retirement mark on disk. The member's process MUST have ended.
+        Raises FAILURES.
         """
         first, kind, disk = self._first, MetadataKind.NODES_CONFIGURATION, self._first.ports.disk
         stored = await first.client.get(KEY_OF[kind])
@@ -76,8 +77,8 @@ class MemberRetirement:
     async def empty(self) -> None:
         """Move all logs and partitions off the running member.
 
-        No step is taken while it counts as dead, because a retirement would then give up its
-        copies.
+        This pauses while the member counts as dead, because a retirement would then give up the
+        member's copies.
         """
         logged = None
         while True:

@@ -28,7 +28,7 @@ _FILE: Final = re.compile(rf"{DIRECTORY_PREFIX}([1-9][0-9]?)(?:\.retiring)?")
 
 @dataclass(frozen=True, slots=True)
 class MemberSettings:
-    """What the first member gives to a further one at its start."""
+    """The settings that the first member passes to a further member at its start."""
 
     options: NodeOptions
     memory_bytes: int
@@ -39,7 +39,10 @@ class MemberSettings:
 
 
 def as_member(first: NodeOptions, number: int) -> NodeOptions:
-    """The identity and roles of a further member. The addresses remain those of `first`."""
+    """The options of `first`, with the name and roles of a further member.
+
+    The addresses are not changed.
+    """
     return replace(
         first,
         node_name=member_name(first.node_name, number),
@@ -52,7 +55,7 @@ def as_member(first: NodeOptions, number: int) -> NodeOptions:
 
 
 def port_of(first: NodeOptions, number: int) -> int:
-    """The port for nodes of a further member, unless ports are random."""
+    """The fabric port of a further member, if ports are not random."""
     return first.bind_port + PORT_STEP * (number - 1)
 
 
@@ -76,7 +79,7 @@ def on_port(options: NodeOptions, port: int) -> NodeOptions:
 
 
 def existing_members(directory: Path) -> set[int]:
-    """The further members that have a directory or a mark in the data directory of the first."""
+    """The numbers of the further members that have a directory or a retirement mark here."""
     try:
         names = [_FILE.fullmatch(path.name) for path in directory.iterdir()]
     except (OSError, ValueError):  # It is new, or the start will say what is wrong with it.

@@ -58,8 +58,9 @@ assert CHECK_INTERVAL_S + ANSWER_TIMEOUT_S <= CHECK_S_MAX, "all silence of a mem
 
 
 class _SupervisedMember:
-    """One process of a further member; see `SupervisedProcess`. With `leaving`, it runs only to
-    retire.
+    """One process of a further member; see `SupervisedProcess`.
+
+    If `leaving` is given, the process runs only to retire.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class _SupervisedMember:
                 retiring.cancel()
 
     async def _retire(self, leaving: MemberRetirement) -> None:
-        """Empty the member, then kill it: it would log its own removal as an error."""
+        """Move all data off the member, then kill it, or it would log its removal as an error."""
         await leaving.empty()
         self.kill()
 
@@ -227,8 +228,9 @@ class MemberSupervisor:
         return {number: load for number, load in loads.items() if load is not None}
 
     def why_not_ready(self) -> str | None:
-        """Why a further member is not ready; None if all are. Members that the cluster does not
-        know have no data, so they do not count.
+        """The reason why a further member is not ready, or None if all are ready.
+
+        A member that the cluster does not know has no data, so it is ignored.
         """
         for number in self._plan.further:
             name, member = (
@@ -253,7 +255,7 @@ class MemberSupervisor:
     async def _next_process(
         self, number: int, leaving: MemberRetirement, log: FilteringBoundLogger
     ) -> _SupervisedMember | None:
-        """Wait until the member should run, and start it. None if it has retired for good."""
+        """Wait until the member should run, and start it. None if it has retired permanently."""
         has_started = partial(self._has_started, number)
         if number in self._members:
             has_started()  # Its last process has ended.

@@ -104,8 +104,8 @@ def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
 def _backups(options: NodeOptions, rng: random.Random) -> OpenObjects:
     """Check the backup options at the start, and return the function that opens a backup.
 
-    Create the last directory of a `file://` destination, but none above it: a missing one may be a
-    disk that is not mounted.
+    For a `file://` destination, only the last directory of the path is created. A missing parent
+    may be a disk that is not mounted.
     """
     access = options.backup.or_access_of(options.worker.snapshots)
     try:

@@ -105,7 +105,7 @@ def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> 
 async def _first_failure_or_all(
     tasks: Sequence[asyncio.Task[None]], started: Sequence[Coroutine[Any, Any, Any]]
 ) -> None:
-    """Wait until all have started. Raises StartError if one of the tasks ends."""
+    """Wait until all servers have started. Raises StartError if one of their tasks fails."""
     everything = asyncio.gather(*started)
     await asyncio.wait([everything, *tasks], return_when=asyncio.FIRST_COMPLETED)
     everything.cancel()

@@ -56,9 +56,9 @@ from restate_node.types.options.node import NodeOptions
 
 @dataclass(frozen=True, slots=True)
 class ProcessHooks:
-    """What a process adds to its node: ports, signals and callbacks.
+    """The ports, signal handling and callbacks that a process supplies to its node.
 
-    The events are the last steps of the start.
+    The events `listening` and `serving` mark the last steps of the start.
     """
 
     data_plane: DataPlane
@@ -145,7 +145,7 @@ def keep_diagnosing(
     addresses: Mapping[str, ListenAddress],
     watchdog: LoopWatchdog,
 ) -> None:
-    """Give the diagnosis the facts that only a real process has, and run it on an admin node."""
+    """Add the facts that only a real process has to the doctor, and start it on an admin node."""
     node.doctor.own.load = CpuLoad().read
     node.doctor.own.paused_share = watchdog.paused_share
     node.doctor.own.security = lambda: security.facts(addresses, node.live.options)

@@ -23,8 +23,9 @@ def follow_signals(stop: Callable[[str], None]) -> None:
 
 
 def keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: bool) -> asyncio.Event:
-    """Follow the files, SIGHUP and the OIDC provider. The event is set when the provider was
-    asked once.
+    """Start the tasks that reload on file changes and SIGHUP, and that fetch the OIDC keys.
+
+    The returned event is set after the first request to the OIDC provider.
     """
     reloader, keys = Reloader(node.live, file), JwksRefresher(node.live)
     node.doctor.own.mounted = lambda: reloader.mounted

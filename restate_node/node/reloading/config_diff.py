@@ -21,7 +21,7 @@ def restart_keys(started: NodeOptions, wanted: NodeOptions) -> list[str]:
 
 
 def with_reloaded(running: NodeOptions, wanted: NodeOptions) -> NodeOptions:
-    """The running options, with the wanted value of each option that may change."""
+    """The `running` options, with each reloadable option set to its `wanted` value."""
     reloaded = set(reloaded_keys(running))
     values = {key: value for key, _, value in walk(wanted) if key in reloaded}
 

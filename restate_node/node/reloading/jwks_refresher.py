@@ -39,7 +39,7 @@ class JwksRefresher:
         """Set when the first request has ended, or none is needed."""
 
     def facts(self) -> JwksFacts | None:
-        """What a diagnosis needs to know. None if the keys are current, or not needed."""
+        """The problem with the provider's keys, for a diagnosis. None if there is none."""
         settings, problem = self._live.settings.value, self._failure
         if problem is None and settings.key_set == NO_KEYS:
             problem = f"it has no key for {', '.join(settings.options.auth.jwt.algorithms)}"
@@ -94,7 +94,7 @@ class JwksRefresher:
         self._failure = None
 
     def _publish(self, options: JwtOptions, key_set: bytes, *, is_down: bool) -> None:
-        """Put the outcome of a request in force, unless the options have changed during it."""
+        """Apply the result of a fetch, unless the JWT options have changed during the fetch."""
         before = self._live.settings.value
         after = replace(before, key_set=key_set, is_provider_down=is_down)
         if before.options.auth.jwt == options and after != before:
@@ -111,7 +111,7 @@ async def _fetch(url: str) -> bytes:
 
 
 def _usable(options: JwtOptions, key_set: bytes) -> bytes:
-    """The key set, or NO_KEYS. Raises ValueError if it is something else."""
+    """Return the key set, or NO_KEYS if it has no usable key. Raises ValueError if invalid."""
     from restate_node.runtime.real.jwt_verifier import JwtVerifier, NoUsableKey
 
     if not key_set:

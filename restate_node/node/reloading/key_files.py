@@ -17,12 +17,12 @@ FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 def tokens_file(options: NodeOptions) -> str | None:
-    """The path of the tokens, if any port checks them."""
+    """The path of the tokens file. None if no port checks tokens."""
     return options.auth.tokens_file if options.checks_tokens else None
 
 
 def key_set_file(options: NodeOptions) -> str | None:
-    """The path of the key set, if any port checks tokens."""
+    """The path of the JWKS file. None if no port checks tokens."""
     return options.auth.jwt.jwks_file if options.checks_tokens else None
 
 

@@ -63,18 +63,23 @@ class LiveSettings:
         self._configure_authenticators()
 
     def follow(self, apply: Callable[[NodeOptions], None]) -> None:
-        """Call `apply` after each reload, until the process ends. It MUST NOT raise."""
+        """Register a callback that runs after each reload, until the process ends.
+
+        `apply` MUST NOT raise.
+        """
         self._followers.append(apply)
 
     def part(self, select: Callable[[NodeOptions], Part]) -> Watch[Part]:
-        """A value that is derived from the options, and changes with them."""
+        """Create a watch of the value that `select` derives from the options at each reload."""
         watch = Watch(select(self.options))
         self.follow(lambda options: watch.set(select(options)))
         return watch
 
     def apply(self, settings: Settings) -> None:
-        """Put checked settings in force. Followers also run if they are the same as before, since
-        the files of certificates may have changed.
+        """Put validated settings in force, and run the callbacks of `follow`.
+
+        The callbacks run even if the settings are unchanged, because certificate files may have
+        changed.
         """
         self.settings.value, self.options = settings, settings.options
         self.settings.touch()

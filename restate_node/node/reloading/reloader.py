@@ -118,7 +118,10 @@ class Reloader:
                 await self._reload_safely(is_asked)
 
     async def _reload_safely(self, is_asked: bool) -> None:
-        """Reload, and log a defect. If it ended this task, revoked tokens would stay valid."""
+        """Reload, and log an unexpected exception instead of raising it.
+
+        If an exception ended the reloader's task, revoked tokens would stay valid.
+        """
         try:
             await self.reload(is_asked=is_asked)
         except Exception:
@@ -162,7 +165,7 @@ class Reloader:
     # ------------------------------------------------------------ on a thread
 
     def _read(self, known: Settings, is_asked: bool) -> tuple[Settings, bool]:
-        """The next settings, and whether the configuration file was accepted."""
+        """Read the next settings. Returns them, and whether the configuration file was accepted."""
         rejected: list[str] = []
         try:
             self._read_configuration(known.options, is_asked)

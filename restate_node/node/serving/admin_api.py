@@ -120,10 +120,10 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
 
 
 def admin_relay(node: Node) -> AdminProxy:
-    """The admin API as `restatectl` reaches it, through the port for nodes.
+    """Build the proxy through which `restatectl` reaches the admin API on the fabric port.
 
-    A caller that has not authenticated there gets the role `operate`, and any other one the role
-    `admin`.
+    A caller that has authenticated on that port gets the access role `admin`. Any other caller gets
+    `operate`.
     """
 
     def caller() -> dict[str, Any]:

@@ -119,7 +119,7 @@ def claims_of(sender: RequestSender) -> dict[str, str]:
 
 
 class _AuditedFields(msgspec.Struct):
-    """The fields of JSON documents that say what a change concerns."""
+    """The fields of a JSON request that identify the target of a change, for the audit trail."""
 
     name: str | None = None
     uri: str | None = None
@@ -129,8 +129,10 @@ class _AuditedFields(msgspec.Struct):
 
 
 def _fields(message: Message, prefix: str = "") -> Iterator[str]:
-    """`name=value` for the numbers and names of a request, also if they are 0. Bytes are payloads:
-    of a JSON document, only its names are shown. URLs lose their credentials.
+    """Yield `name=value` for each number and name in a request, even if the value is 0.
+
+    Byte fields are payloads and are left out. From a JSON document, only the names are shown. URLs
+    lose their credentials.
     """
     if prefix.count(".") >= DEPTH_MAX:
         return

@@ -1,4 +1,4 @@
-"""What the fabric port of a node serves over HTTP: pages and gRPC methods.
+"""The HTTP pages and gRPC methods on the fabric port of a node.
 
 Only `/health` and `/ready` are there from the start. The metrics and the methods are `Lazy`.
 """
@@ -31,7 +31,7 @@ METHODS_MODULE: Final = "restate_node.node.serving.grpc_table"
 
 
 def node_ctl(node: Node, bound: Sequence[NamedAddress]) -> NodeCtl:
-    """The handlers that every node has. `bound` are the addresses on which its servers listen."""
+    """Build the `NodeCtlSvc` handlers, which every node has. `bound` are its listen addresses."""
     return NodeCtl(
         node.options,
         node.cache,

@@ -245,8 +245,9 @@ def _serve(service: type, handlers: object) -> list[AnyHandler]:
 
 
 def _late(service: type, kind: type[Handlers], find: Callable[[], Handlers]) -> list[AnyHandler]:
-    """Serve the methods of `service` that the class `kind` has. `find` returns its instance, or
-    raises UNAVAILABLE while the node starts.
+    """Build gRPC handlers for the methods of `service` that the class `kind` implements.
+
+    Each call gets the instance from `find`, which raises UNAVAILABLE while the node starts.
     """
     rows: list[AnyHandler] = []
     for name, method in vars(service).items():

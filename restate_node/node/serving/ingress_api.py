@@ -70,9 +70,10 @@ def ingress_api(node: NodeContext, authenticator: Authenticator | None = None) -
 
 def _stream_routes(node: NodeContext) -> StreamRoutes:
     def readers_max() -> int:
-        """The limit of stream readers.
+        """The maximum number of concurrent stream readers.
 
-        The members of a host share the limit of requests, and calls need their part of it.
+        It is a share of the request limit, because calls need the rest, and is divided among the
+        members of the host.
         """
         requests_max = node.live.options.ingress.concurrent_api_requests_limit
         return int(requests_max * READERS_SHARE_MAX) // (node.options.members or 1)
@@ -83,5 +84,5 @@ def _stream_routes(node: NodeContext) -> StreamRoutes:
 
 
 def cut_off(node: NodeContext) -> str | None:
-    """Why clients should use another node, although this one takes calls."""
+    """The reason why clients should use another node, or None. This node still takes calls."""
     return node.parts.isolation.cut_off() or node.cannot_write() or node.parts.disk.failure()

@@ -30,7 +30,10 @@ class Listener(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClientPorts:
-    """What a process gives its node to serve clients. A port without a listener stays closed."""
+    """The listeners and callbacks with which a node serves clients.
+
+    A port without a listener stays closed.
+    """
 
     admin: Listener | None
     admin_api: Callable[[], AsgiApplication]
@@ -56,7 +59,10 @@ def tcp_addresses(options: NodeOptions) -> dict[str, ListenAddress]:
 
 
 def why_no_socket(options: NodeOptions, port: str) -> str | None:
-    """Why a port cannot be only a unix socket, which clients must find in the data directory."""
+    """The error if the port's unix socket has too long a path, otherwise None.
+
+    A port that is only a unix socket must have it in the data directory, where clients look for it.
+    """
     path = socket_address(options, port).removeprefix(SOCKET_SCHEME)
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
         return None

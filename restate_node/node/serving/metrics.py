@@ -88,7 +88,7 @@ class _MemberProcess(Collector):
 
 
 class _NodeCollector(Collector):
-    """Leaves out the metrics that have no series, such as those of other roles."""
+    """Collects the node's metrics. It omits those without series, such as of other roles."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -177,7 +177,10 @@ def _cluster(node: Node) -> Readings:
 
 
 def _workers(node: Node) -> Readings:
-    """Count workers and attempts. Each version has a series, so that a sum is 0 and not absent."""
+    """Count the connected workers and their running attempts.
+
+    Each version has a series even without workers, so that a sum is 0 and not absent.
+    """
     connected, running = Counter[str](), Counter[str]()
     for worker in node.workers.local:
         connected[worker.uri] += 1

@@ -160,7 +160,7 @@ class NodeCtl:
         provision: Provision,
         compactor: Compactor | None = None,
     ) -> None:
-        """`started_at` is monotonic time of the clock."""
+        """Create the service. `started_at` is the node's start, in monotonic time of `clock`."""
         self._options = options
         self._metadata = metadata
         self._clock = clock

@@ -109,7 +109,7 @@ class PortSecurity:
         live.follow(poll)
 
     def facts(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> SecurityFacts:
-        """What a diagnosis needs to know of certificates and tokens."""
+        """The state of certificates and of unprotected ports, for a diagnosis."""
         expiries = () if self.certificates is None else self.certificates.expiries()
         rejection = self.certificates and self.certificates.rejection
         return SecurityFacts(
@@ -122,7 +122,7 @@ class PortSecurity:
     def admission(
         self, now_s: Callable[[], float], refusals: DenialLog | None = None
     ) -> IsAdmitted | None:
-        """Decides which callers may use the control plane. None: every caller that TLS accepts."""
+        """Build the check of who may use the control plane. None admits all that TLS accepts."""
         secret = self._secret
         if secret is None or not secret.is_required:
             return None

@@ -146,7 +146,7 @@ async def provision(
 
 
 async def complete(context: BootContext, wanted: ClusterConfiguration) -> None:
-    """Write the objects that a provisioned cluster has besides its nodes, if they are missing."""
+    """Write the logs object and the partition table of a new cluster, if they are missing."""
     objects = {
         MetadataKind.LOGS: encode_logs(first_logs(wanted)),
         MetadataKind.PARTITION_TABLE: encode_partition_table(first_partition_table(wanted)),
@@ -157,8 +157,9 @@ async def complete(context: BootContext, wanted: ClusterConfiguration) -> None:
 
 
 async def write_first(client: MetadataClient, key: str, blob: bytes) -> bool:
-    """Repeat the write until the metadata server, which may still be starting, has the object.
-    Returns False if it had one before.
+    """Create the key in the metadata store. Returns False if it already exists.
+
+    Retries until the metadata server answers, because the server may still be starting.
     """
     value = VersionedValue(decode_version(blob), blob)
     while True:

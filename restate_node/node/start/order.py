@@ -69,8 +69,9 @@ async def _start_metadata_server(node: NodeContext) -> None:
 
 
 async def _start_log_server(node: NodeContext, joined: JoinResult) -> LogServerRole | None:
-    """Start the role, which records the generation of the node's stores. A node without the role
-    only records that generation.
+    """Start the log-server role, which also records the generation of the node's stores.
+
+    On a node without the role, only record that generation.
     """
     if not node.has_role(Role.LOG_SERVER):
         await record_generation(node.generations, node.cache, node.client, node.ports.clock)
@@ -164,8 +165,9 @@ async def _join(node: NodeContext, restorer: Restorer) -> JoinResult:
 
 
 async def _follow_format(node: NodeCore, marker: NodeMarker) -> None:
-    """Tell the settings and the marker when the cluster begins to write a new format, which happens
-    when its last node is upgraded.
+    """Update the live settings and the marker whenever the cluster's data format changes.
+
+    The format changes when the last node of the cluster is upgraded.
     """
     while True:
         revision = node.cache.nodes.revision
@@ -175,7 +177,7 @@ async def _follow_format(node: NodeCore, marker: NodeMarker) -> None:
 
 
 def _become_ready(node: NodeContext, me: GenerationalNodeId, parts: NodeParts) -> None:
-    """Start what needs all roles, and tell the other nodes that this node serves."""
+    """Start the parts that depend on all roles, and announce that this node is ready."""
     watch_health(node, me.id, parts)
     rows = LocalRowReader(
         me,

@@ -87,9 +87,9 @@ class Restorer:
     # ------------------------------------------------------------ before the node has joined
 
     def begin(self) -> asyncio.Task[None] | None:
-        """Start the restore or check that the options ask of a new node.
+        """On a new node, start the restore or the backup check that the options request.
 
-        The caller cancels the task when it has joined.
+        The caller cancels the returned task when the node has joined.
         """
         node = self._node
         if node.options.restore_from is not None and node.belongs_to_cluster():
@@ -138,9 +138,9 @@ class Restorer:
     # ------------------------------------------------------------ the restore
 
     async def restore(self, order: RestoreSpec, progress: Progress) -> RestoreSummary:
-        """Restore the backup, and return when the cluster is provisioned.
+        """Restore the backup, and return when the cluster is provisioned. Raises FAILURES.
 
-        Raises FAILURES. A cancellation before that leaves the node as it was.
+        If cancelled before the cluster is provisioned, it leaves the node as it was.
         """
         node = self._node
         if node.belongs_to_cluster() or node.forming.is_founding:
@@ -171,10 +171,10 @@ class Restorer:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
     def _obstacle(self) -> str | None:
-        """Why a peer keeps this node from provisioning a cluster, or None.
+        """The error if a known peer already belongs to a cluster, otherwise None.
 
-        New nodes tell each other of such a peer, so restarting them one after another does not make
-        them forget it.
+        Such a peer keeps this node from provisioning a cluster. New nodes tell each other about the
+        peer, so they do not forget it when they are restarted one after another.
         """
         node = self._node
         if (peer := node.forming.node_with_cluster) is None or node.belongs_to_cluster():
@@ -219,8 +219,10 @@ class Restorer:
         return summary
 
     async def _wait_for_nodes(self, order: RestoreSpec, copies: int) -> ReplicationProperty | None:
-        """Give nodes that start together time to meet. Returns the replication of the order.
-        Raises BackupError if the cluster could not start with these nodes.
+        """Wait for nodes that start together to find each other.
+
+        Returns the replication that `order` requests, if any. Raises BackupError if the cluster
+        could not start with these nodes.
         """
         node = self._node
         try:
@@ -285,9 +287,9 @@ class Restorer:
         return [(key, blob) for key, blob in objects.items() if blob is not None]
 
     async def _former_summary(self, order: RestoreSpec) -> RestoreSummary:
-        """The summary of an earlier restore, for a command that is repeated.
+        """Answer a repeated restore command with the summary of the earlier restore.
 
-        The same order succeeds again until its cluster is released.
+        The same command succeeds again until the restored cluster is released.
         """
         node = self._node
         if node.forming.is_founding or node.cache.nodes.value.restored_from is not None:
@@ -318,8 +320,9 @@ class Restorer:
     # ------------------------------------------------------------ after the node has joined
 
     async def complete(self) -> None:
-        """Carry out the plan if this node is the founder, and wait until the cluster is complete.
-        Raises StoreError.
+        """Finish a restore, and wait until the cluster is complete. Raises StoreError.
+
+        Only the node that has provisioned the cluster runs the remaining steps.
         """
         node, disk = self._node, self._node.ports.disk
         raw = disk.read_file(PLAN_FILE)

@@ -74,7 +74,10 @@ class AdmissionController:
         )
 
     def identify(self, credentials: Credentials, grace_ms: int = 0) -> Principal:
-        """The owner of the token; see `Keyring.by_token`. Raises AdmissionError."""
+        """Authenticate the token, and return its owner. Raises AdmissionError.
+
+        See `Keyring.by_token` for `grace_ms`.
+        """
         if not self._authenticator.is_enforcing:
             return _ANYBODY
         token = bearer_token((credentials.authorization or "").encode())
@@ -86,9 +89,9 @@ class AdmissionController:
     def authorize(
         self, credentials: Credentials, application: str, services: frozenset[str] = frozenset()
     ) -> Principal:
-        """The owner of the token, if it may serve this application and these services.
+        """Check that the token may serve this application and these services.
 
-        Raises AdmissionError.
+        Returns the token's owner. Raises AdmissionError.
         """
         caller = self.identify(credentials)
         if (denial := caller.denial_to_serve(application, services)) is not None:
@@ -96,7 +99,7 @@ class AdmissionController:
         return caller
 
     def refused(self, who: str, credentials: Credentials, denial: Denial) -> AdmissionError:
-        """Report a refusal, and return it for the worker."""
+        """Count and log a refusal, and return the error to send to the worker."""
         self._authenticator.refusals.report(who, credentials.address, "connect", denial)
         return AdmissionError(denial.status, denial.reason)
 
@@ -138,9 +141,10 @@ class AdmissionController:
     async def _register(
         self, candidate: AdmissionRequest, caller: Principal, found: Deployment
     ) -> None:
-        """Register the deployment.
+        """Register the worker's deployment.
 
-        A known version needs no metadata server, so its workers can return while none runs.
+        An already registered version needs no write, so its workers can reconnect while no metadata
+        server runs.
         """
         granted = caller.takeovers(candidate.application)
         registration = WorkerRegistration(

@@ -1,4 +1,4 @@
-"""What linked processes can ask of a node, behind one authenticator."""
+"""The APIs that a node offers to linked processes, behind one authenticator."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class LinkApis:
             await answer_declarations(stream, self.node.cache.schema.value, self._rules)
 
     def refuses(self, scope: Scope, stream: LinkStream, role: AccessRole) -> bool:
-        """Answer with a refusal unless the caller has the role."""
+        """If the caller lacks the access role, send a refusal and return True."""
         try:
             self.authenticator.authenticate(scope).require(role)
         except AccessDenied as denied:

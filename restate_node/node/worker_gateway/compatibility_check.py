@@ -33,7 +33,7 @@ class CompatibilityChecker:
     """Adds workers to the pool of one node, after a compatibility check if they need one."""
 
     def __init__(self, node: Node, program: str = "restatectl") -> None:
-        """`program` is `restatectl` with the flags that reach this node."""
+        """Create the checker. `program` is the `restatectl` command line that reaches this node."""
         self._node = node
         self._program = program
         self._waiting: dict[Worker, asyncio.Task[None]] = {}

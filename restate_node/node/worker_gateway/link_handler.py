@@ -1,5 +1,6 @@
-"""One link on the workers' port: its join, its token, and its silence. See
-`node.worker_gateway.port`.
+"""Handles one link on the workers' port: its join, its token checks and its idle timeout.
+
+See `node.worker_gateway.port`.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class LinkHandler:
     """The `ConnectionHandler` of a link, and the `WorkerRegistrar` of its session."""
 
     def __init__(self, port: WorkersPort, address: str) -> None:
-        """The caller attaches `link` to the connection."""
+        """Create the handler and its `link`, which the caller attaches to the connection."""
         self._port = port
         self._node = port.node
         self._credentials = Credentials(address, None)

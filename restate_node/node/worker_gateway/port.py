@@ -48,7 +48,7 @@ class ConnectionHandler(Protocol):
 
     @property
     def unanswered_address(self) -> str | None:
-        """The client's address, until the node has accepted or refused its credentials."""
+        """The client's address. None once the node has accepted or refused its credentials."""
         ...
 
     @property
@@ -111,15 +111,13 @@ class WorkersPort:
             )
 
     def receive(self, connection: ConnectionHandler) -> None:
-        """Count a new connection. With one too many, the oldest unauthenticated connection is
-        closed.
-        """
+        """Track a new, unauthenticated connection. Above the limit, close the oldest of these."""
         self._ticks[connection] = 0
         if (oldest := self._unauthenticated.take(connection)) is not None:
             oldest.close()
 
     def admit(self, client: ConnectionHandler) -> None:
-        """Keep a connection that has authenticated. Raises AdmissionError."""
+        """Accept an authenticated connection as a client of the port. Raises AdmissionError."""
         if self._is_stopping:
             raise AdmissionError(NOT_NOW, "this node is stopping")
         if (reason := self.node.parts.isolation.cut_off()) is not None:
@@ -159,7 +157,7 @@ class WorkersPort:
         self._moving.discard(client)
 
     async def run(self) -> None:
-        """Watch the connections until cancelled. Then let the clients move."""
+        """Watch the connections until cancelled. Then ask the clients to move to other nodes."""
         if self.node.workers.leases is not None:
             self.node.workers.leases.open_port()
         try:

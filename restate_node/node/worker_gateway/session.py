@@ -81,14 +81,14 @@ class WorkerRegistrar(Protocol):
 
 @dataclass(slots=True)
 class Credentials:
-    """What the authenticator gets to see with each request of a link on TCP."""
+    """The client's address and authorization header, checked for each request of a TCP link."""
 
     address: str
     authorization: str | None
 
 
 class LinkSession:
-    """The requests of one process."""
+    """Serves the requests of one linked process, after it has joined."""
 
     def __init__(
         self,
@@ -132,7 +132,10 @@ class LinkSession:
         self._tasks.spawn(TaskKind.REQUEST, "link request", self._route(stream), ended)
 
     def withdraw(self, why: WorkerState = WorkerState.RECONNECTING) -> Worker | None:
-        """Give the process no further attempts. Returns its worker, which may still have some."""
+        """Give the process no further attempts.
+
+        Returns its worker, which may still run attempts.
+        """
         if self._storing is not None:
             self._storing.cancel()
         worker, self.worker = self.worker, None
@@ -223,8 +226,9 @@ class LinkSession:
     async def _register(self, offer: ServeRequest) -> tuple[Worker, ServeResponse]:
         """Register the process as a worker.
 
-        The worker gets its slots only once it is stored, because a restarted node must wait for its
-        steps. The answer waits briefly for that write, so a slow disk does not block `connect`.
+        The worker gets its concurrency slots only once it is stored as a lease holder, because a
+        restarted node must wait for its steps. The answer waits only briefly for that write, so a
+        slow disk does not block `connect`.
         """
         leases = self._apis.node.workers.leases if offer.process else None
         self._process.is_stored = leases is None or offer.is_leaving
@@ -308,9 +312,10 @@ class LinkSession:
         respond(stream, 200)
 
     def _at_shutdown(self, worker: Worker) -> PreemptionReason:
-        """How a stopping worker's attempts are preempted.
+        """Choose how the attempts of a stopping worker are preempted.
 
-        An embedded application continues on its next code, so it only finishes its running steps.
+        An embedded application only finishes its running steps, because its next version continues
+        the attempts.
         """
         if worker.process is None:
             return PreemptionReason.NOW

@@ -61,7 +61,7 @@ class _AuthenticatedWorker:
 
 
 class TunnelContext:
-    """What the tunnels of a port share."""
+    """The options and state that all tunnels of the workers' port share."""
 
     def __init__(self, port: WorkersPort) -> None:
         self.port = port
@@ -75,7 +75,7 @@ class TunnelHandler:
     """The `ConnectionHandler` of a tunnel."""
 
     def __init__(self, tunnels: TunnelContext, address: str) -> None:
-        """The caller gives the connection to `tunnel`."""
+        """Create the handler and its `tunnel`, which the caller attaches to the connection."""
         self._port = tunnels.port
         self._node = node = tunnels.port.node
         self._late_refusals = tunnels.late_refusals
@@ -109,8 +109,8 @@ class TunnelHandler:
     def _drain_before(self, expires_at_ms: int, worker: Worker) -> None:
         """Drain the tunnel before its token expires.
 
-        An SDK reads its token only when it dials. If it returns with the same one, it keeps that
-        tunnel for half of the remaining time.
+        An SDK reads its token only when it dials. If it reconnects with the same token, the new
+        tunnel lasts for half of the token's remaining time.
         """
         drain_ms = min(DRAIN_MS_MAX, (expires_at_ms - worker.origin.since_ms) // 2)
         if worker.is_in_pool and self._node.clock.unix_ms() >= expires_at_ms - drain_ms:
@@ -164,7 +164,10 @@ class TunnelHandler:
             self.close()
 
     def _check(self, head: ResponseHead) -> _AuthenticatedWorker:
-        """Raise AdmissionError unless this introduction may go on to the discovery."""
+        """Authenticate and validate a tunnel's handshake, before discovery.
+
+        Raises AdmissionError.
+        """
         admission, credentials = self._port.admission, self._credentials
         self.unanswered_address = None
         credentials.authorization = head.header("authorization")
