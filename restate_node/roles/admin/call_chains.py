@@ -61,8 +61,9 @@ async def with_journals(
     decide: Callable[[ChainRow], Result],
     rows: list[ChainRow],
 ) -> dict[str, Result]:
-    """Apply a method of `restarts` to each row, and read the journals that it needs. Returns the
-    results by id. Raises LeaderTimeout.
+    """Apply `decide`, a method of `restarts`, to each row, and return the results by id.
+
+    Reads the journals that `decide` asks for. Raises LeaderTimeout.
     """
     results: dict[str, Result] = {}
     for some in portions(rows):
@@ -100,7 +101,10 @@ async def _read_journal(
 async def for_each(
     items: Sequence[Item], work: Callable[[Item], Awaitable[Result]]
 ) -> list[Result]:
-    """Work on a few items at a time, and return the results in order. The first error ends all."""
+    """Run `work` on a few items at a time, and return the results in order.
+
+    After an error, no further items are started, and the error is raised.
+    """
     results: list[Result] = []
     for first in range(0, len(items), IN_FLIGHT_MAX):
         some = map(work, items[first : first + IN_FLIGHT_MAX])
@@ -112,5 +116,5 @@ async def for_each(
 
 
 def portions(items: list[Item]) -> Iterator[list[Item]]:
-    """As many items at a time as one turn of the loop may take."""
+    """Split the items into lists that are small enough for one turn of the event loop."""
     return (items[at : at + ITEMS_IN_TURN_MAX] for at in range(0, len(items), ITEMS_IN_TURN_MAX))

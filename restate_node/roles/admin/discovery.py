@@ -66,7 +66,7 @@ class DiscoveryFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class DeploymentAddress:
-    """Where a deployment is, and how to ask it."""
+    """The address of a deployment, and the settings for requests to it."""
 
     uri: str
     """A URI, or the ARN of a function."""
@@ -158,7 +158,7 @@ async def _ask(
 
 
 def _other_version(address: EndpointAddress) -> tuple[str, str]:
-    """Code and hint for a service that does not speak the requested HTTP version."""
+    """The error code and hint for a service that does not speak the requested HTTP version."""
     may_be = "; server possibly supports only"
     if address.http_version is not TransportVersion.HTTP_1_1:
         return "META0014", f"{may_be} HTTP1.1, consider discovery with --use-http1.1 (use_http_11)"

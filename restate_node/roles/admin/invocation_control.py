@@ -128,7 +128,10 @@ class InvocationControl:
     async def preview(
         self, invocation: RawInvocationId, last_entry: int = 0, step: str | None = None
     ) -> RestartPreview | None:
-        """The checks of a restart. None until all nodes can make them. Raises LeaderTimeout."""
+        """Ask the leader to check a restart, without restarting. Raises LeaderTimeout.
+
+        Returns None until all nodes support these checks.
+        """
         if not self._cluster_format.has(Feature.OPEN_RESTARTS):
             return None
         return await self._calls.call(
@@ -140,8 +143,10 @@ class InvocationControl:
     async def columns_of(
         self, invocation: RawInvocationId, columns: tuple[str, ...]
     ) -> dict[str, Any] | None:
-        """A row of `sys_invocation`; None for an unknown invocation. Actions depend on it, so the
-        leader first confirms that it still leads. Raises LeaderTimeout.
+        """Read an invocation's row of `sys_invocation`. None for an unknown invocation.
+
+        Actions depend on the row, so the leader first confirms that it still leads. Raises
+        LeaderTimeout.
         """
         table = SYS_INVOCATION
         read = partial(

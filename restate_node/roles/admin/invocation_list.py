@@ -61,7 +61,10 @@ class InvocationList:
     async def selected(
         self, condition: Condition, limit: int, reading: Reading, *, whole_failures: bool = False
     ) -> list[SelectedRow]:
-        """The first rows in the order of `reading`. Raises LeaderTimeout."""
+        """The first `limit` invocations that match the condition, in the order of `reading`.
+
+        Raises LeaderTimeout.
+        """
         selection = condition.selection
         assert not selection.where, "only the engine can evaluate SQL"
 
@@ -92,8 +95,9 @@ class InvocationList:
         return _in_order(found, reading, limit)
 
     async def _with_traceback(self, row: SelectedRow) -> SelectedRow:
-        """Add the traceback of the last failed attempt whose message the terminal failure
-        repeats.
+        """Append a traceback to the invocation's terminal failure, if its events have one.
+
+        It comes from the last failed attempt whose error message appears in the terminal failure.
         """
         id = parse_id_text(row.id)
         request = ReadRows(PartitionId(0), SYS_JOURNAL_EVENTS.name, b"", id, columns=_EVENT)
@@ -113,9 +117,9 @@ class InvocationList:
         matching: Callable[[list[Any]], SelectedRow | None],
         limit: int,
     ) -> list[SelectedRow]:
-        """The first matching rows in the partition of a key.
+        """The first `limit` matching rows in the partition that owns `key`.
 
-        A leader that still builds its index returns rows in key order, so then all pages must be
+        While a leader still builds its index, it returns rows in key order. All pages must then be
         read and sorted.
         """
         found: list[SelectedRow] = []

@@ -84,7 +84,7 @@ class _AddressChanged(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Registration:
-    """The deployment that a user registers."""
+    """A user's request to register a deployment."""
 
     address: DeploymentAddress
     metadata: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -119,8 +119,10 @@ class SchemaRegistry:
         publish: Callable[[], Awaitable[None]] | None = None,
         routing_headers: Sequence[str] = (),
     ) -> None:
-        """`publish` returns when all processes of the node have the schema of `metadata`. So the
-        caller's next request to the ingress sees a change.
+        """Create the registry on top of the metadata cache and store.
+
+        `publish` returns when all processes of the node have the cached schema. So a caller's next
+        request to the ingress sees the caller's change.
         """
         self._publish = publish
         self._routing_headers = routing_headers
@@ -132,7 +134,7 @@ class SchemaRegistry:
 
     @property
     def watch(self) -> Watch[Schema]:
-        """The registry as this node knows it."""
+        """A watch of the registry, as cached on this node."""
         return self._metadata.schema
 
     @property
@@ -169,14 +171,14 @@ class SchemaRegistry:
         return await self._change_in_steps(decide, dry_run=wanted.dry_run)
 
     def has(self, decide: Decide) -> bool:
-        """Whether this node's registry already contains the result of a change."""
+        """Whether applying `decide` would leave this node's cached registry unchanged."""
         return (
             isinstance(outcome := decide(self.schema), RegistrationResult)
             and outcome.schema is self.schema
         )
 
     def identified(self, found: Deployment) -> Deployment:
-        """What `discover` has returned, with a new id and the time."""
+        """A copy of the discovered deployment, with a new id and creation time."""
         now_ms = self._clock.unix_ms()
         number = ulid(now_ms, self._rng.getrandbits(_ULID_RANDOM_BITS))
         return replace(found, id=id_text(IdKind.DEPLOYMENT, number), created_at_ms=now_ms)
@@ -184,7 +186,7 @@ class SchemaRegistry:
     async def _unchanged(
         self, schema: Schema, known: Deployment, wanted: Registration
     ) -> RegistrationResult:
-        """Tell the user what `force` would change."""
+        """Answer a registration of a known address, and tell the user what `force` would change."""
         notice, differing = "nothing has changed: the address is registered already", []
         try:
             async with asyncio.timeout(COMPARISON_S_MAX):
@@ -223,9 +225,10 @@ class SchemaRegistry:
     async def _update_at(
         self, deployment: str, address: DeploymentAddress, change: DeploymentChange
     ) -> RegistrationResult:
-        """Update a deployment from its discovery at this address.
+        """Discover the deployment at this address, and store the update.
 
-        Raises _AddressChanged if a setting that the change keeps was changed meanwhile.
+        Raises _AddressChanged if another request has meanwhile changed a connection setting that
+        this change does not set.
         """
         found = await discover(self._transport, address)
 
@@ -285,7 +288,10 @@ class SchemaRegistry:
         return await self._edit(lambda schema: registration.modify(schema, service, change))
 
     async def change(self, decide: Decide, *, dry_run: bool = False) -> RegistrationResult:
-        """Store what the decision returns. Raises RegistryError, MetadataError, CodecError."""
+        """Apply `decide` to the registry, and store the result.
+
+        Raises RegistryError, MetadataError, CodecError.
+        """
         return await self._change_in_steps(in_one_step(decide), dry_run=dry_run)
 
     async def _change_in_steps(
@@ -317,7 +323,7 @@ class SchemaRegistry:
         return outcome
 
     def _hook_problem(self, registered: RegistrationResult) -> str | None:
-        """Why a hook that the deployment names cannot be used, if there is one."""
+        """The reason why a hook of the deployment cannot be used, or None."""
         formats = CachedClusterFormat(lambda: self._metadata.nodes.value)
         services = registered.deployment.services.values()
         return next(hook_problems(registered.schema, HandlerDefaults(), formats, services), None)

@@ -86,7 +86,7 @@ _REFUSALS: Final = {
 
 
 class ScheduleError(Exception):
-    """The request has changed nothing."""
+    """A request about a schedule was refused, and has changed nothing."""
 
     def __init__(self, status: HTTPStatus, message: str) -> None:
         super().__init__(message)
@@ -153,12 +153,12 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         return view_of(await self._find(name))
 
     async def pause(self, name: str) -> ScheduleView:
-        """Start no more runs, and drop the queued runs."""
+        """Pause a schedule: start no more runs, and drop the queued runs."""
         await self._find(name)
         return view_of(_record_of(await self._change(name, Pause())))
 
     async def resume(self, name: str) -> ScheduleView:
-        """Continue with the next moment from now."""
+        """Resume a paused schedule, at its next due time after now."""
         for _ in range(UPDATE_TRIES_MAX):
             timing = (await self._find(name)).schedule.timing
             try:
@@ -176,13 +176,13 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         await self._submit(name, Delete())  # a repetition finds it gone, which is no failure
 
     async def detach(self, name: str, run: RawInvocationId) -> bool:
-        """Stop waiting for this run. False if that has changed nothing."""
+        """Make the schedule stop waiting for this run. Returns False if nothing has changed."""
         if not self.cluster_format.has(Feature.DETACHED_RUNS):
             return False
         return (await self._submit(name, Detach(run))).status is ChangeStatus.DONE
 
     async def run_now(self, name: str, ticket: int | None = None) -> ScheduleRun:
-        """Add a run. Requests with the same ticket get the same run."""
+        """Trigger an extra run of the schedule. Requests with the same ticket get the same run."""
         await self._find(name)
         changed = await self._change(name, RunNow(), ticket)
         record = _record_of(changed)
@@ -232,9 +232,10 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         return ConditionalUpdate(stored.schedule, update) if is_upgraded else update
 
     async def _check_steps(self, schedule: Schedule) -> None:
-        """Reject misleading steps in a cron expression.
+        """Reject misleading step values (`*/n`) in a cron expression.
 
-        Earlier releases took any step, so a schedule that has such an expression may keep it.
+        Earlier releases accepted any step, so a schedule may keep an expression that it already
+        has.
         """
         rule = schedule.timing.rule
         if isinstance(rule, str) and (objection := step_objection(rule)):

@@ -134,10 +134,14 @@ class Ingress:
         streams: StreamRoutes,
         not_ready: Callable[[], str | None] = lambda: None,
     ) -> None:
-        """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
-        this node accepts no new work, or None. `cut_off` returns why clients should use another
-        node. That fails only the health check: calls wait, because the contact may return.
-        `not_ready` fails it only with `?ready`.
+        """Create the ingress. Its callbacks report limits and problems of the node.
+
+        `body_bytes_max` returns the current size limit of a request body. `no_room` returns why
+        this node accepts no new work, or None.
+
+        `cut_off` returns why clients should use another node. That fails only the health check:
+        calls wait, because the contact may return. `not_ready` fails the health check only with
+        `?ready`.
         """
         self._schema = schema
         self._memory = memory
@@ -157,8 +161,10 @@ class Ingress:
         self._is_stopping = False
 
     def begin_stop(self) -> None:
-        """Fail the health check, because the node stops. Calls are still served. Readers of
-        streams and producers of records would not end in time, so they go to other nodes now.
+        """Begin to fail the health check, because the node stops. Calls are still served.
+
+        Stream readers and record producers would not finish in time, so they are disconnected now
+        and move to other nodes.
         """
         self._is_stopping = True
         self._streams.stop()
@@ -221,7 +227,7 @@ class Ingress:
     async def _answer(
         self, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
-        """Serve a request. `memory` holds the request's body, and then that of the answer."""
+        """Serve a request. `memory` accounts for the request's body, and then for the answer's."""
         if request.method == "OPTIONS":
             return _preflight(request)
         if request.auth is None:
@@ -260,7 +266,9 @@ class Ingress:
     # ------------------------------------------------------------ roles
 
     def _permitted_path(self, request: IngressRequest, auth: AuthContext) -> RequestPath:
-        """Parse the path. Only a caller that may invoke learns its faults; others get
+        """Parse the path, and check that the caller has the access role that the path needs.
+
+        If the path is invalid, only a caller that may invoke gets that error. Others get
         AccessDenied.
         """
         try:
@@ -276,8 +284,8 @@ class Ingress:
         """Check that the caller may invoke the service of an invocation, or raise AccessDenied.
 
         The check is needed because an id is no secret: many can be computed from keys. Returns
-        False if the invocation does not exist, since one of any service may begin under that id at
-        any moment.
+        False if the invocation does not exist, because an invocation of any service could begin
+        under that id at any moment.
         """
         auth = request.auth
         if auth is None or not auth.is_limited:
@@ -287,7 +295,7 @@ class Ingress:
         return service is not None or not self._authenticator.is_enforcing
 
     def _services_for(self, auth: AuthContext | None) -> Sequence[str]:
-        """The services that the health page, which needs no token, may name to this caller."""
+        """The service names that this caller may see on the health page, which needs no token."""
         names = self._schema.value.service_names()
         if auth is None or auth.may(AccessRole.READ):
             return names
@@ -316,8 +324,9 @@ class Ingress:
             memory.clear()
 
     def _wanted(self, path: CallPath, request: IngressRequest) -> CallRequest:
-        """Check the head of a call. The result has no argument yet. Raises IngressError,
-        BadScope.
+        """Validate a call's path and headers, and build its request, still without the argument.
+
+        Raises IngressError, BadScope.
         """
         handler = self._handlers.handler(request, path)
         request.call = path if handler.deployment else None
@@ -494,8 +503,9 @@ def _refused_for(error: Exception, request: IngressRequest) -> IngressError:
 
 
 async def _send_in_pieces(body: bytes, send: Send) -> None:
-    """Send a large body in pieces, so that its memory counts as used until the client has nearly
-    all. Raises TimeoutError if the client takes nothing.
+    """Send a large body in chunks. Raises TimeoutError if the client stops reading.
+
+    This keeps the body's memory reserved until the client has received nearly all of it.
     """
     for start in range(0, len(body), PIECE_BYTES_MAX):
         end = start + PIECE_BYTES_MAX

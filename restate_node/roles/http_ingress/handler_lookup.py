@@ -53,7 +53,11 @@ class HandlerLookup:
         )
 
     def handler(self, request: IngressRequest, path: CallPath) -> ResolvedHandler:
-        """The public handler that the path names. For an early send, it has no deployment."""
+        """Look up the public handler that the path names.
+
+        For a send to a handler that is not registered yet (an early send), the result has no
+        deployment.
+        """
         known = self._schema.value.handler(path.service, path.handler, self._defaults.value)
         handler = known or self._expected(request, path)
         if not handler.public:

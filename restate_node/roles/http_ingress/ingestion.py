@@ -71,7 +71,7 @@ MESSAGES_PER_TURN_MAX: Final = 512
 
 @dataclass(frozen=True, slots=True)
 class IngestionContext:
-    """What all streams of a node use."""
+    """The dependencies that all ingestion streams of a node share."""
 
     options: Callable[[], IngestionOptions]
     metadata: MetadataCache
@@ -250,7 +250,7 @@ class _IngestionStream:
             raise StreamError(ErrorKind.GO_AWAY, text) from None
 
     async def _pass_on(self) -> None:
-        """Give all complete requests to the stream."""
+        """Pass all fully received requests to the stream's state machine, with backpressure."""
         self._check_caller()
         now_ms = self._context.clock.unix_ms()
         while (request := self._requests.next()) is not None:

@@ -25,7 +25,7 @@ _Answer = TypeVar("_Answer")
 
 
 class PendingRequests:
-    """Knows each client by the task of its request, and ends its wait by cancelling that task."""
+    """Tracks the clients that wait for a leader. It ends a wait by cancelling its task."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -46,8 +46,10 @@ class PendingRequests:
         id_field: tuple[bytes, bytes],
         receive: Receive | None = None,
     ) -> _Answer:
-        """The leader's answer. Raises IngressError with the header `id_field`, and with `receive`
-        also ClientDisconnected.
+        """Wait for the leader's answer.
+
+        Raises IngressError, with the header `id_field`, if no leader answers or the node stops. If
+        `receive` is given, it also raises ClientDisconnected.
         """
         task = asyncio.current_task(self._loop)
         assert task is not None, "requests run in tasks"
@@ -77,7 +79,7 @@ class PendingRequests:
                 listener.cancel()
 
     def _listen(self, timer_s: float) -> None:
-        """Start the listeners that are due, and set the timer for the next one."""
+        """Start the disconnect listeners that are due, and set the timer for the next one."""
         self._timer = None
         now_s = max(timer_s, self._loop.time())
         started: list[asyncio.Task[Any]] = []
@@ -92,7 +94,10 @@ class PendingRequests:
 
 
 async def answered(request: Awaitable[_Answer], *headers: tuple[bytes, bytes]) -> _Answer:
-    """The leader's answer to a request that nothing else interrupts. Raises IngressError."""
+    """Await a leader's answer, without watching for a disconnect or a stop.
+
+    Raises IngressError if no leader answers.
+    """
     try:
         return await request
     except LeaderTimeout as unanswered:

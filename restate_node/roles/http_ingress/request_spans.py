@@ -22,7 +22,7 @@ class RequestSpans(msgspec.Struct, frozen=True):
     cluster_format: ClusterFormat
 
     def traced(self, call: Invocation, client: tuple[str, int] | None) -> Invocation:
-        """Export the span, and return the call with its place in the trace."""
+        """Export the span `ingress`, and return the call with its trace context."""
         if self.tracer.is_paused or not self.cluster_format.has(Feature.TRACES):
             return call
         parent = parse_span_context({header.name: header.value for header in call.headers})

@@ -160,7 +160,7 @@ class IngressRequest:
         return body
 
     def body(self, receive: Receive, bytes_max: int, memory: Reservation) -> RequestBody:
-        """The body, which is not read yet. Raises IngressError if it will be too large."""
+        """Create the reader of the body. Raises IngressError if the announced size is too large."""
         announced = self.headers.get(b"content-length")
         if announced is not None and announced.isdigit() and int(announced) > bytes_max:
             raise _too_large(bytes_max)
@@ -192,7 +192,8 @@ class RequestBody:
         """Whether the whole body has been read."""
 
     async def read(self, piece_bytes: int | None = None) -> bytes:
-        """The next piece, of at least this size unless it is the last; the rest without a size.
+        """Read at least `piece_bytes` of the body, or the rest if that is less or no size is given.
+
         Raises IngressError if the body is too large or too slow, and ClientDisconnected.
         """
         began_s = asyncio.get_running_loop().time()

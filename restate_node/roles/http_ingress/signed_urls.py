@@ -52,7 +52,7 @@ class StreamUrlSigner:
         return f"{ADDRESSES}{id_text(invocation)}/{expires_ms}.{signature}", expires_ms
 
     async def check(self, invocation: RawInvocationId, secret: str) -> None:
-        """Refuse the last segment of a path unless it is valid now."""
+        """Raise IngressError unless the secret of a signed address is authentic and unexpired."""
         expiry, _, given = secret.partition(".")
         signature = await self._signature(invocation, expiry)
         if not hmac.compare_digest(given.encode(), signature.encode()):

@@ -112,9 +112,9 @@ def _parse(body: bytes) -> tuple[StreamWrite, Amendment | None, bool]:
 
 
 def _with_masked_halves(body: bytes) -> bytes:
-    """Mask the escapes of surrogates, since msgspec rejects a lone one.
+    """Mask the JSON escapes of UTF-16 surrogates, since msgspec rejects a lone surrogate.
 
-    An LLM may split an emoji between two chunks, which is valid JSON.
+    Lone surrogates are valid JSON, and occur when an LLM splits an emoji between two chunks.
     """
     return _HALF.sub(_MASK, body.replace(b"\\\\", _BACKSLASH)).replace(_BACKSLASH, b"\\\\")
 

@@ -51,7 +51,7 @@ VALID_DAYS_MAX: Final = 30
 
 @dataclass(frozen=True, slots=True)
 class StreamContext:
-    """What the routes need of their node."""
+    """The dependencies of the stream routes."""
 
     calls: PartitionClient
     addresses: StreamUrlSigner
@@ -165,9 +165,9 @@ class StreamRoutes:
         receive: Receive,
         send: Send,
     ) -> None:
-        """Send the events as the response's body.
+        """Send the stream's events as the response's body.
 
-        `first` is emptied, so that a reader that waits holds no page.
+        The first page is popped from `first`, so that a waiting reader does not keep it in memory.
         """
         try:
             with suppress(ClientDisconnected, TimeoutError):
@@ -194,7 +194,7 @@ class StreamRoutes:
 
 @dataclass(slots=True)
 class _Body:
-    """The body of a response. Each piece has a timeout, which must be cheap."""
+    """Writes the body of a streaming response, with a cheap timeout for each chunk."""
 
     send: Send
     encoder: ResponseEncoder

@@ -112,7 +112,7 @@ class InvocationClient:
         cluster_format: ClusterFormat = ALL_FEATURES,
         concurrency_limit: int = 1,
     ) -> None:
-        """`concurrency_limit` is the number of invocations that a node runs at a time."""
+        """Create the client. `concurrency_limit` is how many invocations a node runs at a time."""
         self._calls = calls
         self._clock = clock
         self._rng = rng
@@ -163,12 +163,14 @@ class InvocationClient:
 
     @property
     def piece_bytes(self) -> int:
-        """Arguments above this size are sent in pieces. Format 1 does not know pieces."""
+        """The size above which an argument is split into pieces. Data format 1 has no pieces."""
         return INLINE_BYTES_MAX if self._cluster_format.has(Feature.PIECES) else RECORD_BYTES_MAX
 
     async def send_argument(self, invocation: Invocation, rest: PieceReader) -> Invocation:
-        """Send the argument in pieces; the invocation has its beginning. Returns the invocation to
-        submit. Raises LeaderTimeout, and what the reading of the rest raises.
+        """Send a large argument to the leader in pieces, and return the invocation to submit.
+
+        `invocation` has the beginning of the argument. Raises LeaderTimeout, and any error from
+        reading `rest`.
         """
         reference, pieces = await self._send_value(invocation.id, invocation.argument, rest)
         return replace(invocation, argument=reference, pieces=pieces)
@@ -228,14 +230,14 @@ class InvocationClient:
         return replace(answer, outcome=Success(b"".join(pieces)), large=None)
 
     def no_room(self, invocation: Invocation) -> str | None:
-        """Why the invocation's partition takes no new work; None if it does."""
+        """The reason why the invocation's partition takes no new work, or None if it takes work."""
         return self._calls.no_room(partition_key_of_id(invocation.id))
 
     async def submit(self, invocation: Invocation, *, wait: bool) -> SubmitReply:
-        """Submit an invocation. With `wait` the answer includes its outcome. Raises LeaderTimeout.
+        """Submit an invocation. With `wait` the answer includes its outcome.
 
-        The random seed tells the leader whether an existing invocation is this one, submitted
-        before by a request whose answer was lost.
+        If an answer was lost and the request is repeated, the leader recognizes the invocation by
+        its random seed. Raises LeaderTimeout.
         """
         return await self._whole(invocation.id, await self._submit(invocation, wait=wait))
 
@@ -264,9 +266,9 @@ class InvocationClient:
     async def _send_and_attach(self, invocation: Invocation, memory: Reservation) -> SubmitReply:
         """Submit an invocation without waiting, and then attach to it.
 
-        A submission that waits is repeated in rounds, and each would send a large argument again.
-        This way the argument's memory is freed after the submission, if callers keep no reference
-        to `invocation`.
+        A waiting submission is repeated periodically, and would send a large argument each time.
+        Here the argument's memory is freed after the submission, if callers keep no reference to
+        `invocation`.
         """
         submitted = await self.send(invocation)
         number, seed, kind = invocation.id, invocation.random_seed, invocation.target.kind
@@ -359,7 +361,7 @@ def _of_ticket(
 
 
 def known_id(target: Target, idempotency_key: str | None) -> RawInvocationId | None:
-    """The id that is computed from the call. None if the id is random."""
+    """The call's deterministic invocation id. None if the call gets a random id."""
     uuid = target.known_uuid(idempotency_key)
     return None if uuid is None else raw_id(target.partition_key(idempotency_key, 0), uuid)
 
@@ -367,8 +369,10 @@ def known_id(target: Target, idempotency_key: str | None) -> RawInvocationId | N
 def idempotent_target(
     service: str, handler: str, key: str | None, scope: str | None = None
 ) -> Target:
-    """The target of a call with an idempotency key. All kinds of keyed handlers give the same id,
-    except the run of a workflow, which accepts no idempotency key.
+    """The target from which the id of a call with an idempotency key is computed.
+
+    The exact kind of a keyed handler does not affect the id. The exception is a workflow's run
+    handler, which accepts no idempotency key.
     """
     kind = TargetKind.SERVICE if key is None else TargetKind.OBJECT_SHARED
     return Target(kind, service, handler, key or "", scope)

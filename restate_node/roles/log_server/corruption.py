@@ -25,7 +25,7 @@ class CorruptionRepairError(Exception):
 
 
 class CorruptionTracker:
-    """The corruption of one log store."""
+    """Tracks the known corrupted rows and files of one log store."""
 
     def __init__(self) -> None:
         self.rows: set[bytes] = set()
@@ -42,7 +42,7 @@ class CorruptionTracker:
 
     @property
     def text(self) -> str | None:
-        """What is corrupted, and what to do. None for a sound store."""
+        """A message that says what is corrupted, and what to do. None for a sound store."""
         if not self:
             return None
         extent = self.files or f"{len(self.rows)} of its batches of records cannot be read"
@@ -65,7 +65,7 @@ class CorruptionTracker:
     def note_repair(self, obstacle: CorruptionRepairError | None) -> None:
         """Record the end of a round of repairs.
 
-        `obstacle` is the first reason why corruption remains.
+        `obstacle` is the first error that has kept corruption from being repaired, or None.
         """
         text = None if obstacle is None else str(obstacle)
         if text is not None and text != self._obstacle:

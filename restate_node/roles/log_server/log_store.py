@@ -87,7 +87,11 @@ class CorruptStore(Exception):
 
 
 class Put(msgspec.Struct, frozen=True):
-    """One row to write. It is kept until it is durable, so a run shares its records with others."""
+    """One row to write. It stays in memory until it is durable.
+
+    `body` is separate from `head`, so that the row shares the records' bytes instead of copying
+    them.
+    """
 
     family: str
     key: bytes
@@ -118,17 +122,17 @@ Change: TypeAlias = Put | DeleteRange
 
 
 def run_key(loglet: LogletId, first_offset: int) -> bytes:
-    """The key of a run."""
+    """The key of the row that stores a run of records."""
     return _DATA_KEY.pack(loglet, first_offset)
 
 
 def position_of(key: bytes) -> tuple[LogletId, LogletOffset]:
-    """The loglet and the first offset in the key of a run."""
+    """Decode the loglet and the first offset from the key of a row of records."""
     return LogletId(int.from_bytes(key[:8])), LogletOffset(int.from_bytes(key[8:12]))
 
 
 def tail_of_row(key: bytes, value: bytes) -> int | None:
-    """The offset after a run. None if the row is corrupted."""
+    """The offset after the last record in a row. None if the row is corrupted."""
     try:
         return position_of(key)[1] + _decode_run(key, value)[1].count
     except CorruptStore:
@@ -136,7 +140,7 @@ def tail_of_row(key: bytes, value: bytes) -> int | None:
 
 
 def run_row(loglet: LogletId, run: StoredRun | Store, known_global_tail: LogletOffset) -> Put:
-    """The row of a run."""
+    """Encode a run of records as a row, with its checksum."""
     key = _DATA_KEY.pack(loglet, run.first_offset)
     head = _VALUE_HEAD.pack(known_global_tail, run.count)
     return Put(DATA, key, head + _CHECKSUM.pack(_checksum(key, head, run.body)), run.body)
@@ -180,14 +184,13 @@ class LogStore:
         return state
 
     def has_ended(self, loglet: LogletId) -> bool:
-        """Whether the loglet accepts no more records, because a repair has found its end in the
-        chain.
-        """
+        """Whether a repair has marked the loglet as ended, so that it accepts no more records."""
         return loglet_segment(loglet) <= self._ended.get(loglet_log(loglet), -1)
 
     async def write_ends(self, through: Mapping[LogId, SegmentIndex]) -> None:
-        """Note durably that the loglets of each log up to that segment have ended. Raises
-        StoreError.
+        """Durably mark each log's loglets as ended, up to its segment in `through`.
+
+        Raises StoreError.
         """
         if all(self._ended.get(log) == segment for log, segment in through.items()):
             return
@@ -207,14 +210,16 @@ class LogStore:
         return state
 
     def runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
-        """The stored runs that overlap the window, in ascending order. It reads them page by page,
-        so that the caller may stop early. Raises CorruptStore if a run is corrupted, unless it
-        begins before the window and so may lie outside of it.
+        """Yield the stored runs of records that overlap the window, in ascending order.
+
+        It reads page by page, so the caller may stop early. Raises CorruptStore for a corrupted
+        run. A corrupted run that begins before the window is skipped, because it may lie outside of
+        it.
         """
         return self._runs(loglet, window, self._run)
 
     def sound_runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
-        """The runs of the window, as from `runs`, but without the corrupted ones."""
+        """Like `runs`, but skip corrupted runs of records instead of raising."""
         return self._runs(loglet, window, self.sound_run)
 
     def _runs(
@@ -242,7 +247,7 @@ class LogStore:
             rows = self._scan(start, end, SCAN_ROWS_MAX)
 
     def rows_below(self, loglet: LogletId, trim_point: LogletOffset) -> DeleteRange:
-        """The runs that end at or below the trim point."""
+        """The range of rows to delete for a trim: those with no record above the trim point."""
         tail = LogletOffset(trim_point + 1)
         if not self._begins_run(loglet, tail):  # most do, and then no run has to be read
             keep = self._last_run_before(loglet, tail)
@@ -253,7 +258,10 @@ class LogStore:
         return DeleteRange(DATA, start, end)
 
     def rows_before(self, log: LogId, segment: SegmentIndex) -> DeleteRange | None:
-        """The runs of all earlier segments of a log, if there are any. Raises StoreError."""
+        """The range of rows of the log's segments before `segment`. None if there are no rows.
+
+        Raises StoreError.
+        """
         start = _DATA_KEY.pack(loglet_id(log, SegmentIndex(0)), 0)
         end = _DATA_KEY.pack(loglet_id(log, segment), 0)
         has_rows = start < end and self._scan(start, end, 1, keys_only=True)
@@ -290,12 +298,12 @@ class LogStore:
             return None
 
     def is_damaged(self, key: bytes) -> bool:
-        """Whether the row exists, and is not a sound run."""
+        """Whether the row exists and is corrupted."""
         value = self._get(DATA, key)
         return value is not None and self.sound_run(key, value) is None
 
     def next_run(self, key: bytes) -> LogletOffset | None:
-        """The first offset of the next row of the same loglet."""
+        """The first offset of the loglet's next row after `key`. None if there is no such row."""
         end = run_key(position_of(key)[0], OFFSET_MAX + 1)
         rows = self._scan(key + b"\x00", end, 1, keys_only=True)
         return position_of(rows[0][0])[1] if rows else None
@@ -305,8 +313,9 @@ class LogStore:
         return (self._persisted(loglet) or PersistedLoglet()).trim_point
 
     def metadata_pages(self) -> Iterator[tuple[Rows, dict[LogletId, LogletOffset]]]:
-        """All rows besides runs, with the trim points of the loglets among them. Each loglet that
-        has runs is there.
+        """Yield pages of the metadata rows, each with the trim points of the page's loglets.
+
+        Every loglet that has records has a metadata row.
         """
         start = b""
         while rows := self.store.scan(METADATA, start, b"\xff", rows_max=SCAN_ROWS_MAX):

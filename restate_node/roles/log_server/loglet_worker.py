@@ -100,7 +100,11 @@ class LogletWorker:
         writer: Writer,
         on_deleted: Callable[[DeleteRange, int], None] = lambda _rows, _records: None,
     ) -> None:
-        """`on_deleted` gets the rows of a trim and its number of records, when they are deleted."""
+        """Create the worker for a loaded loglet.
+
+        After a trim has deleted rows, `on_deleted` is called with their range and the number of
+        records.
+        """
         self.state = state
         self._store = store
         self._writer = writer
@@ -122,7 +126,7 @@ class LogletWorker:
 
     @property
     def waiting(self) -> tuple[int, int]:
-        """The number of callers that wait for a seal, and for a tail."""
+        """Two counts: the callers that wait for a seal, and those that wait for a tail."""
         return len(self._seal_waiters), len(self._tail_waiters)
 
     # ------------------------------------------------------------ writes
@@ -255,7 +259,10 @@ class LogletWorker:
         return Digest(self.state.header(), entries)
 
     def checksums(self, request: GetChecksums) -> Checksums:
-        """Checksums of durable records, in a prefix of the window."""
+        """The checksums of the window's durable records.
+
+        The answer may cover only its beginning.
+        """
         first, stop = request.from_offset, max(request.from_offset, request.to_offset)
         stop = LogletOffset(min(stop, first + CHECKSUMS_MAX))
         trim_point = self.state.trim_point
@@ -268,8 +275,9 @@ class LogletWorker:
     # ------------------------------------------------------------ inside
 
     def _sums(self, window: OffsetRange) -> tuple[list[ChecksumRun], LogletOffset]:
-        """The checksums of durable records up to a corrupted row, and the offset where the next
-        request begins.
+        """Compute the checksums of durable records, up to a corrupted row or the size limit.
+
+        Also returns the offset at which the next request should begin.
         """
         sums: list[ChecksumRun] = []
         position, room = window.first, CHECKED_BYTES_MAX

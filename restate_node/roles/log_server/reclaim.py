@@ -58,7 +58,7 @@ class CompactableStore(Protocol):
         ...
 
     async def compact(self, kept_share: float = 0.0) -> None:
-        """Free the space of deleted rows, except that share of the store."""
+        """Free the space of deleted rows. Up to `kept_share` of the store may stay unreclaimed."""
         ...
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:

@@ -70,7 +70,7 @@ class RepairTarget:
         return None
 
     async def close_logs(self, through: Mapping[LogId, SegmentIndex]) -> str | None:
-        """Close logs durably. Returns the error, if any."""
+        """Durably end the logs' loglets up to the given segments. Returns the error, if any."""
         try:
             await _unless_busy(lambda: self._server.close_logs(through))
         except StoreError as error:
@@ -86,8 +86,10 @@ class RepairTarget:
         return None if status is Status.OK else f"trimming was answered {status.name.lower()}"
 
     async def return_to_service(self, judged: StorageState) -> str | None:
-        """Set the storage state to read-write, from the state in which the repair found it. Returns
-        the error, if any.
+        """Set the storage state to read-write after a repair. Returns the error, if any.
+
+        `judged` is the state in which the repair found the log server. It is an error if an
+        operator has set another state since.
         """
         me = self._cache.me
         assert me is not None, "a node that repairs has joined"

@@ -88,14 +88,17 @@ class RowRepair:
             rest = await self._step(segment, rest)
 
     def is_gapless(self, loglet: LogletId) -> bool:
-        """Whether this is the only server of the loglet, and so has never skipped records."""
+        """Whether this is the loglet's only log server, which therefore never skips records."""
         with suppress(CorruptionRepairError):
             segment = self._segment(loglet)
             return segment is not None and len(segment.params.nodeset) == 1
         return False
 
     async def _step(self, segment: ReplicatedSegment, key: bytes) -> bytes | None:
-        """Restore the first records. Returns the key of the corrupted row that remains."""
+        """Restore the first records of a corrupted row from other log servers.
+
+        Returns the key of the row that is still corrupted, or None when all is restored.
+        """
         loglet = segment.params.loglet_id
         lost = self._lost(segment, key)
         if lost is None:
@@ -179,13 +182,13 @@ class RowRepair:
         raise _no_copy(segment, lost.first)
 
     async def _trim(self, loglet: LogletId, answer: Records) -> None:
-        """Restore the trim point: a loglet without rows needs it to know its tail."""
+        """Restore the trim point, which a loglet without rows needs to know its tail."""
         tail = LogletOffset(answer.trim_point + 1)
         with suppress(RpcFailure):  # Its last row is corrupted, so the loglet has been ended.
             await self._server.trim(TrimLoglet(loglet, answer.trim_point, tail))
 
     async def _write(self, key: bytes, rows: list[Put]) -> None:
-        """Replace the row durably, unless another write has done that."""
+        """Durably replace the corrupted row, unless another write has already replaced it."""
         if not self._server.writer.settle():
             raise CorruptionRepairError(NO_WRITES)
         if self._store.is_damaged(key):

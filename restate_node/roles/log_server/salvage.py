@@ -39,14 +39,17 @@ class SalvageReader:
     def __init__(
         self, store: KeyValueStore, loglet: LogletId, trim_point: LogletOffset, *, is_gapless: bool
     ) -> None:
-        """`is_gapless`: each run begins where the one before ends."""
+        """Prepare the reader. `is_gapless` says that the loglet's records have no gaps."""
         self._is_gapless = is_gapless
         self._store = store
         self._loglet = loglet
         self._trim_point = trim_point
 
     def pages(self) -> Iterator[Rows]:
-        """The rows in order. Each page is a short step, and may be empty. Raises StoreError."""
+        """Yield the rows in order, in pages that are quick to read and may be empty.
+
+        Raises StoreError.
+        """
         position, tail = 0, int(OLDEST_OFFSET)
         while position <= OFFSET_MAX:
             rows = self._scan(position, PAGE_ROWS_MAX)

@@ -96,9 +96,7 @@ class LogServer:
         self._sweep: asyncio.TimerHandle | None = None
 
     def start(self, mode: StartMode = StartMode.WHOLE) -> None:
-        """Serve all messages from now on. In the mode for repairs, serve only repairs until
-        `serve_wholly`.
-        """
+        """Start serving messages. In repair mode, serve only repairs until `serve_wholly`."""
         router = self._fabric.router
         router.on(Store, self._on_store)
         self._serve_reads(GetDigest, LogletWorker.digest)
@@ -111,7 +109,7 @@ class LogServer:
             self.serve_wholly()
 
     def serve_wholly(self) -> None:
-        """Serve all messages from now on, also of sequencers. Idempotent."""
+        """Serve all messages from now on, including those of sequencers. Idempotent."""
         if self.state is not LogServerState.STARTING_UP:
             return
         router = self._fabric.router
@@ -125,8 +123,9 @@ class LogServer:
         self.state = LogServerState.READY
 
     async def close_logs(self, through: Mapping[LogId, SegmentIndex]) -> None:
-        """From now on, and after every restart, the loglets of each log up to that segment accept
-        only records of repairs. Raises StoreError.
+        """Durably end each log's loglets up to its segment in `through`. Raises StoreError.
+
+        Ended loglets accept only the records of repairs, even after a restart.
         """
         await self._store.write_ends(through)
         for loglet, worker in self._workers.items():
@@ -184,7 +183,7 @@ class LogServer:
 
     @property
     def size_bytes(self) -> int:
-        """About how much of the disk its store takes."""
+        """The approximate size of the log store on disk."""
         return self._store.store.size_bytes
 
     def _on_store(self, peer: Peer, store: Store, reply: Reply) -> None:

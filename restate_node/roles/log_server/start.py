@@ -59,8 +59,9 @@ async def prepare(
     repairable: bool = False,
     has_moved: bool = False,
 ) -> StartMode:
-    """Decide the mode, and prepare the store for it. Raises StartupError, UnsupportedFormat,
-    StoreError.
+    """Decide the log server's start mode, and prepare the store for that mode.
+
+    Raises StartupError, UnsupportedFormat, StoreError.
     """
     me = cache.me
     assert me is not None, "a log server starts after its node has joined"

@@ -90,19 +90,20 @@ class Writer:
 
     @property
     def syncing_s(self) -> float:
-        """For how long the present sync has run; 0 without one."""
+        """How long the current fsync has been running. 0 if none runs."""
         return 0.0 if self._syncing_since_s is None else self._loop.time() - self._syncing_since_s
 
     @property
     def is_paused(self) -> bool:
-        """Whether the disk is full, or the store is being replaced. While the store is opened
-        again, it cannot be read either.
+        """Whether writing is paused, because the disk is full or the store is being replaced.
+
+        While the store is being reopened, it cannot be read either.
         """
         return self._is_paused.value
 
     @property
     def is_full(self) -> bool:
-        """Whether callers should retry later."""
+        """Whether callers should retry later: too many bytes are staged, or writing is paused."""
         return self._bytes >= STAGED_BYTES_MAX or self._is_paused.value
 
     def stage(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
@@ -133,8 +134,9 @@ class Writer:
 
     @asynccontextmanager
     async def paused(self) -> AsyncGenerator[None]:
-        """Write nothing meanwhile, and open the store again afterwards. The caller may close it,
-        and replace its files with a copy.
+        """Pause all writes during the block, and reopen the store afterwards.
+
+        Within the block, the caller may close the store, and replace its files with a copy.
         """
         async with self._files:
             if self._failed:
@@ -156,8 +158,10 @@ class Writer:
         return not self._staged and not self.is_paused
 
     async def run(self) -> None:
-        """Write and sync in rounds. Cancellation abandons the callbacks: their stores are then
-        neither acknowledged nor rejected.
+        """Write and sync the staged rows in rounds.
+
+        Cancellation drops the pending callbacks, so their writes are neither acknowledged nor
+        rejected.
         """
         while True:
             if self._staged and not self._is_paused.value:

@@ -169,10 +169,7 @@ class MetadataServerHandlers:
         self,
         request: server_pb2.GetRequest | server_pb2.PutRequest | server_pb2.DeleteRequest,
     ) -> None:
-        """Check the cluster that a request names.
-
-        Names are optional, but a given one must be ours.
-        """
+        """Raise GrpcError if the request names another cluster. Naming a cluster is optional."""
         identity = self._server.cache.identity()
         fingerprint = request.cluster_fingerprint
         if fingerprint and identity.fingerprint and fingerprint != identity.fingerprint:

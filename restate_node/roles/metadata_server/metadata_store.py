@@ -102,7 +102,7 @@ class ChangeRefused(Exception):
 
 
 class _PendingRequest(msgspec.Struct, frozen=True):
-    """A caller that waits for a decision of this leadership."""
+    """A caller that waits for a Raft decision in the current leadership term."""
 
     term: Term
     decided: asyncio.Future[Outcome | None]
@@ -110,7 +110,7 @@ class _PendingRequest(msgspec.Struct, frozen=True):
 
 
 def raft_options(options: MetadataServerOptions) -> RaftOptions:
-    """The options of the server that the core needs."""
+    """Extract the options of the Raft core from those of the server."""
     return RaftOptions(
         election_ticks=options.raft_election_ticks, heartbeat_ticks=options.raft_heartbeat_ticks
     )
@@ -199,9 +199,10 @@ class Replica:
 
     @property
     def is_retired(self) -> bool:
-        """Whether this replica was removed without hearing of it from the leader: the nodes
-        configuration calls it a standby, and no leader contacts it. Its campaigns would disturb the
-        remaining voters.
+        """Whether this replica was removed from the voters without the leader telling it.
+
+        The nodes configuration then calls it a standby, and no leader contacts it. Its campaigns
+        would disturb the remaining voters.
         """
         return self._retired and self.leader is None
 
@@ -252,7 +253,10 @@ class Replica:
     async def hand_over(
         self, timeout_s: float, successors: Container[PlainNodeId] | None = None
     ) -> None:
-        """If this replica leads, let one of `successors` lead; without them, any other voter."""
+        """Transfer the Raft leadership, if this replica has it, to one of `successors`.
+
+        Without `successors`, any other voter may take over.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         others = [node for node in self.voters.created_at_millis if node != self.me]
@@ -282,9 +286,7 @@ class Replica:
         self.wake()
 
     def _check_space(self) -> None:
-        """Raise ReplicaUnavailable while the task waits for the disk, because it decides nothing
-        then.
-        """
+        """Raise ReplicaUnavailable while the disk is full, because Raft decides nothing then."""
         if self._storage.awaits_space:
             raise ReplicaUnavailable("the disk of this metadata server is full")
 
@@ -306,8 +308,10 @@ class Replica:
         return _PendingRequest(self._core.status().term, decided, is_write)
 
     async def _decision(self, waiting: _PendingRequest) -> Outcome | None:
-        """Wait for a decision. If the caller is cancelled or times out, its entry is removed when
-        the index is decided.
+        """Wait until Raft has decided the request.
+
+        After a cancellation or timeout, the pending request is removed only when its index is
+        decided.
         """
         try:
             async with asyncio.timeout(WAIT_MAX_S):
@@ -357,9 +361,9 @@ class Replica:
     def _tick(self) -> None:
         """Advance the replica by one tick.
 
-        After its start, it asks for pre-votes at each tick, until it hears of a leader or an
-        election. So a cluster that restarts does not wait for the election timeout. Voters that
-        have a leader refuse, and nothing changes.
+        Just after its start, the replica asks for pre-votes at each tick, until it hears of a
+        leader or an election. So a cluster that restarts does not wait for the election timeout.
+        Voters that have a leader refuse the pre-vote, and nothing changes.
         """
         self._core.tick()
         if self._eager_ticks:
@@ -445,8 +449,9 @@ class Replica:
         logger.info("metadata snapshot installed", index=snapshot.meta.index)
 
     def _publish_changed(self) -> None:
-        """Publish the last value of each changed key. A start replays hundreds of values, and
-        decoding all of them would be slow.
+        """Publish only the last value of each changed key.
+
+        A start replays hundreds of values, and decoding all of them would be slow.
         """
         changed, self._changed = self._changed, {}
         for key in changed:
@@ -463,13 +468,17 @@ class Replica:
             self._on_applied(key, value)
 
     async def _compact_large_log(self) -> None:
-        """Trim the log by bytes. It runs at a tick, because applying a large entry fills a turn."""
+        """Compact the Raft log if it has grown too many bytes since the last snapshot.
+
+        This runs at a tick, because applying a large entry already fills a turn of the loop.
+        """
         if self._bytes_since_snapshot > max(LOG_BYTES_MAX, self._storage.snapshot_bytes):
             await self._compact(keep=0)
 
     async def _compact(self, *, keep: int) -> None:
-        """Store an image, and trim the log. `keep` entries stay, so that a follower that is a
-        little behind needs no image.
+        """Store a snapshot, and trim the Raft log.
+
+        The last `keep` entries stay, so that a follower that is a little behind needs no snapshot.
         """
         if self._applied < self.status.first_index - 1:
             return  # A snapshot of the leader has replaced the log. The next Ready installs it.

@@ -13,7 +13,7 @@ from restate_node.types.monitoring import metrics
 
 @contextmanager
 def measured(operation: Operation, meters: Meters, clock: Clock) -> Generator[None]:
-    """The operation counts as failed if the block raises."""
+    """Count and time a metadata operation. It counts as failed if the block raises."""
     count, duration = metrics.METADATA_WRITES, metrics.METADATA_WRITE_DURATION
     if isinstance(operation, ReadValue | ReadVersion):
         count, duration = metrics.METADATA_READS, metrics.METADATA_READ_DURATION

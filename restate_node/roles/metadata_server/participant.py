@@ -113,7 +113,10 @@ class StorageMismatchError(Exception):
 
 
 class Participant:
-    """The storage and replica of a metadata server. `open`, then `hand_over` and `close`."""
+    """The storage and Raft replica of a metadata server.
+
+    Call `open` first, and `hand_over` and `close` when the node stops.
+    """
 
     def __init__(
         self,
@@ -192,8 +195,9 @@ class Participant:
     async def hand_over(
         self, timeout_s: float = 2.0, successors: Container[PlainNodeId] | None = None
     ) -> None:
-        """If this voter leads, let one of `successors` or any other lead, so that no client has to
-        wait for an election.
+        """Transfer the Raft leadership, if this voter has it, so no client waits for an election.
+
+        The new leader is one of `successors`, or any other voter if they are not given.
         """
         if self.replica is not None:
             await self.replica.hand_over(timeout_s, successors)
@@ -274,7 +278,7 @@ class Participant:
 
     @property
     def storage_id(self) -> int:
-        """When this server's storage was created."""
+        """The id of this server's storage, which is the time of its creation."""
         return self._mark.created_at_millis
 
     @property
@@ -318,7 +322,7 @@ class Participant:
         return None
 
     def hint(self, node: PlainNodeId) -> LeaderHint:
-        """The node with its address."""
+        """Build a leader hint that names this node id and its address."""
         me = None if self.replica is None else self.replica.me
         return LeaderHint(node, self.address() if node == me else self.cache.address_of(node))
 
@@ -351,8 +355,9 @@ class Participant:
     # ------------------------------------------------------------ storages that must not serve
 
     def is_current(self, generation: int) -> bool:
-        """Whether this storage has seen this generation of its node's stores, and all earlier known
-        ones. If not, it is an older copy, and the reconciler stops the replica.
+        """Whether this storage has recorded `generation` and all other known starts of its node.
+
+        If not, the storage is an older copy, and the reconciler stops the replica.
         """
         self._generations.learn(generation)
         if is_behind := self._generations.is_behind(DIRECTORY):
@@ -374,8 +379,9 @@ class Participant:
         await self.give_up_as_older_copy()
 
     async def compare_with_leader(self) -> None:
-        """After the join, wait until this voter has caught up or was found reverted. Gives up after
-        a timeout, because a firewall may keep the leader from reaching it.
+        """After the join, wait until this voter has caught up, or is found to have lost entries.
+
+        Gives up after a timeout, because a firewall may keep the leader from reaching this voter.
         """
         me = self.cache.me
         assert me is not None, "the node has joined"
@@ -386,7 +392,7 @@ class Participant:
 
     @property
     def is_older_copy(self) -> bool:
-        """Whether this storage does not serve, and only because it has missed a generation."""
+        """Whether this storage is out of service only because it has missed a node generation."""
         is_refused = self.refusal is not None and not self._mark.left_behind_at_millis
         return is_refused and self._generations.is_behind(DIRECTORY)
 
@@ -411,7 +417,7 @@ class Participant:
         await self.become_standby(me)
 
     async def give_up(self) -> None:
-        """Stop serving until the next start: the group continues without this storage."""
+        """Stop serving until the next start: the Raft group continues without this storage."""
         await self._give_up(left_behind_text("This node"))
 
     async def _give_up(self, reason: str) -> None:
@@ -438,7 +444,7 @@ class Participant:
     # ------------------------------------------------------------ recovery
 
     async def recovery_standing(self) -> RecoveryPrecheck:
-        """Whether the group may be continued from this voter. Raises RecoveryRefused."""
+        """Check whether the Raft group may be recovered from this voter. Raises RecoveryRefused."""
         replica = self.replica
         if replica is None or not replica.is_voter:
             raise RecoveryRefused("this node is not a voter")
@@ -489,13 +495,17 @@ class Participant:
         reply(None)
 
     def _leave_behind(self, recovered_at_millis: int) -> None:
-        """Another voter recovered the group at that time. If ours is older, stop serving it."""
+        """Handle the news that another voter has recovered the Raft group at this time.
+
+        If this storage belongs to an older group, it stops serving.
+        """
         name = "leave the metadata group that was given up"
         self._tasks.spawn(TaskKind.METADATA_SERVER, name, self._left_behind(recovered_at_millis))
 
     async def _left_behind(self, recovered_at_millis: int) -> None:
-        """Stop serving, and note the recovery. Raises StoreError. After a crash in between, the
-        message comes again.
+        """Stop serving, and durably record the other voter's recovery. Raises StoreError.
+
+        If the node crashes between these steps, it gets the news of the recovery again.
         """
         async with self._founding:
             if not self._is_older(recovered_at_millis):

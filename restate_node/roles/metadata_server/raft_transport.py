@@ -102,7 +102,7 @@ class RaftTransport:
         is_current: IsCurrent,
         generations: Mapping[PlainNodeId, int],
     ) -> None:
-        """Serves the two message types until it is closed.
+        """Register the handlers for Raft messages and their fragments, until `close`.
 
         `generations` has the store generations of other nodes, which the cache may not know yet.
         """
@@ -246,7 +246,7 @@ class RaftTransport:
         return self._assemblies.pop(sender).data
 
     def _is_meant(self, peer: Peer, route: RaftRoute, message: RaftMessage) -> bool:
-        """Whether the message is from a valid storage of the sender, and for this storage."""
+        """Whether the message comes from a valid storage of the sender, and is for this storage."""
         sender = route.sender
         if message.sender != sender or (peer.node is not None and peer.node.id != sender):
             return False

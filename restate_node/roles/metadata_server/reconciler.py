@@ -104,10 +104,9 @@ class VoterReconciler:
     # ------------------------------------------------------------ leader
 
     async def _leads_in_vain(self, replica: Replica) -> bool:
-        """Whether this replica leads a group that a recovery has replaced; if so, stop serving.
+        """Stop serving and return True if this replica leads a group that a recovery replaced.
 
         That happens if the former voters start again, and have not met the recovered group yet.
-
         Once a leader has confirmed its leadership, it has all writes of its group. So if this node
         saw a newer nodes configuration before, another group has written it.
         """
@@ -165,7 +164,7 @@ class VoterReconciler:
         self._next_join = self._server.clock.monotonic() + pause_s
 
     def _report(self, reply: ChangeReply) -> None:
-        """Log each new reason once."""
+        """Log why a request to join was refused, unless the reason is the same as last time."""
         if reply.reason != self._last_refusal:
             self._last_refusal = reply.reason
             logger.warning("metadata server not a member yet", reason=reply.reason)
@@ -193,11 +192,11 @@ class VoterReconciler:
         return await self._ask_leader(request, self._servers(replica.me))
 
     async def rejoin(self) -> ChangeReply:
-        """Join for an operator, also if the group still counts on a storage that this node lost.
+        """Join the voters at an operator's request, even if this node has lost a voting storage.
 
-        The group first removes that storage, and with it the promises that it has forgotten. This
-        needs a majority of the other voters, so an older copy is never replaced while it may be
-        all that is left.
+        The group first removes the lost storage, and with it the promises that it has forgotten.
+        This needs a majority of the other voters, so an older copy is never replaced while it may
+        be the only data left.
         """
         async with self._rejoining:
             server, reply = self._server, await self.join(automatic=False)

@@ -54,7 +54,10 @@ class RecoveryRefused(Exception):
 
 
 class RecoveredKey(msgspec.Struct, frozen=True):
-    """One key before and after. `after` is None if it stays: an operator's own, or unreadable."""
+    """The versions of one key before and after a recovery.
+
+    `after` is None if the key is not rewritten, because it is an operator's own or is unreadable.
+    """
 
     key: str
     stored: Version | None
@@ -78,7 +81,10 @@ class RecoveryPlan(msgspec.Struct, frozen=True):
 
 
 def replayed(restored: RestoredState, last_index: float = inf) -> MetadataKv:
-    """The store after the entries up to that index; by default all, decided or not."""
+    """Rebuild the key-value state from the snapshot and the entries up to `last_index`.
+
+    By default all entries are applied, committed or not.
+    """
     kv = MetadataKv()
     kv.restore(restored.snapshot.data)
     for entry in restored.entries:

@@ -29,7 +29,7 @@ STATUS_TIMEOUT_S: Final = 2.0
 
 
 class RecoveryPrecheck(msgspec.Struct, frozen=True):
-    """A voter, and the other voters that answer."""
+    """The result of the check before a recovery: this voter, and which other voters answer."""
 
     me: PlainNodeId
     status: RaftStatus
@@ -38,7 +38,10 @@ class RecoveryPrecheck(msgspec.Struct, frozen=True):
 
 
 async def standing_of(me: PlainNodeId, status: RaftStatus, fabric: Fabric) -> RecoveryPrecheck:
-    """Ask all other voters. Raises RecoveryRefused if there are none."""
+    """Poll all other voters, to check whether a recovery is allowed.
+
+    Raises RecoveryRefused if there are no other voters.
+    """
     others = sorted(node for node in status.voters.created_at_millis if node != me)
     if not others:
         raise RecoveryRefused(f"{plain_text(me)} is the only voter already: nothing to recover")

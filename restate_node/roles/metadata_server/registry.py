@@ -24,7 +24,7 @@ from restate_node.types.raft import Voters
 
 
 def registered_state(node: Node, voters: Voters) -> MetadataServerState:
-    """The state that the nodes configuration should have for that node."""
+    """The metadata server state that the nodes configuration should have for `node`."""
     if node.id in voters:
         return MetadataServerState.MEMBER
     if node.metadata_server_state is MetadataServerState.MEMBER:
@@ -35,7 +35,7 @@ def registered_state(node: Node, voters: Voters) -> MetadataServerState:
 def reconciled(
     configuration: NodesConfiguration, voters: Voters, now_hlc: int
 ) -> NodesConfiguration | None:
-    """The next version, in agreement with the group; None if it agrees already."""
+    """The next nodes configuration, updated to match the Raft voters. None if it matches."""
     changed = {
         node.id: replace(node, metadata_server_state=state)
         for node in configuration.all_nodes()
@@ -52,7 +52,7 @@ def reconciled(
 
 
 def wants_to_join(node: Node, auto_join: bool) -> bool:
-    """Whether that node, which is no voter, should ask to become one by itself."""
+    """Whether a node that is not a voter should ask automatically to become one."""
     match node.metadata_server_state:
         case MetadataServerState.MEMBER:
             return True
@@ -68,7 +68,7 @@ def objection_to_join(
     configuration: NodesConfiguration,
     voters: Voters,
 ) -> ChangeReply | None:
-    """Why that node may not become a voter now; None if it may."""
+    """The refusal if the requesting node may not become a voter now, otherwise None."""
     name = plain_text(request.node)
     group = request.recovered_at_millis
     if group is not None and group != voters.recovered_at_millis:
@@ -121,7 +121,10 @@ def objection_to_removal(
     voters: Voters,
     expected: Iterable[PlainNodeId] = (),
 ) -> ChangeReply | None:
-    """Why that node cannot be removed; None if it can. `expected` must still be voters."""
+    """The refusal if `node` cannot be removed from the voters, otherwise None.
+
+    All nodes in `expected` must still be voters.
+    """
     known = voters.created_at_millis.get(node)
     if known is None or created_at_millis not in (None, known):
         text = f"node '{plain_text(node)}' is not a member"

@@ -88,7 +88,7 @@ class MetadataServer(Participant):
         return KvReply(await self.answer(request.operation))
 
     async def answer(self, operation: Operation) -> Answer:
-        """Execute the operation, or return which server can."""
+        """Execute the operation, or answer with a hint to the server that can."""
         match self.phase:
             case MetadataServerPhase.STARTING_UP:
                 return TryAgain("the metadata server is starting up", maybe_executed=False)
@@ -162,7 +162,7 @@ class MetadataServer(Participant):
         )
 
     async def add(self, join: JoinMetadataCluster) -> ChangeReply:
-        """Make that node a voter, if this is the leader."""
+        """Add the requesting node as a voter, if this server is the leader."""
 
         async def change(replica: Replica) -> ChangeReply | None:
             objection = objection_to_join(
@@ -175,7 +175,7 @@ class MetadataServer(Participant):
         return await self._change(change)
 
     async def remove(self, order: RemoveFromMetadataCluster) -> ChangeReply:
-        """Remove that voter, if this is the leader."""
+        """Remove the named voter, if this server is the leader."""
 
         async def change(replica: Replica) -> ChangeReply | None:
             objection = objection_to_removal(

@@ -92,15 +92,16 @@ class StorageIdentity(msgspec.Struct, frozen=True, array_like=True, tag=_FORMAT)
 
 
 class PersistedState(msgspec.Struct, frozen=True):
-    """The content of the database; `mark` is None in a new one."""
+    """The content of the database. In a new database, its identity `mark` is None."""
 
     mark: StorageIdentity | None
     raft: RestoredState
 
 
 def _format_of(mark: bytes) -> str:
-    """The format in the mark of a later release. For a corrupted mark, the format of this
-    release.
+    """The storage format named in an identity record that a later release has written.
+
+    For a corrupted record, it returns the format of this release.
     """
     try:
         tag = msgspec.msgpack.decode(mark, type=list[Any])[0]
@@ -183,7 +184,7 @@ class RaftStorage:
     # ------------------------------------------------------------ writing
 
     async def write_mark(self, mark: StorageIdentity) -> None:
-        """Write the mark durably. Raises StoreError."""
+        """Write the storage's identity record durably. Raises StoreError."""
         await self._write(lambda batch: batch.put(STATE, _MARK, _encode(mark)))
 
     async def found(
@@ -214,8 +215,9 @@ class RaftStorage:
         await self._write(fill)
 
     async def persist(self, ready: Ready) -> None:
-        """Store the votes and entries of a `Ready`, its first step. Raises StoreError. A change of
-        only the commit index is not synced.
+        """Store the votes and entries of a Raft `Ready`, as the first step of handling it.
+
+        A change of only the commit index is not synced. Raises StoreError.
         """
         if ready.hard_state is None and ready.snapshot is None and not ready.entries:
             return
@@ -234,7 +236,7 @@ class RaftStorage:
             batch.put(LOG, _log_key(entry.index), _encode(entry))
 
     async def compact(self, snapshot: Snapshot, forget_to: Index) -> None:
-        """Store the image and drop the entries up to `forget_to`; durable when it returns."""
+        """Durably store the snapshot, and drop the entries up to `forget_to`."""
         encoded = self._encode_snapshot(snapshot)
         await run_steps(pause_if_large(encoded))
 
@@ -250,7 +252,7 @@ class RaftStorage:
         return encoded
 
     async def _write(self, fill: Callable[[WriteBatch], None], *, must_sync: bool = True) -> None:
-        """Write a batch, however long the disk is full; durable if it must be synced."""
+        """Write a batch, and sync it if `must_sync`. While the disk is full, wait without limit."""
         while True:
             try:
                 await self._write_with_retries(fill)
@@ -277,9 +279,9 @@ class RaftStorage:
             return
 
     async def _write_with_retries(self, fill: Callable[[WriteBatch], None]) -> None:
-        """Write a batch, with pauses while the store asks for them.
+        """Write a batch, and retry after a pause while the store is busy.
 
-        Cancelled between the pauses, nothing was written.
+        If it is cancelled during a pause, nothing was written.
         """
         for retries_left in range(BUSY_RETRIES_MAX, -1, -1):
             batch = self._store.batch()

@@ -45,7 +45,7 @@ BUSY_S_MIN: Final = POLL_S / 4
 
 
 class _State(Enum):
-    """What a surge finds when it asks for room."""
+    """The throttle's state when a burst of timers or calls asks for room in the log."""
 
     OVER = auto()
     """The last portion is long ago: its size and the rest of its room no longer count."""
@@ -73,9 +73,9 @@ class BurstBudget:
 
 
 class BurstThrottle:
-    """Limits how much a surge of due timers or of a fan-out may write to the log at a time.
+    """Limits how much a burst of due timers or of a fan-out writes to the log at a time.
 
-    A surge waits for `room`, and calls `use` for what it writes.
+    The writer waits for `room`, and calls `use` for what it writes.
     """
 
     def __init__(self, portions: BurstBudget) -> None:
@@ -90,19 +90,19 @@ class BurstThrottle:
 
     @property
     def units(self) -> int:
-        """The room that is left."""
+        """The remaining budget for writes, in cost units."""
         return self._units
 
     def use(self, units: int) -> None:
-        """Take room for something that was written. The last item may overdraw it."""
+        """Charge the cost of a write to the budget. The last item may overdraw it."""
         self._units -= units
 
     def add(self, units: int) -> None:
-        """Make more room. It expires unless a surge uses it."""
+        """Add to the budget. The addition expires unless a burst uses it."""
         self._units = min(self._units + units, ROOM_UNITS_MAX)
 
     async def room(self, partition: PartitionId) -> None:
-        """Wait until `units` is positive. Surges take turns. Cancellation-safe."""
+        """Wait until `units` is positive. Waiting bursts take turns. Cancellation-safe."""
         self._portions.waiting_surges += 1
         try:
             async with self._line:
@@ -115,9 +115,9 @@ class BurstThrottle:
         self._active_s = asyncio.get_running_loop().time()
 
     def applied(self, partition: PartitionId) -> None:
-        """Record that all that the partition has written is applied.
+        """Record that everything the partition has written is applied.
 
-        A term that ends need not call this.
+        A leader need not call this when its leadership term ends.
         """
         if partition == self._owner:
             self._owner = None

@@ -1,4 +1,7 @@
-"""What all processors of a worker node share: node id, stores, metadata, services and listeners."""
+"""The dependencies that all processors of a worker node share.
+
+These are the node id, stores, metadata, services and listeners.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,7 @@ class LeadershipListeners(msgspec.Struct, frozen=True):
 
 
 class PeerClient(msgspec.Struct, frozen=True):
-    """What a leader asks of other worker nodes."""
+    """Callbacks through which a leader learns about the other worker nodes."""
 
     ask: Callable[[PlainNodeId], Awaitable[NodeState]]
     """Asks a node for the state of its processors. Raises RpcFailure."""
@@ -66,7 +69,7 @@ class PeerClient(msgspec.Struct, frozen=True):
 
 
 class BackupGuard(Protocol):
-    """What keeps leaders from trimming records that the backup still needs."""
+    """Keeps leaders from trimming records that the backup still needs."""
 
     def uploaded(self, partition: PartitionId) -> Lsn:
         """The LSN up to which the backup has the partition's records."""
@@ -152,8 +155,8 @@ class WorkerContext:
 
     @property
     def options(self) -> WorkerOptions:
-        """The worker options in force.
+        """The current worker options.
 
-        A reload may change them, so keep no copy of a `reloaded` one.
+        Do not keep a copy of an option that is marked `reloaded`, because a reload may change it.
         """
         return self.live_options.value

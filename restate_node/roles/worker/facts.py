@@ -38,7 +38,7 @@ PARTITION_S_MAX: Final = 0.002
 
 
 class WorkerFacts:
-    """Reads what a diagnosis needs to know of this worker."""
+    """Collects the diagnostic facts of this node's worker role."""
 
     def __init__(
         self,

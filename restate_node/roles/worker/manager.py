@@ -93,7 +93,7 @@ class ProcessorCommand(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class RunningProcessor:
-    """A processor and its task; while stopping it still holds the store."""
+    """A processor and its task. A processor that is stopping still holds its store."""
 
     processor: PartitionProcessor
     task: asyncio.Task[None]
@@ -178,19 +178,19 @@ class PartitionManager:
         return any(running.processor.has_failed_store for running in self._running.values())
 
     def blocked_s(self) -> float:
-        """The longest time for which a replica has now waited for its store."""
+        """The longest time for which any replica is currently blocked by its busy store."""
         lives = (running.processor.life for running in self._running.values())
         return max((life.replay.blocked_s for life in lives if life is not None), default=0.0)
 
     def yield_to(self, leaders: Iterable[Leadership]) -> None:
-        """End the terms that these leaderships have replaced."""
+        """Step down in each partition for which `leaders` names a leader with a higher epoch."""
         for leader in leaders:
             running = self._running.get(leader.partition)
             if running is not None and running.processor.life is not None:
                 running.processor.life.elector.yield_to(leader.epoch)
 
     def step_down(self) -> None:
-        """End all terms now, and lead nothing until the controller orders it again."""
+        """End all leadership terms now, and lead nothing until the controller orders it again."""
         for processor in self._processors().values():
             processor.order(RunMode.FOLLOWER)
             if processor.life is not None:
@@ -362,8 +362,9 @@ class PartitionManager:
     # ------------------------------------------------------------ worker state
 
     async def _activate(self) -> None:
-        """Tell the cluster that this worker node takes partitions, once, unless an operator has
-        said otherwise. Cancellation-safe: the edit may be done twice.
+        """Mark this worker node as active, so that it gets partitions.
+
+        A state that an operator has set is kept. Cancellation-safe: the edit is idempotent.
         """
         pause_s = ACTIVATION_PAUSE_S
         while True:

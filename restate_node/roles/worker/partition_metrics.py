@@ -50,7 +50,7 @@ class PartitionMetrics:
                 lag.note(position, target, now_s)
 
     def read(self) -> Readings:
-        """Read all within one turn of the loop."""
+        """Read all metrics of the partitions, within one turn of the loop."""
         processors = self._processors()
         lives = {n: life for n, one in processors.items() if (life := one.life) is not None}
         leaders = [life for life in lives.values() if life.elector.leadership.is_leader]
@@ -128,7 +128,7 @@ class PartitionMetrics:
 
 
 def _positions(life: ProcessorIncarnation | None) -> Iterator[tuple[Metric, int, int]]:
-    """Each lag of a replica, with its position and its target."""
+    """Yield each lag metric of a replica, with the current LSN and the target LSN."""
     if life is None or (tail := life.replay.known_tail) is None:
         yield metrics.LAG_SECONDS, -1, 0  # behind, until it runs and knows the tail
         return

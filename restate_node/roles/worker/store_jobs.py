@@ -33,9 +33,9 @@ Report: TypeAlias = Callable[[int], None]
 
 
 class Job(Protocol[Result]):
-    """Work on a closed store, as a struct that `node.job_child` knows.
+    """Work on a closed store, which runs in the child process `node.job_child`.
 
-    It and its result are tagged arrays.
+    The job is a struct that the child knows. Job and result are encoded as tagged arrays.
     """
 
     async def run(self, disk: Disk, report: Report) -> Result: ...
@@ -78,7 +78,7 @@ async def outcome_of(job: Job[Result], disk: Disk, report: Report) -> Result | J
 
 
 def processes_for(cores: int, memory_bytes: int) -> int:
-    """How many processes a machine runs at a time."""
+    """How many job processes a machine with these cores and memory runs at a time."""
     return max(1, min(cores, memory_bytes // PROCESS_BYTES))
 
 
@@ -89,7 +89,10 @@ def framed(message: object) -> bytes:
 
 
 class StoreJobPool:
-    """Starts processes when they are needed. Its owner runs `keep_few`, or calls `end_idle`."""
+    """A pool of job processes, which it starts on demand.
+
+    Its owner runs `keep_few`, or calls `end_idle`.
+    """
 
     def __init__(
         self,
@@ -99,7 +102,7 @@ class StoreJobPool:
         *,
         is_urgent: bool = True,
     ) -> None:
-        """Unless the jobs are urgent, their processes yield the CPU to all others."""
+        """Create an empty pool. Unless `is_urgent`, its processes run at low CPU priority."""
         self._is_urgent = is_urgent
         self.processes_max = processes_max
         self._disk = disk

@@ -28,7 +28,10 @@ TAKEOVER_GRACE_S: Final = 10.0
 
 
 class _Target(msgspec.Struct, frozen=True):
-    """The node that should lead a partition, and when it was appointed unless it led already."""
+    """The node that should lead a partition.
+
+    `since` is the time of its appointment. It is unset if the node was already leading.
+    """
 
     node: GenerationalNodeId
     since: float = -inf
@@ -44,7 +47,7 @@ class Appointments:
         self._targets: dict[PartitionId, _Target] = {}
 
     def leaders(self) -> dict[PartitionId, GenerationalNodeId]:
-        """The node that should lead each partition that has a target."""
+        """The target leader of each partition that has one."""
         return {partition: target.node for partition, target in self._targets.items()}
 
     @property
@@ -55,7 +58,11 @@ class Appointments:
         self._targets = {}
 
     def appoint(self, decision: AppointLeader) -> bool:
-        """Make the node the target. False if it is dead, is the target already, or must wait."""
+        """Make the decision's node the target leader of its partition.
+
+        Returns False if the node is dead or is already the target, or if the current target is
+        still in its grace period.
+        """
         node = self._life_of(decision.node)
         present = self._targets.get(decision.partition)
         if node is None or (present is not None and present.node == node):
@@ -66,8 +73,9 @@ class Appointments:
         return True
 
     def adopt(self, statuses: Iterable[tuple[GenerationalNodeId, ProcessorStatus]]) -> None:
-        """Adopt a working leader as target if the target does not lead, or is an older generation
-        of the same node.
+        """Where the target leader does not lead, make the actual leader the target.
+
+        This includes a target that is an older generation of the actual leader.
         """
         leading: dict[PartitionId, list[tuple[int, GenerationalNodeId]]] = {}
         for node, status in statuses:
@@ -82,8 +90,10 @@ class Appointments:
                 self._targets[partition] = _Target(max(claims)[1])
 
     def _has_grace(self, partition: PartitionId, grace_s: float) -> bool:
-        """Whether a node was appointed recently and can still take over. A node that has died or
-        lost its replica never will, and the partition would wait for it in vain.
+        """Whether the partition's target leader is still in its grace period to take over.
+
+        A target that has died or lost its replica gets no grace period, because it will never take
+        over.
         """
         target, known = self._targets.get(partition), self._epochs.known(partition)
         if target is None or self._clock.monotonic() - target.since >= grace_s:

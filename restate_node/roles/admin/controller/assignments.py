@@ -60,14 +60,16 @@ class AssignmentSender:
         self.sent_count = 0
 
     def keep_only(self, alive: Collection[GenerationalNodeId]) -> None:
-        """Forget processes that have ended."""
+        """Forget the assignments of all node generations that are not in `alive`."""
         self._workers = {node: worker for node, worker in self._workers.items() if node in alive}
 
     def instruct_all(
         self, view: ClusterView, assignments: Mapping[PartitionId, Assignment]
     ) -> bool:
-        """Send every living worker node its new assignments. False if a worker node has not
-        confirmed or does not follow them yet.
+        """Send every living worker node its new assignments.
+
+        Returns False if any worker node has not yet confirmed its assignments, or does not follow
+        them.
         """
         concerned = view.partitions_by_node()
         settled = True
@@ -141,8 +143,10 @@ def _leads(view: ClusterView, node: PlainNodeId, partition: PartitionId) -> bool
 
 
 def _is_doubtful(view: ClusterView, life: GenerationalNodeId, assignment: Assignment) -> bool:
-    """The worker node's report differs from its assignment. Another node may have sent it other
-    orders, while it knew no other admin node and acted as controller.
+    """Whether the worker node's report differs from its assignment.
+
+    That can happen if another admin node was isolated, acted as controller, and sent other
+    assignments.
     """
     partition = assignment.partition
     status = view.status(life.id, partition)

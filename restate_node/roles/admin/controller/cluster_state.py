@@ -74,7 +74,7 @@ class AliveNode:
 
 
 class DeadNode(msgspec.Struct, frozen=True):
-    """A node that did not answer. None: it has never answered or gossiped."""
+    """A node that did not answer. `last_seen_ms` is None if it never answered or gossiped."""
 
     last_seen_ms: int | None
 
@@ -119,7 +119,7 @@ class ClusterStateCollector:
         self.state: Watch[ClusterState] = Watch(ClusterState())
 
     def start(self, tasks: TaskCenter) -> None:
-        """Collect from now on."""
+        """Start the task that polls the nodes."""
         tasks.spawn(TaskKind.ADMIN, "cluster state", self._run())
 
     def hurry(self) -> None:
@@ -127,17 +127,18 @@ class ClusterStateCollector:
         self._hurried.touch()
 
     def silent_ms(self, node: PlainNodeId) -> int:
-        """The time since the node's latest gossip, by which it may die. 0 if there was none."""
+        """The time since the node's latest gossip. 0 if it has never gossiped."""
         seen_ms = self._liveness.last_seen_ms(node)
         return 0 if seen_ms is None else self._clock.unix_ms() - seen_ms
 
     async def settled(self) -> ClusterState:
-        """The state, once every node was asked recently; after `SETTLED_WAIT_S` in any case. A
-        node that has just started, or whose process was paused, first has to complete a round.
+        """Return the cluster state once every node was polled recently.
 
-        The answer of a process that has ended is left out, even if no round has noticed its end
-        yet: after a restart of a node, an operator must not see the processors of the former
-        process.
+        Waits at most `SETTLED_WAIT_S`. If this node has just started or was paused, it first has to
+        complete a round of polls.
+
+        Answers from processes that have ended are left out, even if no poll has noticed that yet.
+        After a node's restart, an operator must not see the processors of its former process.
         """
         recently = self._clock.monotonic() - self._round_s_max
         if self._asked_at.value < recently:
@@ -163,7 +164,7 @@ class ClusterStateCollector:
     async def _run(self) -> None:
         """Poll the nodes in rounds.
 
-        Cancellation ends a round between two answers; each is published whole.
+        Cancellation is safe: it falls between two answers, and each answer is published whole.
         """
         liveness = self._liveness
         watches = (self._metadata.nodes, liveness.states, liveness.alive, liveness.leaders)

@@ -66,7 +66,10 @@ ConfigurationChanged."""
 
 
 class ChangeRejection(msgspec.Struct, frozen=True):
-    """Why a change is refused. It can be forced only if the nodes cannot satisfy it yet."""
+    """The reason why a configuration change is refused.
+
+    It is `forcible` only if the reason is that the nodes cannot satisfy the change yet.
+    """
 
     reason: str
     forcible: bool
@@ -75,7 +78,10 @@ class ChangeRejection(msgspec.Struct, frozen=True):
 async def refusal_of(
     metadata: MetadataCache, wanted: ClusterConfiguration, states: NodeStates | None = None
 ) -> ChangeRejection | None:
-    """Why the change is refused, or None. Without `states`, all nodes count as living."""
+    """Check a configuration change, and return the reason to refuse it, or None.
+
+    Without `states`, all nodes count as living.
+    """
     current = _cached(metadata)
     never = refused_change(current, wanted)
     if never is not None:
@@ -98,9 +104,10 @@ async def change_configuration(
     states: NodeStates | None = None,
     expected: ClusterConfiguration | None = None,
 ) -> None:
-    """Write the changes; with `force` even infeasible ones. Raises GrpcError; safe to repeat.
+    """Store the wanted configuration. With `force`, store it even if it is infeasible.
 
-    Cancellation-safe in each object: it has the old value or the new one.
+    Raises GrpcError, and is safe to repeat. After a cancellation, each metadata object has either
+    its old value or its new one.
     """
 
     def target(stored: ClusterConfiguration) -> ClusterConfiguration:

@@ -64,7 +64,7 @@ class DecisionRecorder:
         self._unlogged.clear()
 
     def warn_of_homeless(self, homeless: list[PartitionId]) -> None:
-        """Warn of the partitions that cannot be placed, once for each such set."""
+        """Warn of partitions that cannot be placed, whenever the set of these changes."""
         if homeless and homeless != self._homeless:
             logger.warning(
                 "partitions cannot be placed: start more workers or lower partition replication",

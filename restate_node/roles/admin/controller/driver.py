@@ -94,7 +94,10 @@ class Controller:
         nodes_expected: int = 1,
         options: Watch[WorkerOptions] | None = None,
     ) -> None:
-        """`nodes_expected`: the number of configured nodes; the first placement waits for them."""
+        """Create the controller, which is idle until `start`.
+
+        `nodes_expected` is the number of configured nodes. The first placement waits for them.
+        """
         self._me = me
         self._metadata = metadata
         self._liveness = liveness
@@ -142,7 +145,7 @@ class Controller:
         return [kept.event for kept in self.events if kept.partition == partition]
 
     def expected_back(self) -> dict[PlainNodeId, float]:
-        """The worker nodes that are down, and for how many more seconds they keep replicas."""
+        """The worker nodes that are down, each with the seconds until its replicas are moved."""
         return self._absences.expected_back(self._options.value, self._clock.monotonic())
 
     def awaited(self) -> dict[PlainNodeId, float]:
@@ -161,7 +164,10 @@ class Controller:
     # ------------------------------------------------------------ turn
 
     async def _run(self) -> None:
-        """Cancellation may come between any two steps: each is safe to leave out or to repeat."""
+        """The controller's main loop.
+
+        Cancellation is safe: each step may be skipped or repeated.
+        """
         watches = (
             self._metadata.nodes,
             self._metadata.partition_table,
@@ -180,13 +186,19 @@ class Controller:
             await wait_at_most(POLL_S if self._settled else POLL_UNSETTLED_S, first_change(*seen))
 
     def _rest_s(self) -> float:
-        """A single node appoints its first leaders without a pause: no other reports can come."""
+        """The pause between two steps of the controller.
+
+        A single node appoints its first leaders without a pause, because no other reports can come.
+        """
         if self._appointments.is_empty and len(self._metadata.nodes.value.all_nodes()) == 1:
             return 0
         return rest_s(self._metadata.partition_table.value)
 
     async def _take_turn(self) -> None:
-        """A new controller decides nothing before all nodes were asked for their state."""
+        """Become the controller, or stop being it, if this node's turn has changed.
+
+        A new controller first waits until all nodes were polled for their state.
+        """
         mine = self._is_my_turn()
         if mine == self.is_controller:
             return
@@ -308,7 +320,7 @@ class Controller:
         return await self._epochs.read(outdated)
 
     def _reported_newer(self) -> Iterator[PartitionId]:
-        """Partitions of which some processor has seen a later epoch."""
+        """The partitions for which a processor reports a later epoch than the cached one."""
         epochs = self._epochs.metadata()
         for _, status in self._reports.statuses():
             known = epochs.get(status.partition)
@@ -341,8 +353,10 @@ class Controller:
         )
 
     def _is_founding(self, view: ClusterView) -> bool:
-        """True while the first placement waits for configured nodes: partitions that are placed now
-        would move when the next node joins."""
+        """Whether the first placement still waits for the configured nodes to join.
+
+        Partitions that were placed now would have to move when the next node joins.
+        """
         if self._clock.monotonic() >= self._found_until:
             return False
         reason = why_wait(view, self._nodes_expected)

@@ -71,9 +71,9 @@ class EpochCache:
         self._malformed: set[PartitionId] = set()
 
     def known(self, partition: PartitionId) -> CachedEpoch | None:
-        """The copy for a partition.
+        """The cached epoch metadata of a partition.
 
-        None if it is unread or malformed: the controller must not change it then.
+        None if it was never read or is malformed. The controller must not change it then.
         """
         return self._known.get(partition)
 
@@ -88,13 +88,16 @@ class EpochCache:
         self._malformed = set()
 
     def unread(self, partitions: Collection[PartitionId]) -> list[PartitionId]:
-        """The partitions that were never read. Malformed objects wait for the next full round."""
+        """The partitions whose epoch metadata was never read.
+
+        Malformed objects are left out: they are read again in the next full round.
+        """
         return [p for p in partitions if p not in self._known and p not in self._malformed]
 
     async def read(self, partitions: Collection[PartitionId]) -> bool:
-        """Read again; True if anything is new. Raises MetadataUnavailable.
+        """Read the partitions' epoch metadata into the cache. Returns whether anything is new.
 
-        Cancellation-safe: each object is taken over whole.
+        Raises MetadataUnavailable. Cancellation-safe: each object is cached whole.
         """
         return any(await _for_each(sorted(partitions), self._read))
 
@@ -158,7 +161,7 @@ class EpochCache:
         return True
 
     def _learn(self, partition: PartitionId, found: CachedEpoch) -> bool:
-        """Keep what was read, unless the copy is newer: two readers may overtake each other."""
+        """Cache what was read, unless the cached copy is newer: reads may finish out of order."""
         known = self._known.get(partition)
         if known is not None and _version(found) <= _version(known):
             return False
@@ -170,7 +173,10 @@ class EpochCache:
 async def read_epochs(
     store: MetadataClient, partitions: Collection[PartitionId]
 ) -> dict[PartitionId, EpochMetadata]:
-    """Read the placed partitions for a plan or a report. Raises MetadataError, CodecError."""
+    """Read the epoch metadata of the partitions that are placed, for a plan or a report.
+
+    Raises MetadataError, CodecError.
+    """
     ordered = sorted(partitions)
     values = await _for_each([epoch_metadata_key(p) for p in ordered], store.get)
     found = zip(ordered, values, strict=True)

@@ -50,7 +50,7 @@ _MODES: Final = {
 
 
 class _Report(msgspec.Struct, frozen=True):
-    """The last report of a node, and when it came (pause-aware)."""
+    """The last report of a node, and its arrival time, not counting pauses of this node."""
 
     entry: AliveNode
     at: float
@@ -71,7 +71,7 @@ class WorkerReports:
         self._hurried_at = 0.0
 
     def begin(self, now: float) -> None:
-        """Prepare for a turn of this node as the controller."""
+        """Reset the timeouts, because this node has just become the controller."""
         self.expect_changes(now)
         self.wait_for_all(now)
         self._report_time.step(now)  # The time before its turn was no pause.
@@ -80,7 +80,10 @@ class WorkerReports:
         self._reports = {}
 
     def hear(self, monotonic: float) -> bool:
-        """Take the latest poll, and drop old reports. Returns whether this node was paused."""
+        """Store the reports of the latest poll, and drop old reports.
+
+        Returns whether this node's process was paused since the last call.
+        """
         was_paused = self._report_time.step(monotonic)
         now = self._report_time.at(monotonic)
         alive = self._liveness.alive.value
@@ -98,7 +101,10 @@ class WorkerReports:
         return [report.entry for report in self._reports.values()]
 
     def statuses(self) -> Iterator[tuple[GenerationalNodeId, ProcessorStatus]]:
-        """The processors of living nodes. The last report of a dead node is outdated."""
+        """The processor statuses of living nodes.
+
+        Reports of dead nodes are outdated, and skipped.
+        """
         alive = self._liveness.alive.value
         for node, report in self._reports.items():
             if node in alive:
@@ -106,12 +112,13 @@ class WorkerReports:
                     yield node, status
 
     def wait_for_all(self, now: float) -> None:
-        """Let `is_unheard` wait for missing reports, for at most `HEAR_ALL_S`."""
+        """Start a period of `HEAR_ALL_S` in which `is_unheard` checks for missing reports."""
         self._hear_until = now + HEAR_ALL_S
 
     def is_unheard(self, nodes: NodesConfiguration) -> bool:
-        """True while a living worker node has not reported yet. It may lead partitions, and a
-        decision now would depose it.
+        """Whether the controller should still wait for the report of a living worker node.
+
+        That node may lead partitions, and a decision without its report would depose it.
         """
         if self._clock.monotonic() >= self._hear_until:
             return False
@@ -119,11 +126,11 @@ class WorkerReports:
         return not lives.intersection(self._liveness.alive.value).issubset(self._reports)
 
     def expect_changes(self, now: float) -> None:
-        """Allow `hurry` for the next `HURRY_S`."""
+        """Allow `hurry` to request early polls for the next `HURRY_S`."""
         self._hurry_until = now + HURRY_S
 
     def hurry(self) -> None:
-        """Ask for an early poll, if changes are expected and the last one was not just now."""
+        """Request an early poll if changes are expected, at most once per `POLL_UNSETTLED_S`."""
         now = self._clock.monotonic()
         if now < self._hurry_until and now - self._hurried_at >= POLL_UNSETTLED_S:
             self._hurried_at = now

@@ -1,4 +1,4 @@
-"""Is it safe to set log servers to another storage state, and what becomes of the logs?
+"""Checks whether log servers can safely get another storage state, and plans the logs' moves.
 
     new nodesets    must still be possible with the living log servers that stay read-write
     old segments    must keep a copy of every record on log servers that still have their data
@@ -43,7 +43,7 @@ def plan_storage_states(
     state: StorageState,
     dead: Collection[PlainNodeId] = (),
 ) -> StoragePlan:
-    """The verdict on setting all of `changed` to `state`."""
+    """Check whether the `changed` log servers can be set to `state`, and plan the effects."""
     after = nodes.edited(changed, lambda node: replace(node, storage_state=state))
     refusal = (
         _no_new_nodesets(nodes, after, logs)
@@ -121,6 +121,6 @@ def _warnings(before: NodesConfiguration, after: NodesConfiguration, logs: Logs)
 
 
 def _fatal_failures(nodes: NodesConfiguration, logs: Logs) -> list[PlainNodeId]:
-    """Log servers without which no nodeset would be left."""
+    """The log servers whose single failure would leave no valid nodeset."""
     candidates = [node.id for node in new_nodeset_candidates(nodes.all_nodes())]
     return [node for node in candidates if _cannot_place(nodes, logs, (node,)) is not None]

@@ -1,4 +1,4 @@
-"""Is it safe to set worker nodes to another state, and what becomes of the partitions?
+"""Checks whether worker nodes can safely get another state, and plans the partitions' moves.
 
 If a worker node drains or is disabled, its partitions move to other worker nodes. So enough active
 worker nodes must remain to satisfy the replication. Dead worker nodes count, too, because they
@@ -23,7 +23,7 @@ REFUSED = "Safety-check failed: lost the ability to place partitions: "
 
 
 class WorkerPlan(msgspec.Struct, frozen=True):
-    """What a change of worker states would mean."""
+    """The effects of a change of worker states, and the reason to refuse it, if any."""
 
     refusal: str | None
     partitions: dict[PartitionId, PlannedPlacement]
@@ -38,7 +38,7 @@ def plan_worker_states(
     state: WorkerState,
     expected_back: Collection[PlainNodeId] = (),
 ) -> WorkerPlan:
-    """The verdict on setting all of `changed` to `state`."""
+    """Check whether the `changed` worker nodes can be set to `state`, and plan the effects."""
     after = nodes.edited(changed, lambda node: replace(node, worker_state=state))
     partitions = plan_partitions(table, after, epochs, alive, expected_back)
     return WorkerPlan(_refusal(nodes, after, table), partitions)

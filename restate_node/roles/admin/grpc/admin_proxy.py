@@ -24,7 +24,7 @@ _HEADERS: Final = ((b"content-type", b"application/json"), (b"accept", b"applica
 class AdminProxy:
     """Passes a gRPC request to the admin API.
 
-    `caller` returns what the scope must say about the current sender.
+    `caller` returns the entries of the ASGI scope that identify the current sender.
     """
 
     def __init__(self, application: AsgiApplication, caller: Callable[[], dict[str, Any]]) -> None:

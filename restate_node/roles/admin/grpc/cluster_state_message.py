@@ -40,8 +40,10 @@ def cluster_state_message(state: ClusterState, now: float) -> cluster_pb2.Cluste
 
 
 def _tails(state: ClusterState) -> Tails:
-    """The highest tail that any replica of a partition knows. A replica that was cut off knows an
-    old one, and would look as if it had caught up.
+    """The highest log tail that any replica knows, for each partition.
+
+    A replica that was cut off knows an old tail. Compared with that, it would seem to have caught
+    up.
     """
     tails: dict[PartitionId, Lsn] = {}
     for node in state.alive():

@@ -95,7 +95,9 @@ class InvocationExplainer:
         answer.is_incomplete = False
 
     async def _blocker(self, standing: Standing) -> str | None:
-        """What blocks an invocation: the holder of its key, or a callee that fails, or its first
+        """The id of the invocation that blocks this one, or None.
+
+        That is the holder of its key, else a callee that is failing or paused, else its first
         callee.
         """
         if standing.HasField("held_key"):

@@ -1,4 +1,4 @@
-"""What a handler waits for, from rows of `sys_invocation` and `sys_journal`. Pure.
+"""Finds what a handler waits for, from rows of `sys_invocation` and `sys_journal`. Pure.
 
     journal ─▶ the commands without a result ─┬▶ waits
     the future that the SDK has reported ─────┘  not all SDKs report one: then all such commands

@@ -77,9 +77,10 @@ class LogReadService:
 
 
 def stretch_of(delivery: Delivery, last: int) -> LogStretch:
-    """The part of a delivery up to the LSN `last`.
+    """Convert a delivery to a `LogStretch` that ends at the LSN `last` at the latest.
 
-    Of too large a batch, it has the first record, or only the size of that.
+    If the batch is too large, the stretch has only its first record. If that record is too large
+    too, the stretch has only its size.
     """
     first = delivery.first
     if isinstance(delivery, TrimGap):

@@ -37,7 +37,7 @@ from restate_node.wire.storage_codec import CodecError
 
 @dataclass(frozen=True, slots=True)
 class OperatorContext:
-    """Functions that return the state of this node."""
+    """Callbacks through which `OperatorHandlers` reads the current state of this node."""
 
     alive: Callable[[], frozenset[GenerationalNodeId]]
     log_events: Callable[[LogId], Iterable[DecisionEvent]]

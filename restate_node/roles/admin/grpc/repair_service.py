@@ -28,7 +28,7 @@ class RepairService:
     def __init__(
         self, metadata: MetadataCache, tasks: TaskCenter, make: Callable[[bool], ServerRepair]
     ) -> None:
-        """`make` creates a repair; its argument says whether it is a dry run."""
+        """Create the service. `make` builds a repair, and is told whether that is a dry run."""
         self._metadata = metadata
         self._tasks = tasks
         self._make = make
@@ -91,7 +91,7 @@ def _missing(copy: PlannedCopy) -> messages.MissingRecords:
 
 
 async def _guarded(repair: ServerRepair) -> None:
-    """Log an unexpected failure of the repair. It does not stop the node."""
+    """Run the repair. An unexpected exception is logged, and does not stop the node."""
     try:
         await repair.run()
     except Exception:

@@ -168,9 +168,10 @@ class RetirementService:
     async def _edit(
         self, retirement: Retirement, change: Callable[[NodesConfiguration], NodesConfiguration]
     ) -> None:
-        """Write a change of nodes, unless their configuration has changed since the decision.
+        """Write a change to the nodes configuration, unless that has changed since the decision.
 
-        The next call then decides again. The checks have counted on the nodes that stay, too.
+        Any change counts, because the checks also relied on the nodes that stay. The next call then
+        decides again.
         """
 
         def edit(blob: bytes | None) -> bytes | None:

@@ -34,9 +34,10 @@ _COLUMNS: Final = (
 async def unblock_schedules(
     checks: ReplayChecker, controls: InvocationControl, code: Deployment, services: Container[str]
 ) -> None:
-    """Unblock the schedules of these services, whose new calls go to `code`.
+    """Unblock the schedules of these services that wait for a paused run of other code.
 
-    Raises as `ReplayChecker`.
+    `code` is the deployment that gets the services' new calls. Raises the errors of
+    `ReplayChecker`.
     """
     async for view in checks.schedules.all():
         is_blocked = view.running and view.status == "active" and view.overlap != "allow"

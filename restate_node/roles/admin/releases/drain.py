@@ -55,7 +55,7 @@ _Counts: TypeAlias = Counter[tuple[str, str, str | None]]
 
 @dataclass(frozen=True, slots=True)
 class ReleaseContext:
-    """What the reconciler reads and changes."""
+    """The dependencies of the release reconciler."""
 
     registry: SchemaRegistry
     checks: ReplayChecker
@@ -72,9 +72,9 @@ def audit(what: str, version: Deployment, **details: object) -> None:
 
 
 class VersionDrainer:
-    """Drains the old versions of one application.
+    """Moves the open invocations off the old versions of one application.
 
-    It remembers what it has done, to spare work. The reconciler keeps `rollout` up to date.
+    It remembers earlier rounds, to avoid repeating work. The reconciler keeps `rollout` up to date.
     """
 
     def __init__(self, rollout: Rollout, context: ReleaseContext) -> None:
@@ -92,7 +92,7 @@ class VersionDrainer:
         return self._situation() != self._seen or self.rollout.now_s >= self._due_s
 
     async def round(self) -> None:
-        """Do what is due. Cancellation-safe."""
+        """Run one round: resume paused invocations, and drain old versions. Cancellation-safe."""
         application = self.rollout.application
         self._seen = self._situation()
         try:
@@ -187,7 +187,10 @@ class VersionDrainer:
 
 @dataclass(frozen=True, slots=True)
 class _Migration:
-    """The part of a pass that goes to one version, and its `MigrationCallbacks`."""
+    """Moves invocations from one old version to one other version, within a drain pass.
+
+    Implements `MigrationCallbacks`.
+    """
 
     context: ReleaseContext
     old: Deployment
@@ -204,7 +207,10 @@ class _Migration:
                 audit("move_invocations", self.old, to=self.code.uri, **counts)
 
     def wants(self, one: InvocationSummary) -> bool:
-        """Whether to move this invocation. The rest of a pass waits if the old version returns."""
+        """Whether to move this invocation now.
+
+        If the old version's workers return during a pass, the remaining invocations are postponed.
+        """
         is_idle = one.status not in RUNNABLE
         handover = self.draining.handovers.get(one.service)
         if handover is None or handover.code.id != self.code.id:
@@ -215,7 +221,7 @@ class _Migration:
         return self.draining.wants(one.service, one.handler, is_idle=is_idle)
 
     async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
-        """Act on an invocation's verdict, which is None if it has moved."""
+        """Count, resume or pause an invocation by its verdict. A verdict of None means it moved."""
         is_idle = one.status not in RUNNABLE
         must_pause = self.draining.must_pause(one.service, one.handler, verdict, is_idle=is_idle)
         if verdict is None:

@@ -111,12 +111,12 @@ class MigrationCallbacks(Protocol):
     def wants(self, one: InvocationSummary) -> bool: ...
 
     async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
-        """Act on an invocation's verdict, which is None if it has moved. Raises LeaderTimeout."""
+        """Act on an invocation's verdict. None means that it has moved. Raises LeaderTimeout."""
         ...
 
 
 class ReplayCheckError(Exception):
-    """The request cannot be served."""
+    """A request to check, move or export cannot be served. `status` is the HTTP status."""
 
     def __init__(self, status: HTTPStatus, message: str) -> None:
         super().__init__(message)
@@ -136,7 +136,7 @@ def refusing() -> Generator[None]:
 
 
 class CheckCursor(msgspec.Struct, array_like=True):
-    """Where a check continues."""
+    """The position at which the next page of a replay check begins."""
 
     partition: int = 0
     after: bytes = b""
@@ -147,7 +147,7 @@ class CheckCursor(msgspec.Struct, array_like=True):
 
 
 class _MigrationCursor(msgspec.Struct, array_like=True):
-    """Where a move continues: with this batch, and then with the list."""
+    """The position of a move's next page: the batch to move, and where the listing continues."""
 
     batch: list[InvocationSummary] = []
     listing: CheckCursor = msgspec.field(default_factory=CheckCursor)
@@ -194,7 +194,7 @@ class ReplayChecker:
         *,
         is_deploy: bool = False,
     ) -> CheckPage:
-        """A page of the check against the code at the address."""
+        """Check one page of invocations against the code at the address."""
         self._require_format()
         source = None if wanted.source is None else self.deployment(wanted.source).id
         position, code = _position(wanted.after, CheckCursor), await self._code_at(address)
@@ -211,7 +211,7 @@ class ReplayChecker:
     async def move(
         self, source: str, wanted: MoveInvocations, follower: MigrationCallbacks | None = None
     ) -> CheckPage:
-        """A page of the move. The source may have been removed already."""
+        """Move one page of invocations off the deployment `source`, which may no longer exist."""
         self._require_format()
         source = self.deployment(source).id if source.startswith(CONNECTED) else source
         schema, position = self.schema.value, _position(wanted.after, _MigrationCursor)
@@ -235,8 +235,8 @@ class ReplayChecker:
     async def move_one(self, invocation: RawInvocationId, code: Deployment) -> bool:
         """Move a paused invocation to this code, and return whether it can continue there.
 
-        If its own failures have paused it, it needs no proof that it fits: a fix is meant to change
-        what follows its last entry.
+        An invocation that was paused by its own failures needs no proof that the code fits, because
+        a fix is meant to change what follows its last entry.
         """
         with suppress(JournalTooLarge):
             async with self.stored.journal(invocation) as journal:
@@ -255,7 +255,7 @@ class ReplayChecker:
         return False
 
     async def pause(self, invocation: str, deployment: str, reason: str, by: str) -> ControlStatus:
-        """Pause an invocation that cannot continue, and announce it to log, `doctor` and hook."""
+        """Pause an invocation that cannot continue. The log, `doctor` and the hook report it."""
         change = StrandedReason(
             parse_id_text(invocation), deployment, reason[:REASON_CHARACTERS_MAX]
         )
@@ -267,11 +267,11 @@ class ReplayChecker:
         return done.status
 
     async def export(self, text: str) -> bytes:
-        """The line of a journal file for the invocation with this id."""
+        """Export the journal of the invocation with the id `text`, as a line of a journal file."""
         return await self.read_journal(text, encode_journal)
 
     async def read_journal(self, text: str, read: Callable[[Journal], bytes]) -> bytes:
-        """What `read` makes of the journal of the invocation with this id."""
+        """Read the journal of the invocation with the id `text`, and return `read(journal)`."""
         self._require_format()
         invocation = _invocation(text)
         try:
@@ -339,7 +339,7 @@ class ReplayChecker:
 
 
 class _PageBuilder:
-    """A page in the making."""
+    """Builds one page of results for a replay check or a move."""
 
     def __init__(
         self,
@@ -387,7 +387,7 @@ class _PageBuilder:
         return self._report.page()
 
     async def move(self, batch: Sequence[InvocationSummary]) -> CheckPage:
-        """Move the batch, and list the next."""
+        """Move the invocations of `batch`, and list the batch for the next page."""
         await self._check_all(batch)
         loop, following = asyncio.get_running_loop(), _MigrationCursor(listing=self._position)
         due_s = loop.time() + PAGE_S

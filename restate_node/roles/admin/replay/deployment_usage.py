@@ -13,7 +13,7 @@ from restate_node.types.execution.schema import Deployment
 
 
 async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
-    """What uses each deployment. Raises LeaderTimeout."""
+    """The services, invocations and schedules that use each deployment. Raises LeaderTimeout."""
     schema = checks.schema.value
     pinned, waiting, scheduled = Counter[str](), Counter[str](), Counter[str]()
     for (service, handler, deployment), count in (await checks.stored.count_open()).items():

@@ -84,9 +84,10 @@ class InvocationReader:
     async def open_ones(
         self, partition: PartitionId, after: bytes, only_begun_of: tuple[str, ...] = ()
     ) -> tuple[list[InvocationSummary], bytes | None]:
-        """A page of open invocations, and the position of the next.
+        """Read a page of open invocations. Returns it with the position of the next page.
 
-        The newest come first, so the list has an end. See `ReadRows` for `only_begun_of`.
+        The newest come first, so invocations that arrive meanwhile cannot prolong the listing. See
+        `ReadRows` for `only_begun_of`.
         """
         request = replace(_listing(partition, _OPEN), after=after, only_begun_of=only_begun_of)
         page = await self._rows(request)
@@ -138,7 +139,10 @@ class InvocationReader:
     async def paused_by(
         self, operator: str, deployment: str, services: Container[str]
     ) -> AsyncGenerator[list[str]]:
-        """Pages with the ids of what this operator has paused in these services of a deployment."""
+        """Yield pages of ids of the invocations that `operator` has paused.
+
+        Only invocations of these services that are pinned to the deployment count.
+        """
         wanted = [PAUSED, deployment, NOTED[ControlAction.PAUSE], operator]
         for partition in self.partitions:
             request: ReadRows | None = ReadRows(
@@ -172,8 +176,9 @@ class InvocationReader:
 
     @asynccontextmanager
     async def journal(self, invocation: RawInvocationId) -> AsyncGenerator[Journal | None]:
-        """The journal with its large values, for the time of the block. None if it is not kept.
-        Raises JournalTooLarge.
+        """Load the journal with its large values, for use within the `async with` block.
+
+        Yields None if the journal is not retained. Raises JournalTooLarge.
         """
         try:
             small = await self._read(invocation, SMALL_BYTES_MAX)

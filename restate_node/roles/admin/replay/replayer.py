@@ -86,7 +86,7 @@ class _EmptyResponse(InvalidSdkResponse):
 
 
 class HandlerInfoCache(msgspec.Struct):
-    """What a check has learned about the handlers so far, by `Service/handler` and deployment."""
+    """Facts that a check has learned about handlers, keyed by `Service/handler` and deployment."""
 
     replays: dict[str, bool] = {}
     """Whether each handler replays its journal. False for explicit recovery."""
@@ -113,7 +113,7 @@ class Replayer:
         self._destinations: dict[tuple[str, int], Destination] = {}
 
     def replaces(self, code: Deployment, own: Deployment) -> bool:
-        """Whether requests for the deployment `own` now reach that code."""
+        """Whether `code` has the same address and routing headers as `own`, and so replaces it."""
         first, second = (route_of(d.additional_headers, self._routing_headers) for d in (code, own))
         return own.uri == code.uri and first == second
 
@@ -121,8 +121,8 @@ class Replayer:
         """Replay the journal against the code, and return the mismatch, or None if it fits.
 
         The code must have the handler. `own` is the deployment on which the invocation runs now. If
-        the partition knows too little for a verdict, the journal is also replayed there, to compare
-        the two.
+        the stored journal is not enough for a verdict, it is also replayed on `own`, and the two
+        replays are compared.
         """
         is_replaced = own is not None and self.replaces(code, own)
         if not has_progress(journal):
@@ -145,8 +145,9 @@ class Replayer:
         return then if then is None or (isinstance(then, Mismatch) and then.may_pass) else verdict
 
     async def verdict(self, journal: Journal, code: Deployment) -> Verdict:
-        """Whether an exported journal passes in a test: it does unless it is known not to fit.
-        Warns if a header that the export has hidden ends the replay.
+        """Check an exported journal in a test. Returns None unless it is known not to fit.
+
+        Warns if the replay stops because the export has hidden a header.
         """
         found = await self.proof(journal, code, None)
         if not isinstance(found, Mismatch):
@@ -162,8 +163,8 @@ class Replayer:
     ) -> bool:
         """Whether a mismatch may be caused by a header that the journal's export has hidden.
 
-        That is so if the code issues a call that had such a header, or stops at an input that has
-        one.
+        There are two cases: the mismatch is at a call with a hidden header, or the code stops right
+        after an input with a hidden header.
         """
         given = journal.entries[0]
         if found.entry is not None and has_hidden_header(call := journal.entries[found.entry]):
@@ -292,7 +293,10 @@ def _input_of(journal: Journal, code: Deployment) -> InputRules | None:
 
 
 def _beginning(journal: Journal, entries: Sequence[Entry], version: int) -> SessionStart:
-    """The start of a replay. It needs no state: the journal has all that the handler has read."""
+    """The `SessionStart` for a replay.
+
+    It has no state, because the journal contains everything that the handler has read.
+    """
     return SessionStart(
         journal.invocation,
         version,
@@ -339,8 +343,8 @@ async def _first_answer(session: Session, exchange: Exchange) -> Answer:
 def _is_nonsense(failure: AttemptFailure, is_of_an_sdk: bool) -> bool:
     """Whether the failure shows that the service does not answer as an SDK does.
 
-    A violation of the protocol that an SDK itself reports does not count: that is its reaction to
-    the fence.
+    A protocol violation that an SDK itself reports does not count. That is how an SDK reacts to the
+    fence, the extra command that stops the replay.
     """
     if failure.error_code is ErrorCode.PROTOCOL_VIOLATION:
         return not is_of_an_sdk

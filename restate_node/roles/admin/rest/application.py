@@ -78,7 +78,7 @@ _VERSIONED: Final = re.compile(r"/v([1-9])(/.*|$)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdminContext:
-    """What the API shows and changes."""
+    """The dependencies of the admin API's routes."""
 
     about: ServerInfo
     defaults: Watch[HandlerDefaults]

@@ -32,7 +32,7 @@ RELAYED: Final = "restate.relayed"
 
 @dataclass(frozen=True, slots=True)
 class ProxiedCaller:
-    """A caller that the port for nodes has admitted. The scope has it under `RELAYED`."""
+    """A caller that was admitted at the fabric port. The ASGI scope has it under `RELAYED`."""
 
     principal: Principal
     operator: str
@@ -42,7 +42,7 @@ class ProxiedCaller:
 
 
 def guarded(path: AdminRoute, authenticator: Authenticator) -> Handler:
-    """The handler of the path, for callers with its role."""
+    """Wrap a route's handler, so that it checks the caller's access role, and audits changes."""
     handler = answering(path.handler)
     is_change = path.method != "GET" and path.role not in (None, AccessRole.READ)
 
@@ -63,15 +63,15 @@ def guarded(path: AdminRoute, authenticator: Authenticator) -> Handler:
 
 
 def closed(authenticator: Authenticator, scope: Scope) -> Response | None:
-    """The refusal of a request for an unknown path; None if the caller has the role `read`.
+    """Refuse a request for an unknown path, unless the caller has the access role `read`.
 
-    Only such callers may learn that a path does not exist.
+    Returns None for such callers: only they may learn that a path does not exist.
     """
     return _refusal(_auth(authenticator, scope), AccessRole.READ)
 
 
 def forbidden(authenticator: Authenticator, scope: Scope, objection: str) -> Response:
-    """Refuse a request that a web page may not send, whatever its role is."""
+    """Refuse a cross-origin request with 403, regardless of the caller's access role."""
     authenticator.authenticate(scope).report(Denial(403, objection))
     return json_response(403, ErrorResponse(objection))
 
@@ -93,7 +93,7 @@ def operator_of(request: Request) -> str:
 
 
 def audit(request: Request, *targets: str, **details: object) -> None:
-    """Add to the event of a change what the path does not say. Never pass payloads or secrets."""
+    """Add targets and details to the request's audit record. Never pass payloads or secrets."""
     change: AuditRecord = request.scope[_CHANGE]
     change.targets += targets
     change.details |= {name: value for name, value in details.items() if value}

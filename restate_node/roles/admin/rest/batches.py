@@ -84,7 +84,7 @@ Select = Callable[[Condition, int], Awaitable[list[ChainRow]]]
 
 @dataclass(frozen=True, slots=True)
 class _ActionSpec:
-    """What an action needs."""
+    """The definition of a batch action: its operation, and the invocations it applies to."""
 
     control: ControlAction
     needed: Condition
@@ -149,7 +149,7 @@ _HANDLED_CALLEES: Final = FAILED & Condition(
 
 @dataclass(slots=True)
 class _PlanBuilder:
-    """A plan while its invocations are checked."""
+    """Collects the refusals and notes of a batch plan while its invocations are checked."""
 
     request: BatchRequest
     refusals: list[ItemRejection] = field(default_factory=list[ItemRejection])
@@ -179,7 +179,7 @@ class BatchExecutor:
     # ------------------------------------------------------------ selecting
 
     async def plan(self, request: BatchRequest, select: Select) -> BatchPlan:
-        """Select, and make the checks of the action. Changes nothing."""
+        """Select the matching invocations, and check the action on each. Changes nothing."""
         self._validate(request)
         selection = request.selection
         condition = selection.condition(self._formats()) & _needed(request)
@@ -218,7 +218,10 @@ class BatchExecutor:
             )
 
     async def _unknown_name(self, selection: Selection, select: Select) -> str | None:
-        """A warning about a name that is not registered, and that no retained invocation has."""
+        """Warn of a service, handler or deployment in the selection that seems not to exist.
+
+        A name counts as existing if it is registered, or if a retained invocation has it.
+        """
         deployments = self._schema.value.deployments
         services = [
             service
@@ -242,8 +245,9 @@ class BatchExecutor:
     async def plan_for(
         self, request: BatchRequest, rows: list[ChainRow], callees: list[ChainRow]
     ) -> BatchPlan:
-        """The plan for the rows that match and need the action. `callees` are the ended calls that
-        were restarted or stopped.
+        """Plan the action for `rows`, the invocations that match and need the action.
+
+        `callees` are the ended calls that were restarted or stopped.
         """
         draft = _PlanBuilder(request)
         with _reading():
@@ -320,10 +324,11 @@ class BatchExecutor:
     async def _held_back(
         self, draft: _PlanBuilder, restarts: RestartGraph, callees: list[ChainRow]
     ) -> set[str]:
-        """The callers that a batch restart must leave alone.
+        """The ids of the callers that a batch restart must skip.
 
-        A caller that has failed because its callee was cancelled or killed needs no repair, and
-        only gets a note. Any other caller still needs a repair, and is reported as refused.
+        If a caller has failed because its callee was cancelled or killed, it needs no repair, and
+        the plan only gets a note. Any other skipped caller still needs a repair, and is reported as
+        refused.
         """
         callers = await with_journals(self._controls, restarts, restarts.held_back_by, callees)
         held = {id: callee for callee in callees for id in callers[callee.id]}
@@ -336,7 +341,10 @@ class BatchExecutor:
         return set(held)
 
     async def _note_callees(self, draft: _PlanBuilder, subjects: list[BatchItem]) -> None:
-        """Warn of calls that a restart makes again, but perhaps should not. Reads a sample."""
+        """Warn of calls that a restart would repeat, perhaps unintentionally.
+
+        Reads only a sample.
+        """
 
         async def repeated(subject: BatchItem) -> list[tuple[str, str]]:
             calls = await self._controls.calls_of(parse_invocation(subject.id))
@@ -421,7 +429,7 @@ class BatchExecutor:
     # ------------------------------------------------------------ applying
 
     async def apply(self, part: BatchPart, by: str) -> PartResults:
-        """Act on each subject. One that is refused stops no other."""
+        """Apply the action to each invocation of the part. A refusal does not stop the others."""
         self._require_upgraded(part.action)
         results, control = PartResults(), _RULES[part.action].control
 
@@ -454,10 +462,10 @@ class BatchExecutor:
 
 
 def _needed(request: BatchRequest) -> Condition:
-    """The condition for the invocations that need the action.
+    """The condition that selects the invocations which need the action.
 
-    Without ids or a status, a batch resumes only paused invocations, and restarts only failed
-    invocations. That excludes a cancelled invocation, whatever error it has ended with.
+    If the request gives no ids and no status, a resume selects only paused invocations, and a
+    restart only failed ones. A cancelled invocation does not count as failed, whatever its error.
     """
     action, status = request.action, request.selection.status
     needed = _RULES[action].needed

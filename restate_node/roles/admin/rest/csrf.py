@@ -1,4 +1,4 @@
-"""Which web pages may change something through the admin API.
+"""CSRF protection: decides which web pages may change something through the admin API.
 
 A browser sends requests for any page that its user visits, also to a node on the same machine or
 behind the firewall. It adds `Origin` to each request that may change something, and no other client
@@ -41,7 +41,7 @@ class OriginPolicy:
         self._own_names = frozenset(name.lower().rstrip(".") for name in own_names)
 
     def objection(self, method: str, headers: Iterable[tuple[bytes, bytes]]) -> str | None:
-        """Why the request is refused, and what to change; None if it is answered."""
+        """Check a request's origin. Returns the reason and remedy for a refusal, or None."""
         if method in HARMLESS_METHODS:
             return None
         found = {name: value for name, value in headers if name in (b"origin", b"host")}
@@ -78,9 +78,9 @@ def _split(url: str) -> SplitResult | None:
 
 
 def _is_same(page: SplitResult, here: SplitResult) -> bool:
-    """Whether a page has this node's host.
+    """Whether the page's origin matches the `Host` header.
 
-    Proxies forward `Host` with the page's port, or without a port.
+    A header without a port matches too, because some proxies drop the port.
     """
     default = DEFAULT_PORTS.get(page.scheme)
     return page.hostname == here.hostname and here.port in (None, page.port or default)

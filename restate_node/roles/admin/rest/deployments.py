@@ -263,7 +263,7 @@ class DeploymentRoutes:
 
 
 async def changing(work: Awaitable[Result]) -> Result:
-    """The result of a change to the registry; raises ApiError."""
+    """Await a change to the registry, and convert its errors to ApiError."""
     try:
         return await work
     except RegistryError as refused:
@@ -278,7 +278,7 @@ async def changing(work: Awaitable[Result]) -> Result:
 
 
 def checked_address(wanted: RegisterDeployment) -> DeploymentAddress:
-    """Where the code is, and how to ask it. Raises ApiError."""
+    """Validate the deployment's address and connection settings. Raises ApiError."""
     address = _address(wanted)
     if address is None:
         raise ApiError(
@@ -367,7 +367,7 @@ def _checked_id(text: str) -> str:
 
 
 def _checked_headers(headers: dict[str, str], *, old_http: bool) -> dict[str, str]:
-    """Names in lower case, values without the spaces around them, as they are sent."""
+    """Validate additional headers, and normalise them: lower-case names, trimmed values."""
     if len(headers) > HEADERS_MAX:
         raise ApiError(422, f"more than {HEADERS_MAX} additional_headers")
     checked = {name.lower(): value.strip(" \t") for name, value in headers.items()}
@@ -382,9 +382,9 @@ def _checked_headers(headers: dict[str, str], *, old_http: bool) -> dict[str, st
 
 
 def _shown(deployment: Deployment, request: Request) -> Deployment:
-    """A deployment as this caller may see it.
+    """The deployment, with its header values hidden unless the caller is an admin.
 
-    Its headers are usually credentials, with which a reader could call it.
+    The headers are usually credentials, with which a reader could call the deployment.
     """
     if not deployment.additional_headers or auth_of(request).may(AccessRole.ADMIN):
         return deployment

@@ -236,7 +236,10 @@ class InvocationRoutes:
     async def act_on_each(
         self, verb: str, wanted: Sequence[tuple[str, _Options]], by: str, *, once: bool
     ) -> list[ActionResult]:
-        """Act on ids with their query parameters. Raises ValueError for an unknown action."""
+        """Apply an action to each invocation id, with that id's query parameters.
+
+        Raises ValueError for an unknown action.
+        """
         if verb not in _ACTIONS:
             raise ValueError(_NO_SUCH_ACTION)
         control, slots = _ACTIONS[verb].control, asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
@@ -266,7 +269,7 @@ class InvocationRoutes:
     async def prepared(
         self, control: ControlAction, text: str, options: _Options
     ) -> ControlRequest:
-        """The request for the leader, with its deployment. Raises ApiError."""
+        """Build the request for the leader, and resolve its target deployment. Raises ApiError."""
         invocation = parse_invocation(text)
         match control:
             case ControlAction.RESUME:
@@ -393,7 +396,7 @@ def _where(options: _Options, default: str) -> str:
 
 
 def last_entry_of(options: _Options) -> int:
-    """The last entry of the journal that is kept; raises ApiError."""
+    """Parse `from`: the index of the last journal entry that a restart keeps. Raises ApiError."""
     text = options.get("from", "0")
     is_number = text.isascii() and text.isdecimal() and len(text) <= _DIGITS_MAX
     if not is_number or int(text) > _INDEX_MAX:
@@ -402,7 +405,7 @@ def last_entry_of(options: _Options) -> int:
 
 
 def _key(options: _Options) -> str | None:
-    """The new key of a workflow; raises ApiError."""
+    """Parse `key`: the new key for a restarted workflow. Raises ApiError."""
     key = options.get("key")
     if key is not None and not 0 < len(key.encode()) <= _KEY_BYTES_MAX:
         raise ApiError(

@@ -1,4 +1,4 @@
-"""What the handlers of the admin API share: bodies that are bounded and checked, answers in JSON.
+"""Helpers for the admin API's handlers: bounded and validated request bodies, and JSON answers.
 
     {"message": …, "restate_code": "META0006" | null}        every error
     400 no JSON    422 JSON, but not what is expected there    413 too much of it    415 not JSON
@@ -43,7 +43,10 @@ class ApiError(Exception):
 
 
 def answering(handler: Handler) -> Handler:
-    """Turn refusals into responses. If the client has left, the response is dropped."""
+    """Wrap a handler, so that an ApiError becomes an error response.
+
+    If the client has disconnected, the response is dropped.
+    """
 
     async def answer(request: Request) -> Response:
         try:
@@ -70,8 +73,9 @@ def error_answer(status: int, message: str) -> tuple[list[tuple[bytes, bytes]], 
 
 
 async def read(request: Request, shape: type[Body], *, mismatch: int = 422) -> Body:
-    """The body, decoded. `mismatch` is the status for JSON of another shape. Raises ApiError,
-    ClientDisconnect.
+    """Read the JSON body, and decode it as `shape`. Raises ApiError, ClientDisconnect.
+
+    `mismatch` is the HTTP status for valid JSON of another shape.
     """
     if not is_json(request.headers.get("content-type", "")):
         raise ApiError(415, "send the header content-type: application/json")

@@ -47,7 +47,7 @@ class PreviewRoutes:
         self._transport = transport
 
     def paths(self) -> list[AdminRoute]:
-        """The rows for the table of paths."""
+        """The routes for decoding and encoding previews."""
         return [
             AdminRoute(
                 "POST",

@@ -113,7 +113,7 @@ def paths_of(handlers: object) -> list[AdminRoute]:
 
 
 def describe(paths: Iterable[AdminRoute], version: str) -> dict[str, Any]:
-    """The document, in OpenAPI 3.1."""
+    """Build the OpenAPI 3.1 document of the admin API."""
     named = [path for path in paths if path.name is not None]
     types = [ErrorResponse, *(kind for path in named for kind in _types(path))]
     schemas, components = _schemas(types)

@@ -14,8 +14,9 @@ _BY_NAME: Final = ("$defs", "definitions", "dependentSchemas", "patternPropertie
 
 
 def relocated(schema: Any, location: str) -> Any:
-    """A copy whose references to its own parts begin with `location`. It has no `$id`, because
-    references would be relative to that.
+    """Copy a JSON schema, and prefix its internal references with `location`.
+
+    The copy has no `$id`, because references would be resolved relative to that.
     """
     if not isinstance(schema, dict):
         return schema

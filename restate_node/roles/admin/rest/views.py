@@ -85,7 +85,7 @@ def registration_view(deployment: Deployment, defaults: HandlerDefaults) -> Step
 def service_views(
     services: Iterable[tuple[Deployment, Service]], defaults: HandlerDefaults
 ) -> Steps[list[ServiceView]]:
-    """Views for a response. They are encoded already, so that the response only copies them."""
+    """Build the views of services, already encoded as JSON, so a response only copies them."""
 
     def encoded(known: tuple[Deployment, Service]) -> ServiceView:
         return cast("ServiceView", msgspec.Raw(msgspec.json.encode(service_view(*known, defaults))))
@@ -198,7 +198,7 @@ def _common_durations(durations: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _workflow_retention(service: Service, of_service_ms: int) -> int | None:
-    """The retention of a workflow. That of its run handler, if set, takes precedence."""
+    """The retention of a workflow: that of its run handler if set, else that of its service."""
     if service.type is not ServiceType.WORKFLOW:
         return None
     run = next(
@@ -222,7 +222,7 @@ def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> list[Note
 
 
 def _capped(caps: HandlerCaps, asked: Mapping[str, Any], retry: RetryOverrides) -> list[Note]:
-    """A note for each value that a cap lowers."""
+    """A note for each option value that the node's caps lower."""
     lowered = [
         (name, _text(asked[f"{name}_ms"]), f"max-{name.replace('_', '-')}")
         for name in caps.exceeded_by(asked)

@@ -43,9 +43,9 @@ def schema_of(table: SqlTable) -> Schema:
 
 
 def batch_of(table: SqlTable, rows: Sequence[Sequence[Any]], names: frozenset[str]) -> RecordBatch:
-    """Build a batch of the named columns, in table order. Without names, it has no values.
+    """Build a record batch of the named columns, in table order.
 
-    A row may have further values after these.
+    Without names, the batch has only a row count. Extra values at the end of a row are ignored.
     """
     columns = [column for column in table.columns if column.name in names]
     by_column = zip(*rows, strict=True) if rows else repeat(())
@@ -60,10 +60,10 @@ def batch_of(table: SqlTable, rows: Sequence[Sequence[Any]], names: frozenset[st
 
 
 def _within_range(column: Column, values: Sequence[Any]) -> Sequence[Any]:
-    """Clamp times to the range of dates.
+    """Clamp times to the latest date that clients can represent.
 
-    An SDK may send any time of 64 bits, but Arrow's have a sign, and clients' have four digits for
-    the year.
+    An SDK may send any unsigned 64-bit time. But Arrow's times are signed, and clients expect years
+    of four digits.
     """
     if column.type not in _TEMPORAL or all((value or 0) <= LAST_MS for value in values):
         return values

@@ -46,7 +46,7 @@ Rows = list[list[Any]]
 
 @dataclass(frozen=True, slots=True)
 class ClusterContext:
-    """What this node knows, and how it asks others."""
+    """The dependencies from which the tables about the cluster are read."""
 
     metadata: MetadataCache
     liveness: Liveness
@@ -72,7 +72,7 @@ class ClusterRows:
     def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
         """Begin a scan of all rows.
 
-        Restrictions are of no use here: everything is small, or in memory.
+        The restriction is ignored, because these tables are small or in memory.
         """
         if table.name in tables.NODE_TABLES:
             alive = {node.id: node for node in sorted(self._sources.liveness.alive.value)}
@@ -211,7 +211,7 @@ class ClusterRows:
 
 
 class _FanOutScan:
-    """Asks all living nodes at once for their own rows. None marks a dead node."""
+    """Asks all living nodes at once for their own rows. In `nodes`, None marks a dead node."""
 
     is_narrow = False
 

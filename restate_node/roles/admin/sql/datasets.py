@@ -106,7 +106,7 @@ class TableScanner:
         return pa.schema([self.dataset_schema.field(name) for name in self._columns])
 
     def to_batches(self) -> Iterator[RecordBatch]:
-        """The rows that pass, in the order of the source. Raises the exceptions of the source."""
+        """Yield the rows that pass the filter, in source order. Raises the source's exceptions."""
         restriction = Restriction(columns=self._names)
         with unless_it_fails():
             proved = restriction_of(self._table, self.dataset_schema, self._expression)
@@ -120,7 +120,7 @@ class TableScanner:
         return self._all_rows(restriction)
 
     def _fewer_rows(self, restriction: Restriction) -> Iterable[RecordBatch]:
-        """Scan with this restriction. Raises OnlyByKey."""
+        """Scan with a shortcut that reads fewer rows. Raises OnlyByKey if none applies."""
         if self._first is not None:
             return self._first_rows(restriction, self._first)
         if self._table.name in LISTED_TABLES and self._names <= COUNTED_COLUMNS:
@@ -140,7 +140,7 @@ class TableScanner:
     # ------------------------------------------------------------ less than all
 
     def _first_rows(self, restriction: Restriction, first: TopN) -> list[RecordBatch]:
-        """The first rows that pass, and their ties if needed. Raises OnlyByKey."""
+        """The first rows that pass the filter, with their ties if needed. Raises OnlyByKey."""
         names = self._names | {first.column}
         reading = _READINGS[first.column, first.newest_first]
         restriction = replace(
@@ -191,7 +191,7 @@ class TableScanner:
         return found
 
     def _counted_rows(self, restriction: Restriction) -> list[tuple[Any, int]]:
-        """Read groups of equal rows, each as a table of one row, with the size of the group.
+        """Read each group of equal rows as a pair: a table of one row, and the group's size.
 
         Raises OnlyByKey.
         """
@@ -206,7 +206,10 @@ class TableScanner:
         return found
 
     def _repeated(self, counted: list[tuple[Any, int]]) -> Iterator[RecordBatch]:
-        """Yield the rarest rows first, so that a query with a limit sees rows of each kind."""
+        """Expand counted groups into repeated rows.
+
+        The smallest groups come first, so that a query with a limit sees rows of each kind.
+        """
         for row, count in sorted(counted, key=itemgetter(1)):
             [batch] = row.combine_chunks().to_batches()
             batch = batch.take(pa.repeat(pa.scalar(0), min(count, REPEATED_ROWS)))

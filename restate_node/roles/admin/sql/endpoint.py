@@ -90,7 +90,7 @@ class _StreamingResponse(StreamingResponse):
 
 
 async def _while_connected(receive: Receive, work: Coroutine[Any, Any, Result]) -> Result | None:
-    """The result of the work. If the client disconnects first, cancel it and return None."""
+    """Await the work. If the client disconnects first, cancel the work and return None."""
 
     async def left() -> None:
         while (await receive())["type"] != "http.disconnect":
@@ -109,7 +109,7 @@ async def _while_connected(receive: Receive, work: Coroutine[Any, Any, Result]) 
 
 
 async def _first(chunks: AsyncGenerator[bytes]) -> bytes | QueryError:
-    """The first piece, or why there is none."""
+    """The first chunk of the answer, or the error that came instead."""
     try:
         return await anext(chunks)
     except QueryError as error:
@@ -134,7 +134,7 @@ async def _body(request: Request) -> bytes:
 
 
 def _form(accept: str) -> ResultFormat:
-    """Choose JSON if the Accept header names it."""
+    """The result format: JSON if the Accept header names it, otherwise Arrow."""
     types = {part.partition(";")[0].strip().lower() for part in accept.split(",")}
     return ResultFormat.JSON if ResultFormat.JSON.value in types else ResultFormat.ARROW
 

@@ -32,8 +32,9 @@ from restate_node.types.sql_table import SqlTable, by_name
 
 
 class QueryResources:
-    """What the queries of all engines of a node share: processes, and memory. Each query gets
-    `process_bytes_max`, and `queries_max` run at a time.
+    """The processes and memory that all query engines of a node share.
+
+    Each query may use `process_bytes_max`, and at most `queries_max` queries run at a time.
     """
 
     def __init__(

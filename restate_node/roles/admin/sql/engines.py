@@ -30,7 +30,10 @@ def user_engine(
     limits: QueryLimits | None = None,
     rules: ReadRules | None = None,
 ) -> QueryEngine:
-    """Queries about invocations, state and services; `registry`: what is registered now."""
+    """Build the query engine for invocations, state and services.
+
+    `registry` returns the current schema.
+    """
     rows = UserRows(
         PartitionRows(metadata, liveness, fabric, resources.large_rows), registry, rules
     )
@@ -40,5 +43,5 @@ def user_engine(
 def cluster_engine(
     sources: ClusterContext, resources: QueryResources, limits: QueryLimits | None = None
 ) -> QueryEngine:
-    """Queries about nodes, logs and partitions."""
+    """Build the query engine for nodes, logs and partitions."""
     return QueryEngine(CLUSTER_TABLES, ClusterRows(sources), resources, limits)

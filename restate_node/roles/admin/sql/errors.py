@@ -12,7 +12,7 @@ HOW_TO_INSTALL_SQL: Final = (
 
 
 class QueryError(Exception):
-    """There is no answer, or no further part of it. The message says why."""
+    """A query has failed, before or during its answer. The message says why."""
 
 
 class QueryRefused(QueryError):

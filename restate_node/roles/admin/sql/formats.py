@@ -35,8 +35,9 @@ Convert = Callable[[Any], list[Any]]
 
 
 def encode(answer: QueryResult, form: ResultFormat) -> Iterator[bytes]:
-    """The answer in pieces, the first of which comes when the first batch is there. An answer
-    without batches is no error.
+    """Encode the result in chunks. The first chunk is yielded once the first batch is ready.
+
+    A result without batches is no error.
     """
     return _arrow(answer) if form is ResultFormat.ARROW else _json(answer)
 

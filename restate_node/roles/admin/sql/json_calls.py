@@ -69,7 +69,7 @@ _INDEX: Final = re.compile(r"[+-]?\s*\d+")
 
 @dataclass(frozen=True, slots=True)
 class JsonFunction:
-    """One function as this query needs it."""
+    """One use of a JSON function in a query."""
 
     name: str
     """Restate's name of the function, which says what it computes."""
@@ -88,7 +88,7 @@ class JsonQuery:
     """The functions, by their names in the query."""
 
     def title(self, text: str) -> str:
-        """The name of a column, or a message, as if DataFusion knew the operators."""
+        """Restore the original JSON operators and function names in a column name or message."""
         at = 0
         while found := _MARKED.search(text, at):
             function = self.functions.get(found[0])
@@ -105,7 +105,7 @@ class JsonQuery:
 
 @dataclass(slots=True)
 class _JsonCall(SyntaxNode):
-    """A call that was rewritten, with what a longer path or a cast needs to write it again."""
+    """A rewritten JSON call. It keeps its parts, so a longer path or a cast can rebuild it."""
 
     function: str = ""
     document: str = ""
@@ -132,7 +132,10 @@ class _Rewriter:
         them."""
 
     def rewrite(self, nodes: list[SyntaxNode]) -> None:
-        """Rewrite the innermost brackets first, because they may be an operand."""
+        """Rewrite JSON calls, operators and casts in place.
+
+        The innermost brackets come first, because they may be an operand.
+        """
         for node in nodes:
             if node.parts is not None:
                 self.rewrite(node.parts)
@@ -183,8 +186,9 @@ class _Rewriter:
                 self._read_as(nodes, at, nodes[at + 2].word)
 
     def _read_as(self, nodes: list[SyntaxNode], at: int, kind: str) -> None:
-        """Make a `json_get` that is cast read its value as that type: `5` as a float is 5.0, not
-        null.
+        """Make a cast `json_get` read its value as the cast's type.
+
+        For example, `5` cast to a float is then 5.0, not null.
         """
         call = _only_call(nodes[at : at + 1])
         if call is not None and kind in _CASTS:
@@ -235,7 +239,7 @@ def _separated(arguments: Sequence[SyntaxNode]) -> list[list[SyntaxNode]]:
 
 
 def _only_call(nodes: Sequence[SyntaxNode]) -> _JsonCall | None:
-    """The call of `json_get`, if the nodes contain nothing else but brackets."""
+    """The `json_get` call that the nodes consist of, ignoring brackets. Otherwise None."""
     nodes = [node for node in nodes if node.text]
     if len(nodes) != 1:
         return None
@@ -258,7 +262,7 @@ def _shown(nodes: Sequence[SyntaxNode]) -> str:
 
 
 def _call_end(text: str, start: int) -> int:
-    """Where the arguments end that begin at `start`; brackets in quotes do not count."""
+    """The index after the argument list that begins at `start`. Quoted brackets are ignored."""
     depth, quoted = 0, False
     for at in range(start, len(text)):
         if text[at] == '"':

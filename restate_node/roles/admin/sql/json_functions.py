@@ -119,7 +119,7 @@ def _element(text: bytes | None, step: Step | None) -> bytes | None:
 
 
 def _value(text: bytes | None) -> tuple[int, Any]:
-    """The element of the union, and its value."""
+    """Parse JSON text into the index of its member in the Arrow union, and its value."""
     if text is None or text == b"null":
         return _NULL, None
     match text[:1]:
@@ -231,7 +231,7 @@ def _from_scalars(texts: Any, kinds: Any) -> Any:
 
 
 def _scalar(text: str | None, kind: str) -> tuple[int, Any]:
-    """A value that DataFusion has written as text, and the type that it had."""
+    """Convert a value from DataFusion's text and type name to a union member and its value."""
     if text is None:
         return _NULL, None
     if kind.startswith(("Int", "UInt")):

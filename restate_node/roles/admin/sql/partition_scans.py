@@ -90,7 +90,7 @@ async def _page(read_page: ReadPage, read: ReadRows) -> Rows:
 
 
 class PartitionScan:
-    """What is left to read: for each unfinished read, its next page. Rows come in any order."""
+    """Scans partitions page by page, and returns their rows in any order."""
 
     missing: Sequence[MissingNode] = ()
     is_narrow = True
@@ -203,8 +203,10 @@ class SortedScan:
                 part.sort_key = self._sign * bounds[read.partition]
 
     def _last_key(self, rows: list[list[Any]]) -> float | None:
-        """The sort key up to which the scan must read to complete this portion; None if it is
-        complete. Ties are usual, because a busy node has many rows in one millisecond.
+        """The sort key up to which the scan must still read to complete this portion of rows.
+
+        None if the portion is complete. Rows with equal keys are common, because a busy node
+        creates many in one millisecond.
         """
         if (wanted := self._portion_rows - len(rows)) > 0:
             known = (row for part in self._parts for row in islice(part.rows, wanted))
@@ -216,10 +218,10 @@ class SortedScan:
         return key if self._key(rows[-1]) == key else None
 
     async def _fill(self, last_key: float) -> None:
-        """Read the next pages of the partitions that hold up the merge, up to the next one's bound.
+        """Read the next page of the partitions for which the merge is waiting.
 
-        Consecutive calls tend to go to one partition, so a round reads only as many partitions as
-        have supplied rows so far.
+        The pages end at the time bound of the next partition in order. Consecutive calls tend to go
+        to one partition, so a round reads only as many partitions as have supplied rows so far.
         """
         suppliers = sum(part.has_supplied for part in self._parts)
         unread = (part for part in self._parts if part.read and not part.rows)

@@ -73,7 +73,7 @@ ToNode: TypeAlias = RowsWanted | bytes | QueryDone
 
 
 class _Child:
-    """The main thread receives, and another one runs the query."""
+    """The query process. Its main thread receives messages, and a second thread runs queries."""
 
     def __init__(self, receiving: BinaryIO, sending: BinaryIO) -> None:
         self._receiving = receiving
@@ -103,7 +103,8 @@ class _Child:
     def _answer_each(self, queries: SimpleQueue[Query]) -> None:
         """Run each query in turn.
 
-        If even the end of one cannot be sent, the end of the process reports it.
+        If a query's final message cannot be sent, the process exits, which tells the node of the
+        failure.
         """
         try:
             while True:

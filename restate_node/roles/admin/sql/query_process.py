@@ -49,7 +49,7 @@ class QueryProcesses:
     """The idle query processes of one node."""
 
     def __init__(self, start: Callable[[], Coprocess]) -> None:
-        """`start` runs `QUERY_PROGRAM`."""
+        """Create an empty pool. `start` starts a process that runs `QUERY_PROGRAM`."""
         self._start = start
         self._idle: deque[tuple[Coprocess, float]] = deque()
         """The idle processes, each with the time since which it is idle, oldest first."""
@@ -71,7 +71,10 @@ class QueryProcesses:
         self._idle.append((process, asyncio.get_running_loop().time()))
 
     async def run(self) -> None:
-        """End spare processes. When cancelled, end all that are idle."""
+        """End processes that are idle for `SPARE_S`, except one.
+
+        When cancelled, end all idle ones.
+        """
         loop = asyncio.get_running_loop()
         try:
             while True:

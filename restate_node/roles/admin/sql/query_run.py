@@ -76,7 +76,7 @@ class QueryRun:
         return chunk
 
     def end(self) -> None:
-        """End the chunks. Call it when the task has ended, also if it never began."""
+        """Mark the end of the chunks. Call it when the query's task has ended, or never began."""
         self._chunks.put_nowait(None)
 
     async def run(self, processes: QueryProcesses) -> None:

@@ -54,8 +54,9 @@ class QueryResult:
 def run_query(
     sql: str, tables: Sequence[SqlTable], read: ReadTable, process_bytes_max: int
 ) -> QueryResult:
-    """Plan a query and begin to run it. Raises QueryRefused, QueryFailed, and what `read` raises
-    while the batches are taken may come wrapped in QueryFailed.
+    """Plan a query and begin to run it. Raises QueryRefused, QueryFailed.
+
+    While the batches are read, an exception of `read` may arrive wrapped in QueryFailed.
     """
     memory_bytes_max = min(MEMORY_BYTES_MAX, (process_bytes_max - PROGRAM_BYTES) // 2)
     new_context = partial(_context, memory_bytes_max)
@@ -132,7 +133,11 @@ def _counted(frame: Any, new_context: Callable[[], Any], read: ReadTable) -> lis
 
 
 def _executed(frame: Any, datasets: Mapping[str, TableDataset]) -> Iterator[RecordBatch]:
-    """The batches. If the number of needed rows is unknown, read more until they suffice."""
+    """Execute the query, and yield its batches.
+
+    If it is unknown how many rows of a table the query needs, repeat it with more until they
+    suffice.
+    """
     for dataset in datasets.values():
         if (first := dataset.first) is None or not first.is_filtered:
             continue

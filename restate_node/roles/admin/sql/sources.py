@@ -1,4 +1,4 @@
-"""Where the rows of a query come from.
+"""The interfaces of the row sources that a query reads.
 
     table + restriction ─▶ RowSource.open ─▶ RowScan ─▶ some rows, some rows, …, None
 
@@ -24,7 +24,7 @@ from restate_node.types.sql_table import SqlTable
 class Times:
     """A range of times in milliseconds since 1970, with both ends included.
 
-    None allows any time, and no time.
+    An end that is None allows any time, and also rows without a time.
     """
 
     first_ms: int | None = None
@@ -75,9 +75,9 @@ class OnlyByKey(Exception):
 
 @contextmanager
 def unless_it_fails() -> Generator[None]:
-    """Try a shortcut. If it raises, the caller continues after the block and does without it.
+    """Suppress the exceptions of an optional shortcut, so the caller continues without it.
 
-    Only RowsUnavailable passes, because the longer way needs the same partitions.
+    Only RowsUnavailable is raised, because the slower way needs the same partitions.
     """
     try:
         yield
@@ -99,10 +99,7 @@ class RowScan(Protocol):
 
     @property
     def is_narrow(self) -> bool:
-        """Whether rows have only the restriction's columns, in the order of the table.
-
-        Otherwise they have all.
-        """
+        """Whether rows have only the restriction's columns, in table order, instead of all."""
         ...
 
     @property
@@ -126,8 +123,9 @@ class RowSource(Protocol):
     """The rows of all tables of a catalog."""
 
     def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
-        """Begin a pass. Raises RowsUnavailable. MUST raise OnlyByKey if it cannot read as the
-        restriction says.
+        """Begin a scan of the table. Raises RowsUnavailable.
+
+        It MUST raise OnlyByKey if it cannot read the rows as the restriction says.
         """
         ...
 

@@ -116,9 +116,9 @@ def joined(nodes: Iterable[SyntaxNode]) -> str:
 
 
 def parse(sql: str) -> list[SyntaxNode] | None:
-    """The nodes of a text; None if its brackets do not close.
+    """Parse SQL into tokens and brackets. None if brackets are unbalanced or nest too deep.
 
-    The last node, here and in brackets, is empty: it has the spaces before the end.
+    Each list of nodes ends with an empty node, which holds the trailing spaces.
     """
     levels: list[list[SyntaxNode]] = [[]]
     for node in _tokens(sql):
@@ -166,9 +166,10 @@ def _comment_end(sql: str, start: int) -> int:
 
 
 def left_operand(nodes: Sequence[SyntaxNode], end: int) -> int:
-    """Where the operand begins that ends before `end`; `end` itself if there is none.
+    """The start of the operand that ends before `end`. `end` itself if there is none.
 
-    Operators such as `->` and `||` are equal and group from the left; arithmetic binds tighter.
+    Operators such as `->` and `||` have equal precedence and group from the left. Arithmetic binds
+    tighter.
     """
     at = end
     while at and nodes[at - 1].is_operand:
@@ -182,7 +183,7 @@ def left_operand(nodes: Sequence[SyntaxNode], end: int) -> int:
 
 
 def right_operand(nodes: Sequence[SyntaxNode], start: int) -> int:
-    """Where the operand ends that begins at `start`; `start` itself if there is none."""
+    """The end of the operand that begins at `start`. `start` itself if there is none."""
     at = start
     while True:
         while nodes[at].text in _SIGNS:
@@ -196,7 +197,10 @@ def right_operand(nodes: Sequence[SyntaxNode], start: int) -> int:
 
 
 def _term_start(nodes: Sequence[SyntaxNode], end: int) -> int:
-    """Where a term begins: `t.name`, `f(…)`, `term[1]`, `term::type(…)` or a value."""
+    """The start of the expression term that ends before `end`.
+
+    A term is `t.name`, `f(…)`, `term[1]`, `term::type(…)` or a value.
+    """
     at = end - 1
     while at:
         before = nodes[at - 1]

@@ -75,7 +75,7 @@ class ActivitySummary:
         self._cost_s = 0.0
 
     async def summary(self) -> Row:
-        """The figures for the overview. Raises QueryError."""
+        """The cached figures for the overview page, recomputed when stale. Raises QueryError."""
         async with self._lock:
             began = self._clock.monotonic()
             if self._summary is None or began >= self._expires_at:
@@ -111,7 +111,7 @@ class ActivitySummary:
         return await self._rows(_FAILURES.format(condition=condition, limit=FAILURES_MAX))
 
     async def _unrepaired(self, failed: list[Row]) -> list[Row]:
-        """The failed calls, without those that the restart of a caller repeats."""
+        """Filter the failed calls: drop each call that a restart of its caller repeats."""
         links = msgspec.convert(failed, list[ChainRow])
         try:
             restarts = RestartGraph(await with_callers(self._controls, BatchAction.RESTART, links))
@@ -126,7 +126,7 @@ class ActivitySummary:
 
 
 def _recounted(counts: list[Row], retrying: list[Row]) -> list[Row]:
-    """Count these `ready` invocations, which wait for a retry, as `backing-off`."""
+    """Adjust the counts: move the `retrying` invocations from `ready` to `backing-off`."""
     totals = Counter({(row["service"], row["status"]): row["count"] for row in counts})
     totals -= Counter((row["service"], "ready") for row in retrying)
     totals += Counter((row["service"], "backing-off") for row in retrying)
@@ -148,7 +148,10 @@ def failure_groups(rows: list[Row], is_cut: bool = False) -> list[Row]:
 
 
 def traffic(completions: list[Row], now_ms: int) -> Row:
-    """Figures of all services and of each. The window begins at the oldest of the rows."""
+    """Compute rates and latencies, in total and for each service.
+
+    The time window begins at the oldest of the completions.
+    """
     span_ms = max((now_ms - row["end_ms"] for row in completions), default=WINDOW_MS)
     window_ms = max(span_ms, 1 if len(completions) >= COMPLETIONS_MAX else WINDOW_MS_MIN)
     services: defaultdict[str, list[Row]] = defaultdict(list)

@@ -80,7 +80,7 @@ operator."""
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UiContext:
-    """What the web UI shows and calls."""
+    """The dependencies of the web UI's routes."""
 
     node_name: str
     read_only: bool
@@ -164,7 +164,8 @@ class UiApplication:
     async def _file(self, request: Request, name: str) -> Response:
         """Serve a file of the web UI.
 
-        With `?cluster=`, the page of a dead node asks whether this node is one of its peers.
+        A page whose node has died adds `?cluster=` to ask whether this node is in the same cluster.
+        If it is not, the answer is 404.
         """
         if request.query_params.get("cluster", self._fingerprint) != self._fingerprint:
             return Response(status_code=404)
@@ -211,9 +212,9 @@ class UiApplication:
         return json_response(200, MessageToDict(found, preserving_proto_field_name=True))
 
     async def _next_runs(self, request: Request) -> Response:
-        """Answer when a schedule would run.
+        """Answer with the next times at which a draft schedule would run.
 
-        A mistake is an answer, too: the web UI asks while the user types.
+        An invalid schedule also gets status 200, because the web UI asks while the user types.
         """
         new = await read(request, NewSchedule)
         try:
@@ -243,7 +244,10 @@ class UiApplication:
 
 
 async def _response_of(application: AsgiApplication, scope: Scope, receive: Receive) -> Response:
-    """The whole response, which MUST be small. If the client has left, it is a 400."""
+    """Call an ASGI application, and buffer its whole response, which MUST be small.
+
+    If the client has disconnected, the response is a 400.
+    """
     response = Response(status_code=400)
 
     async def keep(message: Message) -> None:

@@ -39,7 +39,7 @@ class LoginRoutes:
     """The handlers of login and logout, and what the web UI shows of its user."""
 
     def __init__(self, admin: Authenticator, calls: Authenticator) -> None:
-        """`calls` is the authenticator of the calls that the web UI starts."""
+        """Set the authenticators: `admin` for the admin API, `calls` for the web UI's calls."""
         self._admin = admin
         self._calls = calls
 
@@ -63,7 +63,7 @@ class LoginRoutes:
         return _with_cookie(request, (await read(request, _Logout)).root, "")
 
     def user(self, request: Request) -> dict[str, Any] | None:
-        """The caller, and the `services` that it may call; None if no port checks tokens."""
+        """Describe the caller and the `services` it may call. None if no port checks tokens."""
         if self._calls.mode is AuthMode.OFF:
             return None
         caller = self._calls.authenticate(request.scope).caller
@@ -82,9 +82,10 @@ class LoginRoutes:
 
 
 def _with_cookie(request: Request, root: str, token: str) -> Response:
-    """A response that sets the cookie, or deletes it for an empty token.
+    """A response that sets the login cookie, or deletes it if the token is empty.
 
-    A proxy may have ended TLS, which only the origin tells.
+    Whether the cookie is `Secure` depends on the `Origin` header, because a proxy may have
+    terminated TLS.
     """
     is_secure = request.headers.get("origin", f"{request.scope['scheme']}:").startswith("https:")
     response = Response(status_code=204, headers={"cache-control": "no-store"})

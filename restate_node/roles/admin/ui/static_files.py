@@ -29,7 +29,10 @@ _ORIGIN: Final = re.compile(r"https?://[A-Za-z0-9.-]+(:\d+)?(?=/|$)")
 
 
 def file_response(name: str, cached_tag: str | None, peers: Iterable[str] = ()) -> Response:
-    """The file, 304 if the browser has it, or 404. `peers`: addresses of the other admin nodes."""
+    """Respond with the file, with 304 if the browser has cached it, or with 404.
+
+    `peers` are the addresses of the other admin nodes.
+    """
     path = _paths().get(name)
     if path is None:
         return Response(status_code=404)
@@ -47,8 +50,10 @@ def file_response(name: str, cached_tag: str | None, peers: Iterable[str] = ()) 
 
 
 def security_policy(peers: Iterable[str]) -> str:
-    """Only this node's files, and no markup from strings. The web UI may load images from `peers`,
-    which is how it finds one that answers when this node is dead.
+    """The Content-Security-Policy: only this node's files, and no markup from strings.
+
+    Images may also come from `peers`. The web UI loads them to find a living node when this node is
+    dead.
     """
     origins = "".join(f" {found[0]}" for peer in peers if (found := _ORIGIN.match(peer)))
     return (

@@ -107,7 +107,7 @@ class BackupAgent:
         return self._heard if self.uploader is None else self.uploader.status(self._heard)
 
     def facts(self) -> BackupFacts:
-        """What a diagnosis needs to know of the backup."""
+        """The state of the backup, for a diagnosis."""
         context, status, now_ms = self.context, self.status, self.context.now_ms()
         newest_ms, gap, last = status.restorable_ms, status.gap, status.verified
         is_ahead = newest_ms is not None and is_in_future(newest_ms, now_ms)
@@ -135,7 +135,10 @@ class BackupAgent:
         )
 
     async def note_verification(self, found: VerificationReport | None) -> None:
-        """Store an operator's result, and let the uploader act on it. None: it could not tell."""
+        """Store the result of an operator's verification, and make the uploader act on it.
+
+        `found` is None if the verification was inconclusive.
+        """
         if found is not None:
             await self.context.verifications.note_verification(found, self.context.now_ms())
         if self.uploader is None:

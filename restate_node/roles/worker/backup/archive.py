@@ -90,7 +90,7 @@ class Archive:
         self._prefix = f"{prefix}/" if prefix else ""
 
     async def claim(self) -> ClaimFiles:
-        """The claim, or its copy if only that can be read."""
+        """Read the destination's ownership claim, or its copy if only the copy is readable."""
         keys = self._prefix + CLAIM_FILE, self._prefix + CLAIM_COPY
         claims: list[OwnershipClaim] = []
         damages: list[CorruptBackup] = []
@@ -111,7 +111,10 @@ class Archive:
         raise CorruptBackup(str(damages[0]))
 
     async def write_claim(self, claim: OwnershipClaim, condition: PutCondition) -> None:
-        """Write the claim, on that condition. Raises PreconditionFailed."""
+        """Write the ownership claim if `condition` holds, then its copy.
+
+        Raises PreconditionFailed.
+        """
         content = encode_manifest(claim)
         await self._objects.put(self._prefix + CLAIM_FILE, content, condition)
         await self._objects.put(self._prefix + CLAIM_COPY, content, Unconditional())
@@ -212,7 +215,7 @@ class ClusterArchive:
 
 
 class _MemoryTarget:
-    """The target for one small file."""
+    """A download target that keeps one small file in memory."""
 
     def __init__(self) -> None:
         self.content = bytearray()

@@ -55,7 +55,10 @@ class LastIncrement:
     damage: str | None = None
 
     async def read(self, history: ClusterArchive, number: int) -> bool:
-        """Take that increment if it can be read. Raises MissingFile."""
+        """Read increment `number`, keep it if it is intact, and return whether it is.
+
+        Raises MissingFile.
+        """
         try:
             self.increment, self.damage = await history.increment(number), None
         except MissingFile:
@@ -69,8 +72,9 @@ class LastIncrement:
 async def find_catalog(
     archive: Archive, known: Catalog | None = None, history: str | None = None
 ) -> Catalog:
-    """Read the catalog of a destination. With a `history`, that one counts as the newest. Raises
-    BackupError if there is no backup, and ObjectStoreError.
+    """Read the catalog of a destination. If `history` is given, treat it as the newest.
+
+    Raises BackupError if there is no backup, and ObjectStoreError.
     """
     found = await archive.claim()
     if (claim := found.claim) is None:
@@ -86,8 +90,9 @@ async def find_catalog(
 async def read_catalog(
     archive: Archive, claim: OwnershipClaim, known: Catalog | None = None
 ) -> Catalog:
-    """Read what the archive holds. `known` saves requests. Raises BackupError for a newer format,
-    and ObjectStoreError.
+    """Read the catalog of the archive. An earlier catalog in `known` saves requests.
+
+    Raises BackupError for a newer format, and ObjectStoreError.
     """
     catalog = Catalog(claim)
     for fingerprint in claim.histories:
@@ -117,7 +122,7 @@ def listing_of(archive: Archive, catalog: Catalog, now_ms: int) -> BackupListing
 
 
 def future_warnings(newest_ms: int, now_ms: int) -> list[str]:
-    """What to tell an operator about the newest time of a backup."""
+    """A warning if the backup's newest time lies in the future, otherwise an empty list."""
     if not is_in_future(newest_ms, now_ms):
         return []
     return [
@@ -127,7 +132,7 @@ def future_warnings(newest_ms: int, now_ms: int) -> list[str]:
 
 
 async def find_end(history: ClusterArchive, known: int = 0) -> LastIncrement:
-    """The end of a history. `known` is the number at which it ended a moment ago."""
+    """Find the last increment of a history. `known` is its last number from an earlier read."""
     end = LastIncrement()
     if known:
         with suppress(MissingFile):

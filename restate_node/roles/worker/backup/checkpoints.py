@@ -84,7 +84,11 @@ class CheckpointService:
     def __init__(
         self, context: BackupContext, processor: Callable[[PartitionId], PartitionProcessor]
     ) -> None:
-        """`processor` raises RpcFailure if the partition does not run on this node."""
+        """Create the service.
+
+        `processor` looks up a partition's processor, and raises RpcFailure if the partition does
+        not run on this node.
+        """
         self._context = context
         self._processor = processor
         self.jobs = StoreJobPool(context.worker.disk, context.worker.start_job_process)
@@ -121,12 +125,13 @@ class CheckpointService:
         return StoreHashed(read.applied, read.hashes)
 
     def _attempt(self, partition: PartitionId) -> str:
-        """A new name for an attempt, because a former leader may still be uploading."""
+        """A unique name for one upload attempt, because a former leader may still be uploading."""
         return f"{partition}-{self._context.worker.rng.getrandbits(32):08x}"
 
     async def _read(self, store: PartitionStore, job: ScanJob) -> ScanResult:
-        """Run the job. After corruption the processor replaces its store, and the caller asks
-        again.
+        """Run a scan job on a copy of the store.
+
+        If it finds corruption, the processor replaces its store, and the caller asks again.
         """
         read = await self.jobs.run(job, ScanResult)
         if not isinstance(read, JobFailure):

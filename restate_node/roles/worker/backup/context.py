@@ -1,4 +1,4 @@
-"""What the parts of a worker node's backup share."""
+"""The dependencies that the parts of a worker node's backup share."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from restate_node.types.options.backup import BackupOptions
 
 @dataclass(frozen=True, slots=True)
 class BackupContext:
-    """What the parts of a node's backup share.
+    """The dependencies that the parts of a node's backup share.
 
-    Only a worker node with `backup.destination` has it.
+    Only a worker node with `backup.destination` has them.
     """
 
     live_options: Watch[BackupOptions]
@@ -55,7 +55,10 @@ class BackupContext:
     def workspace(
         self, progress: Progress, *, is_urgent: bool
     ) -> AbstractAsyncContextManager[Workspace]:
-        """The space and processes of a verification or drill: one idle core, unless urgent."""
+        """Create the directory and job processes for a verification or drill.
+
+        Unless it is urgent, the work gets one process, at low priority.
+        """
         worker = self.worker
         path = f"{DOWNLOADS}/verification-{worker.rng.getrandbits(32):08x}"
         count = self.replays_max if is_urgent else 1

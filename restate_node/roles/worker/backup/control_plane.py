@@ -118,7 +118,7 @@ class BackupSvc:
 
     @asynccontextmanager
     async def _proving(self) -> AsyncGenerator[None]:
-        """If the block cannot even open the backup, make the uploader check it at once."""
+        """If the block fails with BackupError, make the uploader check the backup at once."""
         try:
             yield
         except BackupError:
@@ -150,7 +150,7 @@ class BackupSvc:
 def reported(
     tasks: TaskCenter, work: Callable[[Progress], Awaitable[msgspec.Struct]]
 ) -> AsyncIterator[messages.Report]:
-    """Run the work for as long as its caller listens."""
+    """Run the work and stream its progress and result. It ends if the caller stops listening."""
     progress = Progress()
 
     async def result() -> messages.Report:

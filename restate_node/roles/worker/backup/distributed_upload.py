@@ -56,7 +56,10 @@ class UploadCoordinator:
         self._shares = UploadAssigner(context.worker.me)
 
     async def upload(self, records: RecordFiles, logs: Sequence[PartitionId]) -> None:
-        """Upload the logs as far as one increment may. Raises LogDiverged, ObjectStoreError."""
+        """Upload the logs' new records, up to the limit of one increment.
+
+        Raises LogDiverged, ObjectStoreError.
+        """
         await records.read(logs, ALONE_BYTES_MAX)
         if left := records.unfinished(logs):
             await self._spread(records, left)
@@ -86,7 +89,10 @@ class UploadCoordinator:
     async def _delegate(
         self, records: RecordFiles, leader: GenerationalNodeId, logs: Sequence[PartitionId]
     ) -> None:
-        """Add the leader's files. Raises RpcFailure, BackupError, ObjectStoreError."""
+        """Ask a leader to upload its logs' records, and add its files to `records`.
+
+        Raises RpcFailure, BackupError, ObjectStoreError.
+        """
         context = self._context
         request = UploadRecords(
             number=records.number,
@@ -102,9 +108,10 @@ class UploadCoordinator:
             raise BackupError(f"it has read only {share.record_bytes} bytes in its time")
 
     async def _collect(self, receipt: SnapshotFile) -> None:
-        """Check that the leader's receipt is at our destination.
+        """Check that the leader's receipt file has arrived at this node's destination.
 
-        The claim would prove too little: a former destination and a copy have it, too.
+        The ownership claim would not prove a shared destination: a former destination and a copy
+        have the claim, too.
         """
         history = self._context.history
         try:

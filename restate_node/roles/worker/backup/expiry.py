@@ -70,7 +70,7 @@ async def expire(
 async def _needless_of(
     history: ClusterArchive, kept: Sequence[FullBackup], unusable: Sequence[str]
 ) -> list[_Expired]:
-    """The files of a history that can go: all, if it has no full backup to keep."""
+    """The files of a history that can be deleted. If no full backup is kept, that is all."""
     rules = await _rules(history, kept, unusable) if kept else None
     found: list[_Expired] = []
     for folder in DELETION_ORDER:

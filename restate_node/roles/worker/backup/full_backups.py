@@ -38,10 +38,10 @@ async def take_full_backup(
     progress: Progress,
     is_extra: bool,
 ) -> FullBackup:
-    """Copy all partitions to the archive.
+    """Copy all partitions to the archive. Raises BackupError, ObjectStoreError.
 
-    `upload_all` returns a whole increment that began after the call. Raises BackupError,
-    ObjectStoreError. The next expiry deletes the files of a cancelled backup.
+    `upload_all` must return a complete increment that began after it was called. The next expiry
+    deletes the files of a cancelled backup.
     """
     before = await upload_all()
     name = f"{number_text(before.number + 1)}-{context.worker.rng.getrandbits(32):08x}"

@@ -135,7 +135,10 @@ class IncrementWriter:
     # ------------------------------------------------------------ times
 
     def _stamp(self, last: WrittenIncrement | None, began_s: float, now_s: float) -> IncrementTimes:
-        """The times of this increment. Reads the wall clock once: it may be set meanwhile."""
+        """Compute the times of this increment.
+
+        The wall clock is read only once, because it could be set between two reads.
+        """
         former, now_ms = self._catalog.head, self._context.now_ms()
         began_ms = now_ms - ceil((now_s - began_s) * 1000) if self.shortfall is None else None
         is_own = last is not None and last.increment == former
@@ -214,7 +217,7 @@ class IncrementWriter:
     # ------------------------------------------------------------ metadata
 
     async def _refresh(self, kind: MetadataKind) -> None:
-        """Bring the cache up to what the metadata store has now."""
+        """Update this kind of cached metadata from the metadata store."""
         client, cache = self._context.worker.metadata, self._context.cache
         try:
             version = await client.get_version(KEY_OF[kind], timeout_s=ANSWER_S_MAX) or 0

@@ -37,7 +37,7 @@ class Inventory:
         """One shared object for each metadata file: most increments name the same versions."""
 
     def add(self, increment: Increment) -> None:
-        """Take an increment that this node has written or read."""
+        """Record which files an increment needs, when this node has written or read it."""
         versions = (one.file for one in (*increment.schemas, *increment.rule_books))
         shared = tuple(self._shared.setdefault(file, file) for file in versions)
         self._needs[increment.number] = _RequiredFiles(increment.files, shared)

@@ -17,7 +17,7 @@ logger = structlog.get_logger(__name__)
 class ClaimPending(BackupError):
     """The destination is not claimed yet, but nothing is wrong.
 
-    The claim follows after the release of a hold, and after this wait.
+    This cluster claims it once its hold is released, and `wait_ms` have passed.
     """
 
     def __init__(self, text: str, wait_ms: int) -> None:
@@ -43,8 +43,8 @@ class OwnershipLease:
     ) -> OwnershipClaim:
         """Claim the destination for this cluster.
 
-        `is_ordered`: an operator wants the destination back. `despite_hold` holds only for a
-        destination without a claim.
+        `is_ordered` says that an operator wants the destination back. `despite_hold` lets a cluster
+        on hold claim it, but only if nobody has claimed it before.
         """
         archive, cache = self._context.archive, self._context.cache
         found, condition, _, is_copied = await archive.claim()
@@ -88,8 +88,9 @@ class OwnershipLease:
 
 
 async def check_destination(context: BackupContext) -> None:
-    """A leader calls this before it writes for the uploader. Raises BackupError unless this cluster
-    has the claim, and ObjectStoreError.
+    """Raise BackupError unless this cluster has claimed the destination.
+
+    A leader calls this before it writes for the uploader. Also raises ObjectStoreError.
     """
     claim = (await context.archive.claim()).claim
     if claim is None or claim.fingerprint != context.cache.fingerprint:

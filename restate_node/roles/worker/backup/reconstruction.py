@@ -58,7 +58,7 @@ replayed."""
 
 
 def stores_at_once(workspace: Workspace) -> int:
-    """How many stores are on the disk at a time, unless all are kept."""
+    """How many stores a rebuild has on the disk at a time, if it does not keep them all."""
     return max(STORES_AT_ONCE_MIN, workspace.jobs.processes_max + 1)
 
 
@@ -82,7 +82,11 @@ class StoreRebuilder:
         workspace: Workspace,
         marks: Mapping[PartitionId, Lsn] | None = None,
     ) -> None:
-        """`marks` has the LSN at which to hash each partition's rows, if the replay passes it."""
+        """Prepare to rebuild the stores of the window's full backup.
+
+        `marks` has an LSN for each partition. If the replay passes that LSN, the rows are hashed
+        there.
+        """
         partitions = {
             copy.partition: Partition(copy.partition, LogId(copy.partition), copy.key_range)
             for copy in window.base.full.stores
@@ -108,7 +112,7 @@ class StoreRebuilder:
         return f"{self._workspace.path}/stores/{partition}"
 
     async def find_cut(self, *, keeps_stores: bool) -> dict[PartitionId, Lsn]:
-        """The cut for the time of the window."""
+        """Replay all partitions, and find the consistent cut: the last LSN to restore for each."""
         full, progress = self._window.base.full, self._workspace.progress
         if (reason := objection(max(copy.format for copy in full.stores))) is not None:
             raise BackupError(f"the full backup {full.name} has {reason}")
@@ -131,7 +135,7 @@ class StoreRebuilder:
         return await run_steps(consistent_cut(dict(sorted(traffic.items()))))
 
     async def reach_cut(self, offline: OfflineStore, cut: Lsn) -> None:
-        """Apply the records above the floor to a store that was kept."""
+        """Apply the remaining records up to `cut` to a store that `find_cut` has kept."""
         for _, envelope, written in self._records(offline, cut):
             self.named.update(_names_in(envelope))
             offline.apply(envelope, written)
@@ -213,7 +217,10 @@ class StoreRebuilder:
             await offline.throttle()
 
     def _records(self, offline: OfflineStore, last: Lsn) -> Iterator[tuple[Lsn, Envelope, int]]:
-        """The records that the store lacks, each with its format. The caller applies each."""
+        """Yield the records up to `last` that the store lacks, each with its data format.
+
+        The caller must apply each record.
+        """
         yield from self.spool.between(offline.partition.id, offline.applied, last)
         self._check_reached(offline.partition.id, offline.applied, last)
 

@@ -44,7 +44,10 @@ class RecordFiles:
     def __init__(
         self, context: BackupContext, number: int, after: Positions, ends: Mapping[PartitionId, Lsn]
     ) -> None:
-        """`ends` has the last record that each log is known to have. It may lack logs."""
+        """Prepare to upload the records after the positions `after`.
+
+        `ends` has the last LSN that each log is known to have. Some logs may be missing from it.
+        """
         self.number = number
         self.ends = ends
         self.positions = dict(after)
@@ -70,7 +73,7 @@ class RecordFiles:
         await side_by_side(logs, read, READERS_MAX)
 
     def add(self, share: RecordsUploaded) -> None:
-        """Take the files with which another node has continued some logs."""
+        """Add the files that another node has uploaded, and advance the positions of its logs."""
         self.positions |= share.positions
         self.files += share.files
         self.record_bytes += share.record_bytes

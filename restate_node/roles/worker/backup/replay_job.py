@@ -22,7 +22,7 @@ RECORDS_PER_REPORT: Final = 4096
 
 
 class ReplayResult(msgspec.Struct, frozen=True, array_like=True, tag="replayed"):
-    """How far a replay got. If that is below the ordered LSN, the next record is missing."""
+    """The last LSN that a replay has applied. If below the requested one, a record is missing."""
 
     applied: Lsn
 

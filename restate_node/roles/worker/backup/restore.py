@@ -54,7 +54,7 @@ class RestoredStore(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class RestoreResult:
-    """What a new cluster begins with."""
+    """The restored stores and metadata with which a new cluster begins."""
 
     base: BaseBackup
     at_ms: int
@@ -102,7 +102,10 @@ async def restore(
 
 
 def bases_for(catalog: Catalog, order: RestoreSpec) -> list[BaseBackup]:
-    """The bases that can carry out the order, best first. Raises BackupError."""
+    """The full backups from which the requested restore can start, best first.
+
+    Raises BackupError.
+    """
     bases = catalog.bases_for(order.to_ms)
     if order.history not in (None, found := history_name(bases[0].full.fingerprint)):
         raise BackupError(f"history {order.history} cannot restore that time, but {found} can")
@@ -110,8 +113,10 @@ def bases_for(catalog: Catalog, order: RestoreSpec) -> list[BaseBackup]:
 
 
 def check_space(workspace: Workspace, base: BaseBackup, factor: int = 1) -> None:
-    """Raise RestoreRefused unless the disk has room for the stores, and for the records in the
-    spool and in the stores.
+    """Raise RestoreRefused unless the disk has room for the restore.
+
+    The restore needs room for the stores, and twice for the records: in the spool and in the
+    stores.
     """
     largest_bytes = max(copy.size_bytes for copy in base.full.stores) if factor > 1 else 0
     workspace.check_space(base.full.size_bytes + largest_bytes + 2 * base.record_bytes)

@@ -44,9 +44,9 @@ async def drill(
     now_ms: Callable[[], int],
     cluster: BackupContext | None = None,
 ) -> DrillResult:
-    """Run a trial restore.
+    """Run a trial restore. Corruption is reported in the result.
 
-    The result reports corruption. Raises `workspace.FAILURES` if the drill cannot tell.
+    Raises `workspace.FAILURES` if the drill is inconclusive.
     """
     catalog = await find_catalog(archive)
     if not catalog.bases:

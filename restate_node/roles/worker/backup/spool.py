@@ -57,8 +57,9 @@ class SpooledRecords:
     def between(
         self, partition: PartitionId, after: Lsn, last: Lsn
     ) -> Iterator[tuple[Lsn, Envelope, int]]:
-        """The records of a log in order, each with its format. They end early at one that is
-        missing. Raises BackupError.
+        """Yield the records of a log after `after` and up to `last`, each with its data format.
+
+        It stops early at a missing record. Raises BackupError.
         """
         following, end = after + 1, _KEY.pack(partition + 1, 0)
         while following <= last:

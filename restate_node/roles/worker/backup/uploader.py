@@ -1,4 +1,4 @@
-"""The one worker node that writes the backup, for as long as it has that task.
+"""The uploader: the one worker node that currently writes the backup.
 
     claim ─▶ catalog ─▶ an increment every few seconds
 
@@ -79,7 +79,10 @@ class Uploader:
         return self.catalog.value
 
     def status(self, former: BackupStatus) -> BackupStatus:
-        """The status of the backup. The `former` one holds until the destination is read."""
+        """The status of the backup.
+
+        Until the destination has been read, it is based on `former`.
+        """
         me, catalog = self._context.worker.me.id, self.catalog.value
         problem = next(filter(None, map(self._problems.get, get_args(Step))), None)
         if catalog is None:
@@ -133,7 +136,10 @@ class Uploader:
                 return
 
     async def upload(self) -> Increment | None:
-        """Upload all that is committed now. Returns the whole increment, or notes the problem."""
+        """Upload all records that are committed now, and return the complete increment.
+
+        If the upload fails or is incomplete, record the problem and return None.
+        """
         async with self._uploading:
             try:
                 increment, shortfall = await self._upload()
@@ -149,7 +155,7 @@ class Uploader:
             return None if shortfall else increment
 
     async def upload_all(self) -> Increment:
-        """Repeat `upload` for a while. Raises BackupError."""
+        """Retry `upload` until an increment is complete. Raises BackupError after `TIMEOUT_S`."""
         clock = self._context.worker.clock
         last_s = clock.monotonic() + TIMEOUT_S
         while (increment := await self.upload()) is None:

@@ -37,9 +37,9 @@ PROBLEMS_MAX: Final = 100
 async def verify(
     archive: Archive, workspace: Workspace, now_ms: int, *, is_thorough: bool = True
 ) -> VerificationReport:
-    """Verify the backup.
+    """Verify the backup. Corruption is reported in the result.
 
-    The result reports corruption. Raises `workspace.FAILURES` if the verification cannot tell.
+    Raises `workspace.FAILURES` if the verification is inconclusive.
     """
     catalog = await find_catalog(archive)
     result = await _Verifier(archive, workspace, now_ms).run(catalog, is_thorough)

@@ -47,12 +47,12 @@ class VerificationStore:
             self.known.set(self._decoded(found.data if found else None))
 
     async def note_damage(self, damage: BackupCorruption) -> None:
-        """Store what a check has found."""
+        """Store the corruption that a check of the backup has found."""
         logger.warning("backup is damaged; a full backup follows", reason=damage.reason)
         await self._change(lambda proof: replace(proof, damage=damage))
 
     async def note_lost_history(self, at_ms: int) -> None:
-        """Replace the last verification by a failed one: the files that it has read are gone."""
+        """Replace the last verification by a failed one, because the verified files are gone."""
         problem = (
             f"all full backups before {moment_text(at_ms)} are gone, so no earlier "
             "time can be restored: look for a lifecycle rule that deletes objects"

@@ -29,8 +29,9 @@ class Workspace(msgspec.Struct, frozen=True):
     jobs: StoreJobPool
 
     def check_space(self, needed_bytes: int) -> None:
-        """Raise RestoreRefused unless the disk has that many bytes free, beside the room that a
-        node on it needs to accept calls. Raises StoreError.
+        """Raise RestoreRefused unless the disk has `needed_bytes` free. Also raises StoreError.
+
+        The reserve that a node needs on the disk to accept calls does not count as free.
         """
         space = self.disk.space()
         needed_bytes += room_needed(reserve_bytes(space.size_bytes), had_room=False)
@@ -42,7 +43,7 @@ class Workspace(msgspec.Struct, frozen=True):
 
     @asynccontextmanager
     async def cleaned_up(self) -> AsyncGenerator[Workspace]:
-        """Leave nothing behind after the block."""
+        """Yield the workspace. After the block, end its processes and delete its directory."""
         with suppress(StoreError):  # The work reports it.
             await self.disk.probe()  # See `Disk.open_store`.
         try:

@@ -28,7 +28,7 @@ REACH_S_MAX: Final = 20.0
 
 
 class RowCheckpoint:
-    """The rows at one LSN, and the work on the newest request."""
+    """A copy of a store's rows at one LSN, and the hashing job for the newest request."""
 
     def __init__(self, store: PartitionStore, context: WorkerContext) -> None:
         self.lsn = store.applied
@@ -82,7 +82,7 @@ class RowCheckpoint:
 
 
 class RowCheckpoints:
-    """The copies of one opened store. Each one closes the one before."""
+    """The row checkpoints of one open store. Each new checkpoint closes the one before."""
 
     def __init__(self, store: PartitionStore, context: WorkerContext) -> None:
         self._store = store

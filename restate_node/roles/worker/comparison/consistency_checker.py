@@ -123,7 +123,7 @@ class ConsistencyChecker:
             logger.info("replicas not compared", partition=self._partition, reason=failure.message)
 
     async def _begin(self) -> Lsn:
-        """Write the record, and return its LSN."""
+        """Append the `CompareRows` record, and return its LSN."""
         await self._until(lambda: self._elector.propose(wal.CompareRows()))
         copy = await self._copies.reaching(Lsn(self._store.applied + 1))
         if copy is None:
@@ -157,7 +157,10 @@ class ConsistencyChecker:
         await self._until(is_applied)
 
     async def _until(self, is_done: Callable[[], bool]) -> None:
-        """Wait for the condition. Raises RpcFailure when the term ends, or the log is too slow."""
+        """Poll until `is_done` returns True.
+
+        Raises RpcFailure if the leadership term ends, or the log is too slow.
+        """
         for _ in range(int(REACH_S_MAX / POLL_S)):
             self._check()
             if is_done():
@@ -182,7 +185,7 @@ class ConsistencyChecker:
     async def _ask_all(
         self, replicas: Collection[PlainNodeId], request: HashRows
     ) -> tuple[Answers, dict[PlainNodeId, str]]:
-        """The answers, and for each other replica why it has none."""
+        """Ask each replica for its row hashes. Returns the answers, and why others are missing."""
         nodes = sorted(replicas)
         outcomes = await asyncio.gather(*(self._ask(node, request) for node in nodes))
         by_node = list(zip(nodes, outcomes, strict=True))

@@ -30,7 +30,11 @@ class IntegritySvc:
     def __init__(
         self, processor: Callable[[PartitionId], PartitionProcessor], tasks: TaskCenter
     ) -> None:
-        """`processor` raises RpcFailure if the partition does not run on this node."""
+        """Create the service.
+
+        `processor` looks up a partition's processor, and raises RpcFailure if the partition does
+        not run on this node.
+        """
         self._processor = processor
         self._tasks = tasks
 

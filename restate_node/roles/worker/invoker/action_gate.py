@@ -57,8 +57,9 @@ class ActionGate:
 
     @property
     def open_s(self) -> float:
-        """The time since the attempt last waited for a token. Only this time counts as silence of
-        the SDK.
+        """The time since the attempt last waited for a throttle token.
+
+        Only this time counts as silence of the SDK.
         """
         return 0.0 if self._wait_is_over else self._context.loop.time() - self._waited_until_s
 

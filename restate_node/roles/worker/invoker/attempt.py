@@ -111,7 +111,10 @@ _RUN_ENDS: Final = (Completed, Suspended)
 
 
 class Reported(msgspec.Struct, frozen=True):
-    """The attempt has reported the end of the run to the log; the state machine does the rest."""
+    """The result of an attempt that has written the end of the invocation's run to the log.
+
+    The state machine does the rest.
+    """
 
 
 AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure | ServiceError
@@ -193,9 +196,9 @@ class Attempt:
         return self.has_reported or bool(self._held)
 
     async def drive(self, head: RequestHead) -> AttemptResult:
-        """Run to the end of the attempt. It reads the journal once the connection is open.
+        """Run the attempt to its end. The journal is read only once the connection is open.
 
-        Cancellation aborts the exchange; what was reported may be stored all the same.
+        Cancellation aborts the exchange. Entries that were already reported may still be stored.
         """
         try:
             self._exchange = exchange = await self._run.open(self._destination, head)
@@ -297,7 +300,9 @@ class Attempt:
     # ------------------------------------------------------------ the conversation
 
     async def _open(self, sender: FrameSender) -> Session:
-        """Send the journal, and keep no reference to it: it may be large, and a handler may run for
+        """Start the protocol session, and send the journal.
+
+        No reference to the journal is kept, because it may be large, and a handler may run for
         days.
         """
         options = self._context.session_options
@@ -339,7 +344,7 @@ class Attempt:
             del data  # free it: the next read may wait for a long time
 
     async def _is_settled(self, result: AttemptResult) -> bool:
-        """Whether the worker has no step and no result that the next attempt needs."""
+        """Whether the worker is left with no running step or result that the next attempt needs."""
         if self.machine.leaves_steps(result if isinstance(result, AttemptFailure) else None):
             return False
         if not isinstance(result, Reported):
@@ -483,8 +488,10 @@ class Attempt:
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
     def _near(self, call: Call) -> KeyRange | FanOutKeys | None:
-        """The partition keys on which a callee should run. None means any key, as for a delayed
-        call: the partition's present load says nothing about its start.
+        """The partition keys on which a callee should run. None means any key.
+
+        A delayed call gets None, because the partition's present load says nothing about its load
+        when the call starts.
         """
         self._calls += 1
         if self._calls > NEAR_CALLS_MAX:
@@ -497,9 +504,9 @@ class Attempt:
     # ------------------------------------------------------------ silence
 
     def _needs_wakeups(self) -> bool:
-        """Whether the SDK needs wakeups.
+        """Whether the SDK needs wakeup messages for its lazy reads of state.
 
-        The Python SDK needs them except in a session, which reads its input in a task of its own.
+        The Python SDK needs them, except in a session, which reads its input in a task of its own.
         """
         is_python = (self.server or "").startswith(PYTHON_SDK)
         return is_python and not self._destination.handler.is_session
@@ -556,7 +563,7 @@ class Attempt:
     # ------------------------------------------------------------ HTTP
 
     async def _refusal(self, head: ResponseHead, exchange: Exchange) -> AttemptFailure:
-        """The failure for a response that does not begin a conversation of the service protocol."""
+        """Read the start of a response that rejects the attempt, and return the failure."""
         if self.worker is not None and self._sender is not None:
             self._sender.finish()  # Workers do not run on hypercorn, so this may end the wait.
         body = b""

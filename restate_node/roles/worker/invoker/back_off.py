@@ -37,7 +37,10 @@ class BackOff:
 
     @property
     def ends_run_at_once(self) -> bool:
-        """Whether the run should free its slots now: no worker can still run one of its steps."""
+        """Whether the invocation's run should end now, to free its concurrency slots.
+
+        That is so if the wait frees slots, and no worker can still run one of its steps.
+        """
         leases = self._context.leases
         return self.wait.frees_slots and not (leases and self._invocation in leases.unreleased)
 
@@ -46,10 +49,12 @@ class BackOff:
         self._is_over.set()
 
     async def spend(self, service: str, token: StartToken | None) -> bool:
-        """Wait. Returns False if the run should free its slots for the rest of the time.
+        """Wait for the next attempt.
 
-        The attempt after a long pause counts as a start for `invocation-throttling`. So does that
-        after a registration, which ends the waits of all jobs for code at once.
+        Returns False if the invocation should free its concurrency slots for the rest of the wait.
+
+        The attempt after a long pause counts as a start for `invocation-throttling`. So does the
+        attempt after a registration, because that wakes all jobs that wait for code at once.
         """
         if token is not None:
             token.drop()

@@ -90,7 +90,7 @@ class InvokerServices:
 
 
 class RunContext:
-    """The store, the log and the helpers that all runs of one leadership term share."""
+    """The store, the log and the helpers that all invocation runs of a leadership term share."""
 
     def __init__(
         self,
@@ -117,8 +117,9 @@ class RunContext:
         self._logger = structlog.get_logger().bind()
 
     def read(self, step: Callable[[], Result]) -> Awaitable[Result]:
-        """Run a read that may wait for the disk, within the loop's time budget: many runs begin in
-        one turn.
+        """Run a read that may wait for the disk, within the event loop's time budget.
+
+        The budget is needed because many invocations may start in the same turn of the loop.
         """
         return self.services.reads.run(step, self.clock.monotonic)
 
@@ -127,7 +128,7 @@ class RunContext:
 
 
 class RunLog(Protocol):
-    """The partition's log, as runs use it for their reports."""
+    """The partition's log, to which invocation runs append their progress reports."""
 
     report_bytes_max: int
     """The most bytes of entries that one report may combine."""
@@ -148,7 +149,7 @@ class RunLog(Protocol):
         ...
 
     def keys_for(self, service: str) -> KeyRange | None:
-        """The keys of the partition, if it has room for another invocation of that service."""
+        """The partition's key range if it has room for another invocation of `service`, or None."""
         ...
 
     @property
@@ -157,7 +158,8 @@ class RunLog(Protocol):
         ...
 
     async def write_piece(self, piece: Piece, run: ValueSender) -> None:
-        """Append a piece of a large value in order with the reports, and wait until it is in the
-        log, or will never be. Raises RecordTooLarge.
+        """Append a piece of a large value, in order with the reports. Raises RecordTooLarge.
+
+        Returns when the piece is in the log, or is certain never to be.
         """
         ...

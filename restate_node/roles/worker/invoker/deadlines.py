@@ -29,7 +29,7 @@ REMEDY: Final = "set abort_timeout for the handler, or worker.invoker.abort-time
 
 
 class TimeoutTarget(Protocol):
-    """The attempt, as its timeouts observe and end it."""
+    """The interface through which `AttemptTimeouts` observes and ends an attempt."""
 
     @property
     def silent_s(self) -> float: ...

@@ -59,7 +59,10 @@ reaches this node.
 
 
 class Dispatcher:
-    """Decides when and on which worker a run makes its attempts. A run without faults has none."""
+    """Decides when and on which worker an invocation's run makes its attempts.
+
+    Only a run that has met a fault has a dispatcher.
+    """
 
     def __init__(
         self,
@@ -72,7 +75,7 @@ class Dispatcher:
         *,
         is_inherited: bool,
     ) -> None:
-        """`is_inherited`: an earlier leader may have made attempts of this run."""
+        """Create the dispatcher. `is_inherited`: an earlier leader may have made attempts."""
         self._invocation = invocation
         self._run = run
         self._leases = leases
@@ -104,10 +107,10 @@ class Dispatcher:
         is_single: bool,
         had_no_link: bool,
     ) -> Destination | AttemptFailure | Crash | Failed:
-        """Wait until an attempt may begin, and return its destination, or why there is none.
+        """Wait until an attempt may begin. Return its destination, or why it cannot be made.
 
-        `is_single`: the invocation may have only one attempt. `had_no_link`: a worker may have run
-        its step while this run had no link to that worker.
+        `is_single` says that the invocation may have only one attempt. `had_no_link` says that a
+        worker may have run the invocation's step while this leader had no link to that worker.
         """
         chosen = await self._wait_for_holder(record, usual, suspicion)
         is_single = is_single and not usual.handler.is_session  # A session would start over.
@@ -164,8 +167,10 @@ class Dispatcher:
         *,
         was_answered: bool,
     ) -> Interrupted | AttemptFailure | Crash | None:
-        """Decide what follows an attempt that a worker has declined, or whose link is lost. Returns
-        None if the run should just try again. `was_answered`: the worker had begun the attempt.
+        """Decide what follows an attempt that a worker has declined, or whose link is lost.
+
+        Returns None if the caller should just try again. `was_answered` says that the worker had
+        begun the attempt.
         """
         await self._reporter.all_stored()
         if error.cause is FailureCause.DECLINED:
@@ -181,7 +186,7 @@ class Dispatcher:
     async def _wait_for_holder(
         self, record: InvocationRecord, usual: Destination, suspicion: int
     ) -> Destination | AttemptFailure | Crash:
-        """Wait until the lease's holder is connected, or there is none, and set `_dispatch`."""
+        """Wait until the invocation's lease has a connected holder or none, and set `_dispatch`."""
         try:
             async with asyncio.timeout(usual.handler.step_timeout_ms / 1000 + DEAD_NODE_LEASE_S):
                 if await self._has_lost_worker(record):
@@ -238,8 +243,9 @@ class Dispatcher:
     async def _judge_disconnect(
         self, error: ServiceError, lost: ProcessId, destination: Destination, suspicion: int
     ) -> Interrupted | AttemptFailure | Crash:
-        """Wait until the worker has reconnected, which is an interruption, or has lost its leases,
-        which is a crash.
+        """Wait to learn whether a lost worker has crashed.
+
+        If it reconnects, the attempt was only interrupted. If it loses its leases, it has crashed.
         """
         try:
             async with asyncio.timeout(
@@ -260,8 +266,10 @@ class Dispatcher:
         return has_crashed and self._journal.may_have_open_step()
 
     async def _has_lost_worker(self, record: InvocationRecord) -> bool:
-        """Learn the leases of earlier terms, and return whether an inherited run has lost its
-        worker in a crash. A paused or retried invocation may have such a lease, too.
+        """Whether a run inherited from an earlier leader has lost its worker in a crash.
+
+        It first learns the leases from earlier leadership terms. It also does that for a paused or
+        retried invocation, which may have such a lease too.
         """
         if not (self._is_inherited or record.events):
             return False

@@ -82,7 +82,7 @@ class EagerState:
     def __init__(
         self, context: RunContext, owner: StateOwner, names: tuple[str, ...] | None
     ) -> None:
-        """`names`: copy only these entries. None copies all."""
+        """Prepare to copy the state entries in `names`, or all entries if `names` is None."""
         self._store = context.store
         self._context = context
         self._service = owner.service
@@ -141,7 +141,7 @@ class EagerState:
             self._next = self._end
 
     def close(self) -> None:
-        """Stop following the commits."""
+        """Stop updating the copy from the store's commits."""
         self._store.commit_listeners.remove(self._follow)
 
     def _page(self) -> list[tuple[bytes, bytes]]:

@@ -40,8 +40,9 @@ from restate_node.types.wal import AttemptProgress
 
 
 class FailureTracker:
-    """Keeps the failure counts and the last failure of a run. It begins with those that are
-    stored.
+    """Keeps the failure counts and the last failure of an invocation run.
+
+    It starts from the counts and the failure that are in the store.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class FailureTracker:
 
     @property
     def is_failing(self) -> bool:
-        """Whether an attempt has failed, and none has got further since."""
+        """Whether an attempt has failed, and no later attempt has made progress."""
         return self.counts.since_entry > 0
 
     @property
@@ -80,7 +81,7 @@ class FailureTracker:
         return self.last.suspicion if self.last else 0
 
     def stored_wait(self, scope: str | None) -> tuple[AttemptFailure, Retry] | None:
-        """The failure whose due time an earlier run has stored, and the rest of that wait."""
+        """The last failure and the rest of its retry delay, if a due time is stored. Else None."""
         left_ms, last = self._retry_at_ms - self._context.clock.unix_ms(), self.last
         return (last, stored_retry(scope, left_ms)) if last and left_ms > 0 else None
 
@@ -91,13 +92,16 @@ class FailureTracker:
         return (new_counts(replace(self.counts, against_policy=self.counts.against_policy + 1)),)
 
     def begin_attempt(self, journal: Sequence[Entry], *, is_session: bool) -> None:
-        """Begin to track whether the next attempt gets further than this journal."""
+        """Begin to track whether the next attempt makes progress beyond this journal."""
         self._progress = ProgressTracker(
             journal, self._context.services.journal, is_session=is_session
         )
 
     def reported(self, progress: AttemptProgress) -> tuple[JournalEvent, ...]:
-        """Follow a report of the attempt. Returns the events that must be stored with it."""
+        """Check a report for progress past the last failure.
+
+        Returns the events to store with it.
+        """
         self._has_new_entries |= bool(progress.entries)
         if self._progress is None or self._last is None or not self.is_failing:
             return ()
@@ -111,9 +115,7 @@ class FailureTracker:
         return self._stored_counts()
 
     def judge(self, failure: AttemptFailure, *, is_free: bool) -> tuple[bool, FailureCounts]:
-        """Return whether a new failure counts against the handler's retry policy, and the counts
-        with that failure.
-        """
+        """Return whether a new failure counts against the retry policy, and the updated counts."""
         course = ProgressStatus.UNKNOWN if self._progress is None else self._progress.course
         limited = not is_free and is_limited(failure, course)
         counts = counted(
@@ -123,8 +125,9 @@ class FailureTracker:
         return limited or bool(failure.suspicion and counts.against_policy), counts
 
     def add(self, failure: AttemptFailure, counts: FailureCounts) -> tuple[JournalEvent, ...]:
-        """Record a failure with the counts from `judge`, and return the events to store. Equal
-        failures at one place of the journal share an event.
+        """Record a failure with the counts from `judge`, and return the events to store.
+
+        Equal failures at the same position in the journal share one event.
         """
         last = None if self._has_new_entries else self.last
         self.counts = counts

@@ -39,7 +39,10 @@ class FanOut:
     async def in_portions(
         self, batch: EntriesProposed, report: Callable[[EntriesProposed], object]
     ) -> EntriesProposed:
-        """Report a batch portion by portion, except the last one, which the caller reports."""
+        """Report a batch of entries in throttled portions.
+
+        The last portion is returned instead, for the caller to report.
+        """
         throttle, start = self._throttle, 0
         for index, entry in enumerate(batch.entries):
             if entry.kind not in WITH_TARGET:

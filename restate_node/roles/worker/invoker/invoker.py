@@ -54,7 +54,10 @@ NEAR_RUNS_MAX: Final = 256
 
 
 class Invoker:
-    """Starts, queues and stops the runs of one partition, during one leadership term."""
+    """Starts, queues and stops a partition's invocation runs, during one leadership term.
+
+    A run lasts from the start of an invocation until it completes, suspends or pauses.
+    """
 
     def __init__(
         self, context: RunContext, observer: InvocationObserver, end_term: Callable[[], None]
@@ -120,12 +123,14 @@ class Invoker:
         self._slots.release(holder for _, holder in tasks.values())
 
     def queued_count(self, service: str) -> int:
-        """How many runs of this service wait for their turn."""
+        """How many invocations of this service are queued for a concurrency slot."""
         return self._queue.size_of(service)
 
     def has_room_for(self, service: str) -> bool:
-        """Whether a new callee should run on this partition. It must get a slot at once: otherwise
-        its callers, which hold theirs, would starve it.
+        """Whether a new callee should run on this partition.
+
+        The callee must get a concurrency slot at once. Otherwise its callers, which keep their
+        slots, would starve it.
         """
         has_slot = self._slots.is_free_for(self._slots.holder(service))
         return has_slot and len(self._runs) < NEAR_RUNS_MAX
@@ -145,7 +150,7 @@ class Invoker:
         return self._runs.get(invocation)
 
     def is_queued(self, invocation: RawInvocationId) -> bool:
-        """Whether the run of an invocation waits for its turn."""
+        """Whether the invocation is queued for a concurrency slot."""
         return self._queue.find(invocation) is not None
 
     def has_proposed(self, invocation: RawInvocationId) -> bool:
@@ -171,8 +176,9 @@ class Invoker:
         return leases.storing_result(invocation) if leases else lambda: None
 
     def prepare_pause(self, invocation: RawInvocationId) -> None:
-        """Report the running steps, and suspend the attempt, before a pause goes into the log. The
-        journal needs those steps, so that it can take their results later.
+        """Before a pause goes into the log, report the running steps and suspend the attempt.
+
+        The journal must contain those steps, so that it can take their results later.
         """
         run = self._runs.get(invocation)
         if run is not None and run.attempt is not None and run.attempt.worker is not None:
@@ -180,19 +186,17 @@ class Invoker:
             run.attempt.suspend()
 
     def begun(self) -> list[InvocationRun]:
-        """The runs that have a slot and a task, without those in the queue."""
+        """The invocation runs that have a concurrency slot and a task. Queued runs are left out."""
         return list(self._runs.values())
 
     def queued(self) -> Iterator[tuple[str, int, int]]:
-        """For each handler with queued runs: its service, their number, and since when they
-        wait.
-        """
+        """For each handler with queued invocations: its service, their count, and since when."""
         return self._queue.services()
 
     # ------------------------------------------------------------ what the log says
 
     def run(self, effect: RunInvocation) -> None:
-        """Add a run. It replaces an older run of the same invocation."""
+        """Start or queue a run of an invocation. It replaces an older run of that invocation."""
         if self._named is not None:
             self._named.add(effect.invocation)
         self.stop(effect.invocation)
@@ -229,7 +233,7 @@ class Invoker:
         self._end_if_job(invocation, Stage.READY)
 
     def go_on(self, invocation: RawInvocationId, number: int) -> None:
-        """Begin the next attempt of a run now."""
+        """Begin the invocation's next attempt now, if its current run has this `number`."""
         run = self._runs.get(invocation)
         if run is not None and run.number == number:
             run.go_on()
@@ -246,7 +250,7 @@ class Invoker:
         return SignalIndex(CANCEL_SIGNAL) in arrived
 
     def _restart(self, run: InvocationRun) -> None:
-        """Replace a run whose attempt has not begun. The new run keeps the slot."""
+        """Replace a run whose attempt has not begun. The new run keeps the concurrency slot."""
         task, holder = self._tasks[run.invocation]
         task.cancel()
         self._start(run.invocation, run.number, holder, is_inherited=False)
@@ -265,8 +269,10 @@ class Invoker:
             self._end_cancelled(invocation, record)
 
     def _cancel_throttled(self, invocation: RawInvocationId) -> None:
-        """End a cancelled run in the queue, if its invocation has nothing to undo. Otherwise let it
-        start without a token.
+        """Handle the cancellation of a queued invocation while the throttle is active.
+
+        End the invocation if it has nothing to undo. Otherwise let it start without a throttle
+        token.
         """
         context, queued = self._context, self._queue.find(invocation)
         record = read_invocation(context.store, invocation)

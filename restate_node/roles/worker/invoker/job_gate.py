@@ -63,7 +63,7 @@ async def has_waited_for_turn(
 
 
 def _own_scope(target: Target, to: Destination) -> str | None:
-    """The scope of a job, if that is the scope which has the limits of its task."""
+    """The job's scope if that is its task's own scope, which has the task's limits, or None."""
     is_own = to.handler.is_task and target.scope == scope_of(target.service, target.handler)
     return target.scope if is_own else None
 
@@ -71,8 +71,9 @@ def _own_scope(target: Target, to: Destination) -> str | None:
 def refusal(
     invocation: RawInvocationId, record: InvocationRecord, to: Destination, store: TableReader
 ) -> Failure | None:
-    """The failure with which a job ends before it has begun, because it is cancelled or its task is
-    private. None if it may run.
+    """The failure for a job that must end before it begins, or None if it may run.
+
+    A job must end if it is cancelled, or if its task is private.
     """
     if record.commands > 1:
         return None
@@ -124,8 +125,9 @@ def facts_of(
 def name_of(
     invocation: RawInvocationId, record: InvocationRecord, context: RunContext
 ) -> str | None:
-    """The function name of a job whose handler runs several functions. Each job of a backlog asks
-    for it, so only headers that contain a name are parsed.
+    """The function name of a job whose handler runs several functions.
+
+    This is called for each job of a backlog, so headers are parsed only if they contain a name.
     """
     if not is_job(invocation, record, context):
         return None

@@ -39,7 +39,7 @@ _Run: TypeAlias = object
 
 
 class _Line:
-    """The jobs of one task that wait for their turn to start, or have had it."""
+    """The queue of one task's jobs: those that wait for their turn to start, or have had it."""
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
@@ -88,7 +88,7 @@ class JobPacer:
         self.follow_limits()
 
     def note_inherited(self, scope: str) -> None:
-        """Count the calling run as running, until it asks for its turn."""
+        """Count the calling run towards its task's concurrency, until it asks for its turn."""
         run, line = self._join(scope)
         line.inherited.add(run)
 
@@ -123,7 +123,7 @@ class JobPacer:
         return has_waited
 
     def reached_worker(self) -> None:
-        """Count the start of the calling run, if it has had its turn."""
+        """Count the calling run's start towards its task's rate limit, if it has had its turn."""
         if (line := self._starting.pop(asyncio.current_task(), None)) is not None:
             line.window.started(self._clock.unix_ms())
 

@@ -93,7 +93,7 @@ class TermLeases:
         return invocation in self.unreleased or (bool(leases) and id_text(invocation) in leases)
 
     def holder_of(self, invocation: RawInvocationId, service: str) -> LeaseHolder | None:
-        """The worker that may have steps of the invocation, as far as that is known."""
+        """The worker that may hold a lease on the invocation. None if no such worker is known."""
         table = self.table.value
         process, _ = self.unreleased.get(invocation, ("", 0))
         return table.living(process) or table.holder_of(id_text(invocation), self._uris(service))
@@ -111,8 +111,9 @@ class TermLeases:
         return self.table.value.holder_of(id_text(invocation), self._uris(service)) is not None
 
     async def learn(self, invocation: RawInvocationId, service: str) -> bool:
-        """Wait until `holder_of` also covers earlier terms. Returns whether the invocation may have
-        lost its worker in a crash that no leader has seen.
+        """Wait until `holder_of` also knows the leases from earlier leadership terms.
+
+        Returns whether the invocation may have lost its worker in a crash that no leader has seen.
         """
         while service not in self._known:
             if self._leases.unfenced(self._fenced):

@@ -37,7 +37,9 @@ class Preemption:
         may_have_woken: Callable[[], bool] = bool,
         on_stop: Callable[[], None] | None = None,
     ) -> None:
-        """`has_waited` says whether the handler has only waited for this many seconds. With
+        """Begin to listen for preemption requests on the exchange.
+
+        `has_waited` says whether the handler has done nothing but wait for the given seconds. With
         `may_finish`, the step runner decides how far the handler gets on a worker that stops.
         `on_stop` is called as soon as the worker stops, maybe repeatedly.
         """

@@ -26,8 +26,9 @@ from restate_node.types.wal import AttemptProgress, DiscardUncommitted
 
 
 class RunReporter:
-    """Writes a run's reports in order, and frees the run's memory when all are in the log. Its
-    waits are cancellation-safe.
+    """Writes the progress reports of an invocation run to the log, in order.
+
+    It frees the run's memory when all reports are in the log. Its waits are cancellation-safe.
     """
 
     target: Target | None = None

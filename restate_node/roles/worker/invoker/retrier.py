@@ -54,7 +54,7 @@ def handler_at(deployment: str | None, target: Target) -> tuple[str, str]:
 
 
 class Retrier:
-    """Applies the retry policy to the failures of one run."""
+    """Applies the retry policy to the failed attempts of one invocation run."""
 
     policy: RetryPolicy | None = None
     """The policy that has judged the last failure."""
@@ -139,8 +139,9 @@ class Retrier:
                     self._reporter.write_events(events, Failed(failure_for_callers(failure)))
 
     def announce_timeout(self, destination: Destination, deployment: str | None) -> None:
-        """Tell `doctor` and the hook that the thread of a step runs on after its timeout. Only a
-        person can end that thread.
+        """Tell `doctor` and the hook that the thread of a step still runs after its timeout.
+
+        Only a person can end that thread.
         """
         failure, context = self._machine.timeout, self._context
         if failure is None:
@@ -162,8 +163,10 @@ class Retrier:
         deployment: str | None,
         events: tuple[JournalEvent, ...] = (),
     ) -> None:
-        """Wait for the next attempt. If the wait should free the run's slots, end the run instead,
-        as soon as no worker runs one of its steps.
+        """Wait for the next attempt.
+
+        If the wait should free the invocation's concurrency slots, end its run instead, as soon as
+        no worker runs one of its steps.
         """
         back_off = self._back_off = BackOff(self._invocation, wait, self._context)
         self._machine.failed(reason)

@@ -89,8 +89,9 @@ again.
 
 
 class InvocationRun:
-    """Makes the attempts of one run. `drive` is its task, and the properties are for
-    introspection.
+    """One run of an invocation: its attempts until it completes, suspends or pauses.
+
+    `drive` is its task, and the properties are for introspection.
     """
 
     attempt: Attempt | None = None
@@ -155,12 +156,12 @@ class InvocationRun:
 
     @property
     def waits_for_release(self) -> bool:
-        """Whether the run is of a job that waits for the registration of its code."""
+        """Whether the invocation is a job that waits for the registration of its code."""
         return self._retrier is not None and self._retrier.awaits_code
 
     @property
     def waits_for_lease(self) -> bool:
-        """Whether the run is between two attempts on workers, and not in the pause of a retry."""
+        """Whether the run is between two attempts on workers, other than in a retry back-off."""
         return self._dispatcher is not None and self.machine.state is PREPARING
 
     @property
@@ -170,7 +171,7 @@ class InvocationRun:
 
     @property
     def failures_in_step(self) -> int:
-        """How often in a row the step of the last failure has failed."""
+        """The number of consecutive failures of the step that has failed last."""
         return 0 if self._retrier is None else self._retrier.failures.counts.in_step
 
     @property
@@ -243,7 +244,7 @@ class InvocationRun:
 
     @property
     def is_retrying(self) -> bool:
-        """Whether an attempt has failed, and no later one writes or has got further."""
+        """Whether an attempt has failed, and no later one has progressed or writes the stream."""
         return self.last_failure is not None and (
             self.attempt is None or self.reporter.stream is None
         )

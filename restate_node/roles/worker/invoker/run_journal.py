@@ -55,8 +55,9 @@ _NOTHING: Final = _PrefetchedEntries()
 
 
 class RunJournal:
-    """Reads the record, the journal and the state for the attempts of one run. Its methods raise
-    StaleRunError.
+    """Reads an invocation's record, journal and state for the attempts of one run.
+
+    Its methods raise StaleRunError.
     """
 
     def __init__(
@@ -86,7 +87,7 @@ class RunJournal:
         return record
 
     def has_grown(self) -> None:
-        """Forget the kept record, because more entries are stored."""
+        """Drop the cached invocation record, because the journal has new entries."""
         self._known_record = None
 
     def may_have_open_step(self) -> bool:
@@ -99,8 +100,10 @@ class RunJournal:
         return kinds.count(MessageType.RUN_COMMAND) > kinds.count(MessageType.RUN_COMPLETION)
 
     def trace_headers(self) -> Headers:
-        """The trace headers that a node without a tracer passes on: those that the caller sent with
-        the input, or else those of the handler that waits for this call.
+        """The trace headers that a node without a tracer passes on to the service.
+
+        They are the headers that the caller sent with the input. If there are none, they come from
+        the handler that waits for this call.
         """
         if self._trace is None:
             beginning = peek_entry(self._context.store, self._invocation, 0, HEADERS_SEARCHED_BYTES)
@@ -173,8 +176,9 @@ class RunJournal:
         ahead: _PrefetchedEntries,
         state: EagerState | None,
     ) -> SessionStart:
-        """Read the rest of the journal, repeatedly if need be, until memory is reserved for exactly
-        what was read.
+        """Read the rest of the journal, and reserve memory for exactly what was read.
+
+        If it has to wait for the memory, it reads again afterwards.
         """
         while True:
             beginning = self._read_rest(destination, failures, ahead.entries, state)

@@ -1,4 +1,7 @@
-"""Declares what an attempt may ask of its run. `run` implements it, and `attempt` calls it."""
+"""The interface through which an attempt uses its invocation run.
+
+`run` implements it, and `attempt` calls it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from restate_node.types.wal import AttemptProgress
 
 
 class Run(Protocol):
-    """What an attempt needs of its run."""
+    """The interface through which an attempt uses the invocation run that it belongs to."""
 
     invocation: RawInvocationId
     number: int

@@ -37,8 +37,9 @@ OnFree: TypeAlias = Callable[[HandlerName], None]
 
 
 class SlotPool:
-    """Hands out this node's slots for running handlers. The invokers keep its count of
-    queued runs.
+    """Hands out this node's concurrency slots for running handlers.
+
+    The invokers update its count of queued invocations.
     """
 
     def __init__(
@@ -49,7 +50,9 @@ class SlotPool:
         is_held: Watch[bool] | None = None,
         throttle: Throttle | None = None,
     ) -> None:
-        """`is_held` says whether the cluster is on hold. When a hold ends, the owner MUST call
+        """Create the pool with `running_max` concurrency slots.
+
+        `is_held` says whether the cluster is on hold. When a hold ends, the owner MUST call
         `release`.
         """
         self.is_held = is_held or Watch(False)
@@ -67,16 +70,16 @@ class SlotPool:
 
     @property
     def waits_for_token(self) -> bool:
-        """Whether the throttle keeps a queued run from a free slot."""
+        """Whether a queued invocation has a free slot, but waits for a throttle token."""
         return self.throttle is not None and self.throttle.has(self)
 
     @property
     def are_queues_full(self) -> bool:
-        """Whether queued runs have used up their memory."""
+        """Whether the queued invocations have reached the limit that bounds their memory."""
         return self.queued_count >= self._queued_max
 
     def resize(self, running_max: int) -> None:
-        """Set the number of slots. Runs above a lowered limit continue."""
+        """Set the number of concurrency slots. Runs above a lowered limit continue."""
         self.shares.limit = running_max
         self.release(())
 
@@ -85,17 +88,18 @@ class SlotPool:
         return SlotOwner(service, "" if deployment is None else deployment.id, handler)
 
     def is_free_for(self, holder: SlotOwner) -> bool:
-        """Whether a new run may begin without overtaking others of its handler."""
+        """Whether a concurrency slot is free, and no run of the same handler waits for one."""
         return (holder.service, holder.handler) not in self._turns and self._may_take(holder)
 
     def admits(self, holder: SlotOwner) -> bool:
-        """Whether a new run may begin, as in `is_free_for`, and has a token if it needs one. The
-        caller MUST then `take` the slot.
+        """Whether `is_free_for` holds, and the new run has a throttle token if it needs one.
+
+        If so, the caller MUST `take` the slot.
         """
         return self.is_free_for(holder) and (self.throttle is None or self._gets_token(holder))
 
     def take(self, holder: SlotOwner) -> bool:
-        """Take a slot that is free for this holder. Returns whether a token comes with it."""
+        """Take a free concurrency slot for the holder. Returns whether it has a throttle token."""
         if has_token := self._has_token and self._needs_token(holder):
             self._has_token = False
         self.shares.take(holder)
@@ -106,17 +110,21 @@ class SlotPool:
         return has_token
 
     def defer(self, holder: SlotOwner, run: object) -> None:
-        """Give this holder's runs their slots without a token, until `end_deferral` of this run."""
+        """Let this holder's runs get concurrency slots without a throttle token.
+
+        This lasts until `end_deferral` is called for this `run`.
+        """
         self._deferred[holder] = run
 
     def end_deferral(self, holder: SlotOwner, run: object) -> None:
-        """Undo `defer`, if this run was the last to call it."""
+        """Undo `defer`, if this `run` was the last one passed to it."""
         if self._deferred.get(holder) is run:
             del self._deferred[holder]
 
     def wait(self, handler: HandlerName, on_free: OnFree) -> None:
-        """Call `on_free` once, when a slot is free for the handler. A caller that waits already
-        keeps its turn.
+        """Call `on_free` once, when a concurrency slot is free for the handler.
+
+        A callback that is already waiting keeps its place in the queue.
         """
         self._turns.setdefault(handler, {})[on_free] = None
 
@@ -128,7 +136,7 @@ class SlotPool:
                 del self._turns[handler]
 
     def release(self, holders: Iterable[SlotOwner]) -> None:
-        """Free slots, and offer them to the waiting invokers."""
+        """Free the holders' concurrency slots, and offer free slots to the waiting invokers."""
         for holder in holders:
             self.shares.release(holder)
         while self._turns and (handler := self._next_handler()) is not None:
@@ -146,7 +154,7 @@ class SlotPool:
         return not is_cancelled_line(holder.handler) and holder not in self._deferred
 
     def _gets_token(self, holder: SlotOwner) -> bool:
-        """Whether the holder's run has a token, or needs none. If not, wait for one."""
+        """Whether the holder's run has a throttle token, or needs none. If not, queue for one."""
         if self.throttle is None or self._has_token or not self._needs_token(holder):
             return True
         self._has_token = self.throttle.take_now()

@@ -38,7 +38,7 @@ _TRACE_PARENT: Final = TRACE_HEADERS[0].encode()
 
 
 class InvocationSpans:
-    """Creates the spans of one term. Only a leader with a tracer has it."""
+    """Creates the trace spans of one leadership term. Only a leader with a tracer has it."""
 
     def __init__(
         self, store: TableReader, services: InvokerServices, clock: Clock, rng: Random
@@ -108,8 +108,9 @@ class InvocationSpans:
 
 
 def _shows_attempt(record: InvocationRecord) -> bool:
-    """Whether the record shows an earlier attempt, which has pinned a deployment, failed or
-    suspended. A restart may be pinned from its beginning.
+    """Whether the record shows an earlier attempt: a pinned deployment, failure or suspension.
+
+    For a restarted invocation a pin proves nothing, because it may be pinned from its beginning.
     """
     began_pinned = record.origin is Origin.RESTART_AS_NEW and record.run <= 1
     return bool(record.events or record.entries_read) or (

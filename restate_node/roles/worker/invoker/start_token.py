@@ -1,4 +1,4 @@
-"""Makes a run pay one token of `invocation-throttling` for a start, when that start happens.
+"""Makes an invocation run pay one token of `invocation-throttling`, at the time of its start.
 
     the run has a token ─┬▶ its attempt begins at once: the token is spent
                          └▶ it waits for a worker: the token goes back, and the start is deferred
@@ -21,8 +21,9 @@ from restate_node.worker_pool.held_tokens import Token
 
 
 class StartToken:
-    """Tracks whether a run holds or owes a token for its next attempt. A run has one only under the
-    throttle.
+    """Tracks whether an invocation run holds or owes a throttle token for its next attempt.
+
+    It exists only if `invocation-throttling` is set.
     """
 
     def __init__(
@@ -34,7 +35,10 @@ class StartToken:
         is_held: bool,
         is_new: bool,
     ) -> None:
-        """`is_new`: no earlier leader or task can have made an attempt of this run."""
+        """Start to track the token. `is_held` says that the run already has one.
+
+        `is_new` says that no earlier leader or task can have made an attempt of this run.
+        """
         throttles = context.services.throttles
         assert throttles.starts and throttles.retries, "the node has a throttle"
         self._starts, self._retries = throttles.starts, throttles.retries
@@ -55,9 +59,10 @@ class StartToken:
             self._is_held = self._is_owed = True
 
     async def has_waited_for(self, destination: Destination) -> bool:
-        """Pay for an attempt at a service, and return whether that took a wait. The caller MUST
-        then look up the destination again, and repeat this call. Call it before an attempt on a
-        worker, too.
+        """Pay a throttle token for an attempt at a service, and return whether that took a wait.
+
+        After a wait, the caller MUST look up the destination again, and repeat this call. Call it
+        before an attempt on a worker, too.
         """
         if self._has_workers(destination):
             self._wants_worker = True
@@ -73,8 +78,9 @@ class StartToken:
         return True
 
     def hand_over(self, destination: Destination) -> Token | None:
-        """Give up the run's token for the pool of workers. Returns None if the pool must take a
-        token itself, or is not used.
+        """Pass the run's throttle token on to the pool of workers.
+
+        Returns None if the pool must take a token itself, or if the destination has no workers.
         """
         if not self._has_workers(destination):
             return None

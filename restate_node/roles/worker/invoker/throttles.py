@@ -77,8 +77,10 @@ class Throttle:
         return waiter in self._waiters
 
     async def take(self, waiter: Hashable, is_over: asyncio.Event) -> bool:
-        """Wait for a token, which sets `is_over`. Returns False if somebody else sets it first.
-        Cancellation-safe.
+        """Wait for a token, and return True when it arrives. Cancellation-safe.
+
+        The token's arrival sets `is_over`. If somebody else sets it first, the wait ends with
+        False.
         """
         if is_over.is_set():
             return False

@@ -1,4 +1,4 @@
-"""How fast the partitions of a node drain their backlogs (`roles.worker.leader.ingestion`).
+"""Limits how fast the partitions of a node drain their backlogs (`roles.worker.leader.ingestion`).
 
 One partition drains at a time, and its turn lasts until the log has returned its record. A busy
 node therefore drains more slowly, whatever the number of its partitions. While bursts arrive there

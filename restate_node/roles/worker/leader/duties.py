@@ -77,7 +77,10 @@ log server does not slow attempts down.
 
 
 class LeaderDuties:
-    """The work of one term. Call `start` when this node begins to lead, and `stop` at the end."""
+    """The work of a partition's leader during one leadership term.
+
+    Call `start` when this node begins to lead, and `stop` at the end.
+    """
 
     def __init__(
         self,
@@ -119,7 +122,7 @@ class LeaderDuties:
         self._caught_up = asyncio.Event()
 
     def start(self) -> None:
-        """Start the work that the tables contain."""
+        """Start the leader's tasks, which continue the work that is stored in the tables."""
         spawn, number = self._context.tasks.spawn, self._partition.id
         kind = TaskKind.PARTITION_PROCESSOR
         self._tasks = [
@@ -136,7 +139,7 @@ class LeaderDuties:
             task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """End the term if one of its tasks failed, so that the next term does the work."""
+        """End the leadership term if one of its tasks failed, so the next term does the work."""
         if not task.cancelled() and task.exception() is not None:
             self._term.over.set()
 
@@ -151,7 +154,7 @@ class LeaderDuties:
         self._schedules.close(reason)
 
     def end_attempts(self) -> None:
-        """Stop all attempts by ending the term, if any run has begun.
+        """Stop all attempts by ending the leadership term, if any invocation is running.
 
         The next term drops their late reports.
         """
@@ -227,7 +230,7 @@ class LeaderDuties:
 
     @property
     def is_full(self) -> bool:
-        """Whether reports of attempts have to wait for `room`."""
+        """Whether attempts must wait for `room` before they report more (backpressure)."""
         return self._term.appender.is_full or self._is_behind
 
     @property
@@ -249,7 +252,7 @@ class LeaderDuties:
             self._term.propose(partition_key_of_id(progress.invocation), progress, written)
 
     def keys_for(self, service: str) -> KeyRange | None:
-        """The keys of the partition, if it has room for another invocation of that service."""
+        """The partition's key range if it has room for another invocation of `service`, or None."""
         has_room = self.invoker.has_room_for(service) and not self._context.disk_is_full()
         return self._partition.key_range if has_room else None
 
@@ -283,5 +286,5 @@ class LeaderDuties:
         return read_rows(view, request, lambda: clock.monotonic() > due_s)
 
     def read_bound(self, request: ReadRows) -> int | None:
-        """The partition's time for `TimeBounds`; None if the index cannot tell."""
+        """The partition's time bound for `TimeBounds`. None if the index cannot tell."""
         return read_bound(self._store.index, request)

@@ -52,7 +52,7 @@ CLAIM_PAUSE_S: Final = 0.2
 
 
 class LeaderElector:
-    """Campaigns and leads during one life of a processor."""
+    """Campaigns for a partition's leadership and leads, until its processor restarts or stops."""
 
     def __init__(
         self,
@@ -61,7 +61,11 @@ class LeaderElector:
         context: WorkerContext,
         asked: asyncio.Event,
     ) -> None:
-        """`asked` requests a campaign: `PartitionProcessor.order` sets it, and `run` clears it."""
+        """Create the elector, starting from the leader that the store has recorded.
+
+        The event `asked` requests a campaign. `PartitionProcessor.order` sets it, and `run` clears
+        it.
+        """
         self._partition = partition
         self._context = context
         self._asked = asked
@@ -75,7 +79,7 @@ class LeaderElector:
     # ------------------------------------------------------------ elections
 
     async def run(self, replay: LogApplier) -> None:
-        """Campaign whenever asked; until cancelled, which ends the term."""
+        """Campaign each time `asked` is set. Cancellation ends the loop and the leadership term."""
         while True:
             await self._asked.wait()
             self._asked.clear()
@@ -105,7 +109,7 @@ class LeaderElector:
 
     @property
     def work(self) -> LeaderDuties:
-        """The leader's work. Raises RpcFailure while this node does not lead."""
+        """The duties of the current leadership term. Raises RpcFailure unless this node leads."""
         if self._work is None or not self.leadership.is_leader:
             raise RpcFailure(RpcCode.NOT_READY, self._who_leads())
         return self._work
@@ -121,12 +125,12 @@ class LeaderElector:
             self._end_term()
 
     def step_down(self) -> None:
-        """End the term, if there is one, without waiting for a successor."""
+        """End the leadership term, if there is one, without waiting for a successor."""
         if self._term is not None:
             self._end_term()
 
     def stop(self) -> None:
-        """Step down, at the end of this life."""
+        """Step down, because the processor stops or restarts."""
         self._end_term()
 
     async def _campaign(self, replay: LogApplier) -> None:
@@ -173,7 +177,7 @@ class LeaderElector:
         logger.info("leadership not taken", partition=self._partition.id, reason=reason)
 
     async def _serve_term(self, command: wal.AnnounceLeader, number: SelfProposal) -> None:
-        """Announce, then keep the appender running until the term is over."""
+        """Announce this leader in the log, and run the appender until the leadership term ends."""
         appender = self._context.log.appender(self._partition.log_id)
         rng = self._context.rng
         producer = rng.randbytes(PRODUCER_ID_BYTES)
@@ -226,7 +230,10 @@ class LeaderElector:
             logger.debug("leadership ended", partition=self._partition.id)
 
     def propose(self, command: wal.Command) -> bool:
-        """Submit a record of the leader's own. False if there is no term, or no room now."""
+        """Append a command of the leader's own.
+
+        False if this node does not lead, or has no room.
+        """
         term = self._term
         if term is None or not self.leadership.is_leader or term.appender.is_full:
             return False

@@ -41,7 +41,7 @@ DRAINING_S_MAX: Final = 1.0
 
 
 class BacklogDrainer:
-    """The backlogs of a partition, during one term."""
+    """Admits ingested batches and drains a partition's backlogs, during one leadership term."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class BacklogDrainer:
         self.drained = asyncio.Event()
 
     def admit(self, batch: IngestBatch) -> wal.Ingest | None:
-        """The record to write; None while the producer's backlog is full."""
+        """Build the log record for an ingested batch. None while the producer's backlog is full."""
         if read_backlog(self._store, batch.producer).size_bytes >= BACKLOG_BYTES_MAX:
             return None
         if batch.is_burst:
@@ -75,7 +75,7 @@ class BacklogDrainer:
         return wal.Ingest(batch.producer, batch.calls, defer)
 
     async def run(self) -> None:
-        """Drain the backlogs, until cancelled. One whose services are busy holds up no other."""
+        """Drain the backlogs, until cancelled. A backlog with busy services holds up no other."""
         while True:
             self.grew.clear()
             has_drained = False

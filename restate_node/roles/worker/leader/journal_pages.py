@@ -37,7 +37,7 @@ PART_BYTES: Final = 256 * 1024
 
 
 def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | None) -> JournalPage:
-    """The entries from `request.start` on. Raises CorruptTable."""
+    """Read one page of a journal, from entry `request.start` on. Raises CorruptTable."""
     invocation = request.invocation
     record = find_invocation(tables, invocation)
     if record is None or not record.entries:

@@ -76,7 +76,11 @@ class LeaderPartition(msgspec.Struct, frozen=True):
 
 
 class _Bounds(msgspec.Struct, frozen=True):
-    """The LSNs up to which a log's effects are durable, and up to which no replica needs it."""
+    """The two LSNs that bound the trim of a log.
+
+    Up to `durable`, the log's effects are durable. Up to `on_all_replicas`, no replica needs the
+    log.
+    """
 
     durable: Lsn
     on_all_replicas: Lsn
@@ -96,7 +100,10 @@ class LogTrimmer:
         led: Callable[[], Led],
         backup: BackupGuard | None = None,
     ) -> None:
-        """`led` returns the partitions that this node leads now, each with its replica sets."""
+        """Create the trimmer.
+
+        `led` returns the partitions that this node leads now, each with its replica sets.
+        """
         self._context = context
         self._neighbours = neighbours
         self._led = led
@@ -116,8 +123,9 @@ class LogTrimmer:
                     await self._trim(led, points[led.partition.id])
 
     def why_never(self, epoch: EpochMetadata) -> str | None:
-        """The setting that keeps a log from ever being trimmed. An upgrade or a move does not
-        count: it ends.
+        """The setting that keeps a log from ever being trimmed, or None.
+
+        Temporary causes, such as an upgrade or a move of replicas, do not count.
         """
         context, mode = self._context, self._mode(epoch)
         if mode is DurabilityMode.NONE:
@@ -181,7 +189,7 @@ class LogTrimmer:
         return self._limit(led, epoch, [Lsn(1)]) is not None
 
     def _lack(self, mode: DurabilityMode) -> str:
-        """Why the replicas alone do not allow a trim."""
+        """The reason why a trim needs a snapshot, and cannot rely on the replicas alone."""
         if self._context.options.durability_mode is not None:
             return f"worker.durability-mode is {mode.value}"
         return self._why_not_from_peers() or FEWER_COPIES
@@ -193,7 +201,7 @@ class LogTrimmer:
         return is_news
 
     async def _propose(self) -> dict[PartitionId, _Bounds]:
-        """Append new durable points, and return how far each log may be trimmed now."""
+        """Append due `UpdateDurability` records, and return how far each log may be trimmed."""
         led = self._led()
         for one, epoch in led:
             if one.note_needs_snapshots is not None:

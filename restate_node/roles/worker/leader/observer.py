@@ -62,7 +62,7 @@ class InvocationObserver:
         self._counts[metrics.INGESTION_DUPLICATES] += count
 
     def incident(self, incident: Incident) -> None:
-        """Log and count a failure or pause of an invocation that no operator has asked for."""
+        """Log and count an invocation's failure or pause, if no operator has caused it."""
         service = self._meters.service(incident.service)
         details = ()
         if incident.status == "failed" and 400 <= incident.code < 500:

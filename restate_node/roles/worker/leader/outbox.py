@@ -50,7 +50,7 @@ RETRY_PAUSE_S: Final = 0.2
 
 
 class Outbox:
-    """Delivers messages during one term."""
+    """Delivers a partition's messages to other partitions, during one leadership term."""
 
     def __init__(
         self,
@@ -89,7 +89,10 @@ class Outbox:
         return None if first is None else first.at_ms
 
     async def run(self) -> None:
-        """Deliver until cancelled or a log fails permanently. The rest stays in the outbox."""
+        """Deliver messages until cancelled, or until an append fails permanently.
+
+        Undelivered messages stay in the outbox.
+        """
         first = messages_from(self._store, 1, 1)
         self._next = first[0][0] if first else self._end
         self._truncated = self._arrived = self._next - 1
@@ -168,7 +171,10 @@ class Outbox:
         return appender
 
     def _committed(self, number: int, result: Lsn | AppendFailed) -> None:
-        """End the term if a message failed permanently. The next leader sends it again."""
+        """Handle the result of a message's append.
+
+        A permanent failure ends the leadership term. The next leader sends the message again.
+        """
         if isinstance(result, AppendFailed):
             self._term.over.set()
             return

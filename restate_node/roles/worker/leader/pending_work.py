@@ -56,7 +56,7 @@ _OLDEST_FIRST: Final = SortOrder(newest_first=False, by_creation=False)
 
 
 class PendingWorkCollector:
-    """Collects the facts of one diagnosis."""
+    """Finds the waiting work in the partitions that this node leads, for one diagnosis."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class PendingWorkCollector:
         )
 
     def read(self, store: PartitionStore, work: LeaderDuties) -> None:
-        """Add one partition. Raises StoreError, CorruptTable."""
+        """Collect the waiting work of one partition. Raises StoreError, CorruptTable."""
         self._backlog += waiting_calls(store) + sum(size for _, size, _ in work.invoker.queued())
         if (made_ms := work.outbox.oldest_ms()) is not None:
             self._outboxes.append(UndeliveredMessage(store.partition, self._now_ms - made_ms))
@@ -105,8 +105,8 @@ class PendingWorkCollector:
     def _read_paused(self, store: PartitionStore) -> Iterator[RawInvocationId]:
         """Group the paused invocations by handler and by who paused them.
 
-        The oldest invocation of a group is its example. Only the first few are read; the rest are
-        counted in the group of the last one read.
+        The oldest invocation of a group is its example. Only the first few invocations are read.
+        The rest are counted in the group of the last one read.
         """
         for handler, groups in _groups(store, Stage.PAUSED)[:EXAMPLES_MAX]:
             firsts: dict[str, tuple[RawInvocationId, InvocationRecord]] = {}
@@ -175,7 +175,10 @@ class PendingWorkCollector:
 
 
 def missed_runs(record: ScheduleRecord, now_ms: int) -> MissedRuns | None:
-    """The runs that a schedule has missed; None for at most one, or if its user paused it."""
+    """The runs that a schedule has missed.
+
+    None if it has missed at most one, or if its user has paused it.
+    """
     name, due = record.schedule.name, record.next
     late_ms = 0 if due is None else now_ms - due.due_ms
     if record.problem is not None:

@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 
 async def poll(rules: RuleStore) -> None:
-    """Look for a new book until cancelled. One task does this for all leaders of a node."""
+    """Poll for a new rule book until cancelled. One task does this for all leaders of a node."""
     while True:
         await _read(rules)
         await asyncio.sleep(POLL_S)
@@ -61,7 +61,7 @@ async def _read(rules: RuleStore) -> RuleBook | None:
 
 
 class RuleSync:
-    """Copies the rule book into one partition's log, during one term."""
+    """Copies the rule book into one partition's log, during one leadership term."""
 
     def __init__(self, keys: KeyRange, store: TableReader, term: Term, rules: RuleStore) -> None:
         self._keys = keys
@@ -83,7 +83,10 @@ class RuleSync:
                 await self._write(book)
 
     async def reach(self, version: int) -> None:
-        """Wait until the partition applies this version or a newer one. Raises RpcFailure."""
+        """Wait until the partition has applied at least this version of the rule book.
+
+        Raises RpcFailure.
+        """
         try:
             async with asyncio.timeout(SYNC_S_MAX):
                 if self._rules.last_read.value.version < version:

@@ -43,7 +43,7 @@ CHANGES_MAX: Final = 1024
 
 
 class ScheduleRunner:
-    """Handles the schedules of a partition during one term."""
+    """Handles the schedules of a partition during one leadership term."""
 
     def __init__(self, store: PartitionStore, term: Term, services: InvokerServices) -> None:
         self._store = store
@@ -52,7 +52,7 @@ class ScheduleRunner:
         self._waiting: dict[int, Reply] = {}
 
     def step(self, timer: Timer, now_ms: int) -> AdvanceSchedule:
-        """The record to propose for the timer of a schedule."""
+        """Build the log record that advances a schedule when its timer fires."""
         record = schedule_at(self._store, timer.invocation)
         assert record is not None and record.next is not None, "it has a timer"
         name, handler = record.schedule.name, self._handler(record)
@@ -90,9 +90,9 @@ class ScheduleRunner:
         self._answer(result.ticket, result)
 
     def close(self, reason: str) -> None:
-        """End the term.
+        """Fail the waiting callers, because the leadership term has ended.
 
-        Waiting callers get an error, and repeat their requests at the next leader.
+        They repeat their requests at the next leader.
         """
         for ticket in list(self._waiting):
             self._answer(ticket, RpcFailure(RpcCode.CONNECTION_LOST, reason))

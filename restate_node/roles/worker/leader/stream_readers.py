@@ -52,7 +52,7 @@ OUTPUT_BYTES_MAX: Final = 256 * 1024
 
 
 class StreamReaders:
-    """The waiting readers of streams, during one term."""
+    """The readers that wait for news on a stream, during one leadership term."""
 
     def __init__(self, store: PartitionStore, invoker: Invoker) -> None:
         self._store = store
@@ -63,7 +63,11 @@ class StreamReaders:
         """The waiting requests by invocation, each with the callback of its timeout."""
 
     def page(self, request: ReadStream, ended: InvocationRecord | None = None) -> StreamPage:
-        """The page as it is now. `ended` is a record that may have been deleted at its end."""
+        """Read the current page of a stream.
+
+        `ended` is the invocation's final record, for the case that the store has already deleted
+        it.
+        """
         record = read_invocation(self._store, request.invocation) or ended
         length = read_head(self._store, request.invocation).length
         has_waited = ended is not None or request.mark is not None
@@ -89,7 +93,7 @@ class StreamReaders:
         )
 
     def answer(self, request: ReadStream, page: StreamPage, reply: Reply) -> None:
-        """Reply with the page, or later with one that has news."""
+        """Reply with the page. If it has no news and the reader wants to wait, reply later."""
         if page.status is ReadStatus.FOUND:
             has_news = page.stop > request.start or page.has_ended
             has_news |= request.activity not in (None, page.activity)
@@ -117,13 +121,13 @@ class StreamReaders:
             reply(page)
 
     def applied(self, effects: list[Effect]) -> None:
-        """Wake the readers whose invocation now has another activity."""
+        """Wake the readers of each invocation whose activity these effects have changed."""
         for effect in effects:
             if isinstance(effect, (EntriesStored, RunInvocation, StopRun)):
                 self._check_activity(effect.invocation)
 
     def close(self, reason: str) -> None:
-        """The term is over: readers get an error, and ask the next leader."""
+        """Fail the waiting readers at the end of the leadership term. They ask the next leader."""
         for invocation in list(self.waiting):
             for reply, _ in self._take(invocation):
                 reply(RpcFailure(RpcCode.CONNECTION_LOST, reason))

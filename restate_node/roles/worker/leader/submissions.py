@@ -62,7 +62,7 @@ class _ResultWaiter(msgspec.Struct, frozen=True):
 
 
 class SubmissionTracker:
-    """The open requests of one term. `now` is monotonic time in seconds."""
+    """The open requests of one leadership term. `now` is monotonic time in seconds."""
 
     def __init__(self) -> None:
         self._submitted: dict[tuple[RawInvocationId, int], list[_Submission]] = {}
@@ -82,7 +82,7 @@ class SubmissionTracker:
     ) -> None:
         """Track a submitted call, to answer when it is accepted or has ended.
 
-        `joins`: also wait for the end when another call has begun it.
+        With `joins`, the caller waits for the end even if another call has started the invocation.
         """
         submission = _Submission(reply, wait, joins)
         self._submitted.setdefault((invocation, seed), []).append(submission)
@@ -148,7 +148,7 @@ class SubmissionTracker:
         return SWEEP_S if self._waiting else ROUND_S
 
     def close(self, reason: str) -> None:
-        """The term is over: reply to all callers that the outcome is unknown."""
+        """At the end of the leadership term, tell all callers that the outcome is unknown."""
         failure = RpcFailure(RpcCode.CONNECTION_LOST, reason)
         replies = [one.reply for some in self._submitted.values() for one in some]
         replies += [one.reply for some in self._waiting.values() for one in some]

@@ -1,4 +1,4 @@
-"""The appender and the record numbers of one term, which a candidate needs and keeps as leader.
+"""The appender and record numbers of one leadership term, from the candidacy to the term's end.
 
     propose   the leader's own records, numbered by its epoch: dropped once another node leads
     take      records of clients, numbered by a producer of this term: once they are in the log
@@ -56,28 +56,32 @@ class Term:
         return self.appender.is_full
 
     def announce(self, number: SelfProposal, key: int, command: wal.AnnounceLeader) -> None:
-        """Write the announcement, the first record of the term."""
+        """Write the leader's announcement, the first record of the leadership term."""
         assert number == SelfProposal(self.epoch, 0), "an announcement is record 0"
         self._submit(number, key, command, partial(self._own_committed, None))
 
     def propose(
         self, key: int, command: wal.Command, written: Callable[[], None] | None = None
     ) -> None:
-        """Write a record of the leader's own. `written` is called once, later, also if it is not
-        written after all. Raises RecordTooLarge.
+        """Append a command that the leader itself has issued. Raises RecordTooLarge.
+
+        `written` is called once, later, even if the append fails.
         """
         number = SelfProposal(self.epoch, self._own_sequence + 1)
         self._submit(number, key, command, partial(self._own_committed, written))
         self._own_sequence = number.sequence
 
     def take(self, key: int, command: wal.Command, on_committed: OnCommitted) -> None:
-        """Write a record of a client; the callback comes once, later. Raises RecordTooLarge."""
+        """Append a client's command. `on_committed` is called once, later.
+
+        Raises RecordTooLarge.
+        """
         number = IngressProducer(self._producer, self._client_sequence + 1)
         self._submit(number, key, command, on_committed)
         self._client_sequence += 1
 
     def batch_of(self, envelope: wal.Envelope) -> RecordBatch:
-        """One record, in a form that all nodes of the cluster understand."""
+        """Encode one record as a batch, in a form that all nodes of the cluster understand."""
         return encode_batch(envelope, self._limit.cluster_format())
 
     def _submit(

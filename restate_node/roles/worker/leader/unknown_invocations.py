@@ -32,7 +32,7 @@ Question = tuple[Answer, Reply]
 
 
 class DeferredLookups:
-    """Lookups that wait until a barrier record is applied, during one term."""
+    """Lookups that wait until a barrier record is applied, during one leadership term."""
 
     def __init__(self, store: PartitionStore) -> None:
         self._store = store
@@ -45,7 +45,7 @@ class DeferredLookups:
         return len(self._open) >= QUESTIONS_MAX
 
     def ask(self, answer: Answer, reply: Reply) -> Callable[[Lsn | AppendFailed], None]:
-        """Keep the question. Returns a callback for the outcome of the record."""
+        """Queue a lookup. Returns the callback for the append of its barrier record."""
         self._asked += 1
         number = self._asked
         self._open[number] = (answer, reply)
@@ -67,7 +67,7 @@ class DeferredLookups:
                 question[0]()
 
     def close(self, reason: str) -> None:
-        """The term is over: callers get an error, and ask the next leader."""
+        """Fail the waiting callers at the end of the leadership term. They ask the next leader."""
         questions, self._open = self._open, {}
         for _, reply in questions.values():
             reply(RpcFailure(RpcCode.CONNECTION_LOST, reason))

@@ -131,9 +131,9 @@ def _throttle(view: PartitionView, invocation: RawInvocationId) -> str | None:
 def _awaited_worker(
     view: PartitionView, record: InvocationRecord, run: InvocationRun
 ) -> str | None:
-    """Describe the worker process that a run waits for, if any.
+    """Describe the worker that an invocation waits for. None if it waits for no worker.
 
-    If none is connected, that is also the cause for a run that waits for its turn.
+    If no worker is connected at all, that is also reported for an invocation that is still queued.
     """
     pool, schema, service = view.services.pool, view.services.schema.value, record.target.service
     pinned, handler = record.pinned, record.target.handler

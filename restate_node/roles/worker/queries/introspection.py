@@ -143,7 +143,7 @@ def _read_page(
 def _selects_objects(index: ObjectIndex, request: ReadRows) -> bool:
     """Whether to read state through the index of objects.
 
-    The first page decides, and later requests repeat how it was read.
+    This is decided for the first page. Requests for later pages carry that decision.
     """
     is_asked = request.reading is Reading.SELECTED and request.table == sql.STATE.name
     if not (is_asked and index.is_complete):
@@ -225,7 +225,10 @@ def _candidates(
 def _scanned(
     view: PartitionView, start: bytes, end: bytes, *, keys_only: bool
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Rows in portions, small ones first: a store reads large values even to return their keys."""
+    """Scan rows in portions of growing size.
+
+    The first portions are small, because a store reads large values even to return only their keys.
+    """
     rows_max = FIRST_SCAN_ROWS
     while found := view.store.scan_some(
         start, end, rows_max=rows_max, bytes_max=SCAN_BYTES_MAX, keys_only=keys_only
@@ -336,7 +339,7 @@ def _journal(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Val
 
 
 def _start_of(view: PartitionView, value: bytes) -> Values:
-    """The columns for the beginning of a value. Of a large value, this reads one piece."""
+    """The columns `value_start` and `value_length`. Of a large value, only one piece is read."""
     large = large_value_in(view.store, value)
     start = value if large is None else read_piece(view.store, large.reference, 0)
     return {
@@ -346,8 +349,10 @@ def _start_of(view: PartitionView, value: bytes) -> Values:
 
 
 def _called(view: PartitionView, invocation: RawInvocationId, entry: Entry) -> CalleeInfo:
-    """Find the callee. Its id is in the notification after the call. The journal lacks the kind of
-    its handler, so that comes from the current schema.
+    """Find the callee of a journal entry.
+
+    The callee's id is in the notification that follows the call. The journal lacks the kind of the
+    callee's handler, so that comes from the current schema.
     """
     call = call_of(entry)
     if call is None:

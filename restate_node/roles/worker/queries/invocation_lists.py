@@ -99,7 +99,10 @@ def read_listed(
 
 
 def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
-    """The partition's time for `TimeBounds`; None if the index cannot tell. This reads no row."""
+    """The partition's time bound for `TimeBounds`. None if the index cannot tell.
+
+    It reads no row.
+    """
     order = _ORDERS.get(request.reading)
     if order is None or request.table not in LISTED_TABLES or not index.is_complete:
         return None
@@ -223,7 +226,10 @@ def _one_of_each_key(
     wanted: Wanted,
     is_late: Callable[[], bool],
 ) -> Rows:
-    """Read group by group. `after` is the position in the first unfinished group."""
+    """Read one completed invocation for each key, one index group after another.
+
+    `request.after` is the position in the first group that is not fully read.
+    """
     values = invocation_values if table is SYS_INVOCATION else status_values
     rows: list[list[Any]] = []
     last = _indexed(request.after) or IndexedInvocation(0, RawInvocationId(b""))
@@ -320,7 +326,7 @@ _COUNTING: Final = {
 def _runs(
     view: PartitionView, groups: dict[GroupKey, InvocationGroup]
 ) -> dict[GroupKey, dict[str, list[IndexedInvocation]]]:
-    """The runs that the invoker has begun, by group and status."""
+    """The invocations that the invoker is running, by index group and status."""
     found: dict[GroupKey, dict[str, list[IndexedInvocation]]] = {}
     runs = {run.invocation: run for run in view.invoker.begun()}
     for invocation, traits, created_at_ms in _creation_times(view, groups, set(runs)):
@@ -335,7 +341,7 @@ def _runs(
 def _creation_times(
     view: PartitionView, groups: dict[GroupKey, InvocationGroup], left: set[RawInvocationId]
 ) -> Iterator[tuple[RawInvocationId, GroupKey, int]]:
-    """The invocations of `left` that are in an invoked group, with group and creation time."""
+    """Yield each invocation of `left` in the stage invoked, with its group and creation time."""
     with_rows: set[GroupKey] = set()
     for traits, group in groups.items():
         if isinstance(group, InvokedGroup):

@@ -82,7 +82,7 @@ class QueryTables(IndexReader, Protocol):
 
 
 class PartitionView(msgspec.Struct, frozen=True):
-    """Where rows come from: the tables, and what the leader's invoker is doing."""
+    """The sources of a partition's SQL rows: its tables, its indexes and the leader's invoker."""
 
     store: QueryTables
     index: InvocationIndex
@@ -248,7 +248,7 @@ def _future_json(point: AwaitPoint) -> str:
 
 
 def _of_operations(read: Callable[[list[dict[str, Any]]], Any]) -> _Column:
-    """A column that only invocations have on which an operator has acted."""
+    """Build a column that reads the operators' actions. It is null if no operator has acted."""
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
         operations = [

@@ -18,7 +18,7 @@ from restate_node.wire.value_splitter import Part, size_of_parts
 
 
 class LargeCell(msgspec.Struct, frozen=True):
-    """Bytes or a text that are not read yet."""
+    """An SQL cell with a large value, of bytes or text, that has not been read yet."""
 
     store: TableReader
     parts: list[Part]
@@ -33,7 +33,10 @@ class LargeCell(msgspec.Struct, frozen=True):
             yield from (part,) if isinstance(part, bytes) else pieces_of(self.store, part)
 
     def steps(self) -> Steps[bytes | str | None]:
-        """Read it step by step. Raises RpcFailure, after which the caller reads the page again."""
+        """Read the cell's content in steps.
+
+        Raises RpcFailure, after which the caller reads the page again.
+        """
         content = BytesIO()
         try:
             for piece in self.pieces():

@@ -68,7 +68,7 @@ LAST_ROUND_S_MAX: Final = 0.5
 
 
 class LogApplier:
-    """Reads the log during one life of a processor."""
+    """Applies a partition's log to its store, until the processor restarts or stops."""
 
     def __init__(
         self,
@@ -79,8 +79,11 @@ class LogApplier:
         is_leader: Callable[[], bool],
         copy_rows: Callable[[], Awaitable[None]],
     ) -> None:
-        """`on_effects` is called after each transaction that had any, `copy_rows` after the record
-        of a comparison. Such records are old while the replica catches up, and are ignored.
+        """Open a reader of the log after the store's last applied record.
+
+        `on_effects` is called after each transaction, with its effects. `copy_rows` is called after
+        a record that requests a comparison of replicas. While the replica catches up, such records
+        are old, and are ignored.
         """
         self._copy_rows = copy_rows
         self._partition = partition
@@ -136,9 +139,10 @@ class LogApplier:
                 del delivery  # Large records are freed before the next read.
 
     async def _apply_run(self, run: RecordRun) -> None:
-        """Apply a run of records.
+        """Apply a run of consecutive records.
 
-        Cancellation while the store is busy drops a transaction: the log has its records.
+        A cancellation while the store is busy drops a transaction. That is safe, because its
+        records are still in the log.
         """
         store, budget = self._store, self._context.turn_budget
         assert run.first == store.applied + 1, f"LSN {run.first} does not follow {store.applied}"
@@ -168,7 +172,7 @@ class LogApplier:
                 await asyncio.sleep(0)
 
     async def _commit_later(self, transaction: Transaction) -> float:
-        """Retry while the store is busy. Returns when the last try began."""
+        """Retry the commit while the store is busy. Returns the start time of the last try."""
         while True:
             await asyncio.sleep(jittered(BUSY_PAUSE_S, self._context.rng))
             self.blocked_s += BUSY_PAUSE_S
@@ -186,7 +190,7 @@ class LogApplier:
                 self.has_caught_up.set()
 
     async def _write(self) -> None:
-        """Write the store's buffer. That is the longest step, so it needs most of a turn."""
+        """Write the store's buffer. As the longest step, it needs most of a loop turn's budget."""
         budget = self._context.turn_budget
         await budget.room_for(WRITE_S)
         began_s = self._now_s()
@@ -258,7 +262,7 @@ class LogApplier:
         self.has_caught_up.set()
 
     async def _find_tail(self) -> Lsn:
-        """Retry however long it takes; raises StoreAheadOfLog."""
+        """Find the log's tail, with unlimited retries. Raises StoreAheadOfLog."""
         while True:
             asked = self._asked.revision
             try:

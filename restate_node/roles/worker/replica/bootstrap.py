@@ -1,4 +1,4 @@
-"""Where a processor takes its state from before it opens its store.
+"""Chooses the source of a processor's state, before the processor opens its store.
 
     store here, nothing wrong     open it; the log has the rest
     no store                      a snapshot, else a peer's store, else begin empty
@@ -103,7 +103,7 @@ class Bootstrap:
         return download or (self._peers and self._peers.transfer) or self._queued
 
     def explain(self, gap: TrimGapEncountered) -> Exception:
-        """Remember the gap. Returns the error that names what is missing."""
+        """Remember a trim gap for the next `run`. Returns the error that names what is missing."""
         self._target = gap.last
         return NoRepository() if self._context.snapshots is None and not self._uses_peers else gap
 
@@ -112,9 +112,7 @@ class Bootstrap:
         self._defect = defect
 
     async def has_source(self, order: RebuildRequested) -> bool:
-        """Whether an order to rebuild the store has a source, as far as that shows without a
-        download.
-        """
+        """Whether there is a source for the requested rebuild, judged without a download."""
         if await self._has_peers(INVALID_LSN, order.source):
             return True
         if order.source is not None:
@@ -129,8 +127,10 @@ class Bootstrap:
         return False
 
     async def run(self) -> None:
-        """Leave either a usable store or none. Raises ProcessorBlocked, StoreError. After
-        cancellation, the store is the old one, the new one, or gone.
+        """Prepare the store: afterwards there is either a usable store or none.
+
+        Raises ProcessorBlocked, StoreError. After a cancellation, the store is the old one, the new
+        one, or gone.
         """
         has_store = False
         try:
@@ -223,8 +223,9 @@ class Bootstrap:
         return True
 
     async def _from_snapshot_beyond(self, target: Lsn) -> None:
-        """Load a snapshot beyond the gap. Raises ProcessorBlocked, worded as in Restate's
-        manual.
+        """Load a snapshot that reaches past the trim gap.
+
+        Raises ProcessorBlocked, with the wording of Restate's manual.
         """
         if self._repository is None:
             raise NoRepository
@@ -238,7 +239,10 @@ class Bootstrap:
             raise ProcessorBlocked(f"no snapshot beyond LSN {target}: {error}") from None
 
     async def _from_repository(self, repository: RepositoryClient, target: Lsn | None) -> None:
-        """Download, check, swap. Raises SnapshotError, ObjectStoreError, UnusableSnapshot."""
+        """Download a snapshot, check its key range, and replace the store with it.
+
+        Raises SnapshotError, ObjectStoreError, UnusableSnapshot.
+        """
         number = self._partition.id
         logger.info("looking for a snapshot", partition=number, target_lsn=target)
         at_least = target or INVALID_LSN

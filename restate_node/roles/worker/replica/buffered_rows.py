@@ -138,8 +138,8 @@ class BufferedRows:
     def _may_be_stored(self, key: bytes) -> bool:
         """Whether the database may have this key.
 
-        Knowing that it does not saves a deletion: most locks, and most marks of running
-        invocations, are created and deleted between two writes.
+        If it certainly does not, no deletion needs to be written. That is common: most locks, and
+        most rows that mark an invocation as running, are created and deleted between two writes.
         """
         if key.startswith(RUNNING):  # The mark exists only beside its invocation.
             key = INVOCATION + key[KIND_BYTES:]

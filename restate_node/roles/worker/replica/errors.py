@@ -90,8 +90,10 @@ class NoRecoverySource(ProcessorBlocked):
 
 
 class RebuildRequested(Exception):
-    """An operator wants the store replaced. It ends the life of the processor, and then tells the
-    operator's call how the rebuild went.
+    """An operator wants the store replaced.
+
+    Raising it restarts the processor. The same object then tells the operator's call how the
+    rebuild went.
     """
 
     def __init__(self, source: PlainNodeId | None, *, is_disputed: bool) -> None:

@@ -24,7 +24,7 @@ PAUSE_S: Final = 0.005
 
 
 async def complete_index(store: PartitionStore, context: WorkerContext) -> None:
-    """Build what is missing. Raises StoreError. Cancellation-safe."""
+    """Build the missing parts of the store's indexes. Raises StoreError. Cancellation-safe."""
     try:
         await _complete(store.index, store.build_index, context.indexing)
         await _complete(store.objects, store.build_object_index, context.indexing_objects)

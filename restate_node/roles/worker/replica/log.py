@@ -49,7 +49,7 @@ class LogAppender(Protocol):
     def is_idle(self) -> bool: ...
 
     async def room(self) -> None:
-        """Wait until it is not full."""
+        """Wait until the appender is no longer full."""
         ...
 
     def submit(
@@ -87,5 +87,5 @@ class Log(Protocol):
         ...
 
     async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
-        """Forget up to and including the LSN. Raises UnknownLog, LogUnavailable."""
+        """Delete records up to and including `trim_point`. Raises UnknownLog, LogUnavailable."""
         ...

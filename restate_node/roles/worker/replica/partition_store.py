@@ -58,7 +58,7 @@ BUSY_PAUSE_S: Final = 0.05
 
 
 def store_path(partition: PartitionId) -> str:
-    """`db/3`, below the node's data directory."""
+    """The path of a partition's store within the node's data directory, such as `db/3`."""
     return f"{DIRECTORY}/{partition}"
 
 
@@ -96,9 +96,10 @@ class PartitionStore:
     def __init__(
         self, partition: PartitionId, store: KeyValueStore, cache_bytes: int = CACHE_BYTES
     ) -> None:
-        """Read how far the store has applied its log. `cache_bytes` are for state and inboxes.
+        """Wrap an open database, and read how far it has applied its log.
 
-        Raises StoreError, CorruptTable, UnsupportedFormat.
+        `cache_bytes` is the size of the caches for state and inboxes. Raises StoreError,
+        CorruptTable, UnsupportedFormat.
         """
         self._store = store
         self._partition = partition
@@ -207,7 +208,7 @@ class PartitionStore:
         return joined(key, row, self._rows.get(result_key(key)))
 
     def begin(self) -> Transaction:
-        """A transaction over the present rows; one at a time."""
+        """Begin a transaction over the current rows. Only one may be open at a time."""
         return Transaction(self, self._large_values)
 
     def commit(self, transaction: Transaction) -> None:
@@ -269,7 +270,7 @@ class PartitionStore:
         self._index.written(change)
 
     def abandon_index(self) -> None:
-        """Keep the indexes up to date no more. The next opening finds them outdated."""
+        """Stop updating the indexes. The next opening of the store finds them outdated."""
         self._keeps_index = False
 
     def build_index(self, rows_max: int) -> None:
@@ -308,8 +309,9 @@ class PartitionStore:
         self.unflushed_bytes = max(0, self.unflushed_bytes - flushed_bytes)
 
     async def export(self, path: str) -> Lsn:
-        """Write a copy to a directory of the same disk; it holds all records up to the LSN that is
-        returned, and perhaps some more. Raises StoreError.
+        """Copy the store to a directory on the same disk. Raises StoreError.
+
+        Returns an LSN. The copy holds all records up to that LSN, and perhaps some more.
         """
         applied = self.applied
         await self.flush()

@@ -1,4 +1,4 @@
-"""All rows with a certain prefix, in memory, as long as they are few and small.
+"""A cache of all rows with a certain prefix, as long as they are few and small.
 
 Each call of an object asks for all its state, and for the first entry of its inbox. A scan of
 RocksDB costs as much as the rest of the call, also when it finds nothing.
@@ -48,9 +48,9 @@ class CachedPrefix:
         return [(key, self._rows[key]) for key in keys]
 
     def put(self, key: bytes, row: bytes | None) -> bool:
-        """Write a row, or delete it with None.
+        """Write a row, or delete it if `row` is None.
 
-        True if the prefix had rows before, and still has.
+        Returns True if the prefix had rows before, and still has some.
         """
         former = self._rows.pop(key, None)
         if former is not None and row is not None:
@@ -80,7 +80,10 @@ class PrefixCache:
         self.size_bytes = 0
 
     def find(self, prefix: bytes) -> CachedPrefix | None:
-        """The range, until the next change. None if it is too large. Raises StoreError."""
+        """The cached rows of the prefix, valid until the next change.
+
+        None if they are too large to cache. Raises StoreError.
+        """
         if (found := self._ranges.get(prefix)) is not None and not found.refusals_left:
             self._ranges[prefix] = self._ranges.pop(prefix)  # It is now the newest.
             return found
@@ -93,8 +96,9 @@ class PrefixCache:
         return None if found.refusals_left else found
 
     def changed(self, prefix: bytes, key: bytes, row: bytes | None) -> bool:
-        """A row with that prefix was written, or deleted with None. True if the prefix is known to
-        have had rows, and to have some still.
+        """Update the cache for a row that was written, or deleted if `row` is None.
+
+        Returns True if the prefix is known to have had rows, and still has some.
         """
         if (known := self._ranges.get(prefix)) is None or known.refusals_left:
             return False

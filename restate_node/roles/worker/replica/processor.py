@@ -212,12 +212,12 @@ class PartitionProcessor:
 
     @property
     def life(self) -> ProcessorIncarnation | None:
-        """The current life of the processor, for reading. None between two lives."""
+        """The processor's open store and its tasks, for reading. None while it restarts."""
         return self._life
 
     @property
     def store(self) -> PartitionStore | None:
-        """The open store, for reading; None between two lives."""
+        """The open store, for reading. None while the processor restarts."""
         return None if self._life is None else self._life.store
 
     @property
@@ -229,7 +229,10 @@ class PartitionProcessor:
         return self._is_disk_at_fault and self._problem is not None and not has_caught_up
 
     def sound_store(self, *, is_chosen: bool) -> PartitionStore:
-        """The store, for another replica to copy. Raises RpcFailure."""
+        """The store, for another replica to copy.
+
+        Raises RpcFailure if it is no valid source now.
+        """
         if self._life is None or not is_sound(self.status(), is_chosen=is_chosen):
             text = f"the replica of partition {self._partition.id} is no source now"
             raise RpcFailure(RpcCode.NOT_READY, text)
@@ -245,8 +248,9 @@ class PartitionProcessor:
         return await self._caught_up_life().comparer.compare()
 
     async def rebuild(self, source: PlainNodeId | None) -> RebuildRequested:
-        """Begin to replace the store, or return the same order if it is still running. Raises
-        RpcFailure, and then changes nothing.
+        """Begin to replace the store, or return the rebuild that is already running.
+
+        If it raises RpcFailure, nothing has changed.
         """
         is_disputed = self._life is not None and self._life.differs_at_lsn is not None
         order = RebuildRequested(source, is_disputed=is_disputed)
@@ -275,14 +279,17 @@ class PartitionProcessor:
 
     @property
     def work(self) -> LeaderDuties:
-        """The leader's work. Raises RpcFailure while this processor does not lead."""
+        """The duties of the current leadership term. Raises RpcFailure unless this node leads."""
         if self._life is None:
             text = f"partition {self._partition.id} does not run here now"
             raise RpcFailure(RpcCode.NOT_READY, text)
         return self._life.elector.work
 
     def led(self) -> LeaderPartition | None:
-        """What the trimmer of logs needs, if this node leads the partition and may trim it."""
+        """The partition's state for the log trimmer.
+
+        None unless this node leads and may trim it.
+        """
         life = self._life
         if life is None or not life.elector.leadership.is_leader or life.differs_at_lsn is not None:
             return None
@@ -428,7 +435,10 @@ class PartitionProcessor:
     def _pause_before_rebuild(
         self, defect: CorruptPartitionStore | StoreAheadOfLog, reason: str
     ) -> float:
-        """The pauses grow with each rebuild, because all sources may have the same corruption."""
+        """Mark the store for a rebuild, and return the pause before the restart.
+
+        The pause grows with each rebuild, because all sources may have the same corruption.
+        """
         self._bootstrap.condemn(defect)
         self._problem, self.obstacle = f"its store is being rebuilt: {reason}", BlockedReason.DAMAGE
         logger.warning(
@@ -445,7 +455,7 @@ class PartitionProcessor:
     # ------------------------------------------------------------ status
 
     def status(self) -> ProcessorStatus:
-        """The status for the control plane. It has no positions between two lives."""
+        """The status for the control plane. It has no LSNs while the processor restarts."""
         life = self._life
         state = RunState.FOLLOWER if life is None else life.elector.leadership.state
         observed = None if life is None else life.elector.leadership.observed

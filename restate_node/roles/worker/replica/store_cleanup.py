@@ -40,8 +40,9 @@ INTERVAL_S: Final = 5.0
 
 
 class StoreCleanup:
-    """The unused stores of one worker node. `running` are the partitions that have a
-    processor now.
+    """Deletes the unused stores of one worker node.
+
+    `running` contains the partitions that have a processor now.
     """
 
     def __init__(self, context: WorkerContext, running: Container[PartitionId]) -> None:

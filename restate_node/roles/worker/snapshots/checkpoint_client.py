@@ -68,7 +68,7 @@ class CheckpointClient:
         self._others = others
 
     async def sources(self, at_least: Lsn, chosen: PlainNodeId | None = None) -> list[PlainNodeId]:
-        """The sound replicas that have applied that LSN, the best first."""
+        """The sound replicas that have applied the LSN `at_least`, the best first."""
         nodes = sorted(self._others())
         answers = zip(nodes, await asyncio.gather(*map(self._status, nodes)), strict=True)
         return sources({node: status for node, status in answers if status}, at_least, chosen)
@@ -141,7 +141,7 @@ def _checked(name: str, size_bytes: int) -> SnapshotFile:
 
 
 class _Stream:
-    """The pieces of a checkpoint. It asks for each one before its caller needs it."""
+    """Reads the pieces of a peer's checkpoint, and prefetches one piece ahead."""
 
     def __init__(self, fabric: Fabric, source: PlainNodeId, opened: CheckpointOpened) -> None:
         self._fabric = fabric

@@ -90,7 +90,11 @@ class CheckpointServer:
     def __init__(
         self, context: WorkerContext, sound_store: Callable[[OpenCheckpoint], PartitionStore]
     ) -> None:
-        """`sound_store` raises RpcFailure unless others may copy the store."""
+        """Create the server.
+
+        `sound_store` returns the requested store, and raises RpcFailure if other replicas may not
+        copy it.
+        """
         self._context = context
         self._sound_store = sound_store
         self._offers: dict[int, ServedCheckpoint] = {}

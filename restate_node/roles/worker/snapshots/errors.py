@@ -54,7 +54,7 @@ class SnapshotCorrupt(SnapshotError):
 
 
 class ForeignSnapshot(SnapshotError):
-    """The place is in use by another cluster: give each its own prefix. Nothing was changed."""
+    """Another cluster uses this repository: give each its own prefix. Nothing was changed."""
 
     def __init__(self, partition: PartitionId, theirs: str, ours: str) -> None:
         super().__init__(

@@ -83,7 +83,7 @@ class Export(DiskDirectory):
 
 @asynccontextmanager
 async def exported(disk: Disk, store: PartitionStore, name: str) -> AsyncGenerator[Export]:
-    """A copy for as long as the context lasts. Raises StoreError."""
+    """Export a copy of the store, and delete it after the block. Raises StoreError."""
     export = Export(disk, export_path(store, name))
     try:
         await export.make(store)

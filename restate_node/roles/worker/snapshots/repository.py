@@ -171,7 +171,7 @@ class SnapshotRepository:
         """Why a snapshot that nothing names could not be deleted, by partition and path."""
 
     def prune_failure(self, partition: PartitionId) -> str | None:
-        """Why files that are not needed are still there."""
+        """The error that has kept unneeded snapshot files from being deleted, or None."""
         return next((why for (of, _), why in self._undeleted.items() if of == partition), None)
 
     async def prune_again(self, partition: PartitionId) -> None:
@@ -339,7 +339,7 @@ class SnapshotRepository:
             raise
 
     async def _race(self, uploaded: _UploadedSnapshot) -> PublishedSnapshot:
-        """Replace `latest.json` until it names the snapshot, or one that is as new."""
+        """Retry compare-and-swap on `latest.json` until it names this snapshot or one as new."""
         owner, snapshot, partition = uploaded.owner, uploaded.snapshot, uploaded.owner.partition_id
         failures: list[ObjectStoreError] = []
         while True:
@@ -431,7 +431,7 @@ class SnapshotRepository:
     async def _download(
         self, partition: PartitionId, snapshot: RetainedSnapshot, target: SnapshotTarget
     ) -> SnapshotMetadata | str:
-        """The manifest, once all its files are in the target; or what is wrong."""
+        """Download a snapshot's files. Returns its manifest, or a text that says what is wrong."""
         metadata = await self._manifest(partition, snapshot)
         if isinstance(metadata, str):
             return metadata
@@ -496,7 +496,7 @@ class SnapshotRepository:
         return stored.latest
 
     async def _read_latest(self, partition: PartitionId) -> _StoredLatest:
-        """`latest.json`, checked, and the condition under which it may be replaced."""
+        """Read and validate `latest.json`. Also returns the precondition for replacing it."""
         key = self._key(partition, LATEST_FILE)
         try:
             stored = await self._objects.get(key)

@@ -130,9 +130,10 @@ class RepositoryClient:
     async def _fail_if_silent(
         self, target: _CountingTarget, has_peers: Callable[[], Awaitable[bool]]
     ) -> None:
-        """Fail a download that receives no bytes.
+        """Fail a download that has stalled, if the repository does not answer.
 
-        Without peers, a partial download is worth the wait.
+        This applies only if a peer could supply the store. Without peers, it is better to keep
+        waiting.
         """
         while True:
             received_bytes = target.received_bytes

@@ -43,7 +43,7 @@ class DownloadedSnapshot(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ListedSnapshot:
-    """One retained snapshot; without its manifest, `problem` says why."""
+    """One retained snapshot. If its manifest cannot be read, `problem` says why."""
 
     snapshot: RetainedSnapshot
     metadata: SnapshotMetadata | None

@@ -75,7 +75,7 @@ def remove_leftovers(disk: Disk) -> None:
 
 @contextmanager
 def _contained() -> Generator[None]:
-    """Turn an unexpected exception into a failure of the snapshot: calls need no snapshots."""
+    """Turn an unexpected exception into a SnapshotError, so that the partition keeps running."""
     try:
         yield
     except SNAPSHOT_FAILURES:
@@ -86,7 +86,7 @@ def _contained() -> Generator[None]:
 
 
 class Snapshotter:
-    """Takes and tracks the snapshots of a partition, during one run of its processor."""
+    """Takes and tracks the snapshots of a partition, until its processor restarts or stops."""
 
     def __init__(
         self,
@@ -115,7 +115,10 @@ class Snapshotter:
 
     @property
     def failure(self) -> str | None:
-        """Why the last read or write of the repository has failed, or that a read takes long."""
+        """The current problem with the repository: a failed read or write, or a slow read.
+
+        Or None.
+        """
         now_s, asked_at_s = self._context.clock.monotonic(), self._asked_at_s
         is_silent = asked_at_s is not None and now_s - asked_at_s > ANSWER_S_MAX
         failure = self._read_failure or self._write_failure
@@ -186,8 +189,8 @@ class Snapshotter:
     async def _expect_what_the_log_needs(self) -> None:
         """Expect a snapshot that reaches the log's trim point.
 
-        The expectation reveals a snapshot that has vanished while the node was down, and one that
-        became too old because the log was trimmed while the repository failed.
+        This detects two problems: a snapshot has vanished while the node was down, or has become
+        too old because the log was trimmed while the repository was failing.
         """
         if self._read_failure:
             return

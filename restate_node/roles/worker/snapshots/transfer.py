@@ -62,21 +62,22 @@ class SnapshotSource(Protocol):
 
 
 class SnapshotTarget(Protocol):
-    """A directory aside, that becomes the partition's state only when all of it is verified."""
+    """A staging directory. It becomes the partition's store only when all files are verified."""
 
     async def write(self, name: str, fill: Fill) -> None:
-        """Create or replace one file with what `fill` writes, and none when it raises; names are
-        plain. Several may be written at a time.
+        """Create or replace one file with what `fill` writes. If `fill` raises, no file is made.
+
+        Names have no directories. Several files may be written at a time.
         """
         ...
 
     async def clear(self) -> None:
-        """Remove every file: another snapshot follows, or none."""
+        """Remove every file, before another snapshot is tried or the download is given up."""
         ...
 
 
 class ContentDigest:
-    """Counts and hashes pieces, one at a time, on the thread that transfers them."""
+    """Computes a file's size and SHA-256 piece by piece, on the thread that transfers it."""
 
     __slots__ = ("_sha256", "size_bytes")
 
@@ -100,7 +101,10 @@ class _SizeExceeded(Exception):
 async def send_files(
     objects: ObjectStore, directory: str, source: SnapshotSource
 ) -> tuple[SnapshotFile, ...]:
-    """Upload every file below `directory`; raises SnapshotSourceChanged and the port's errors."""
+    """Upload every file of `source` to `directory`.
+
+    Raises SnapshotSourceChanged, and the errors of the object store.
+    """
     files = source.files()
     sent: dict[str, SnapshotFile] = {}
 
@@ -125,10 +129,10 @@ async def fetch_files(
     to_the_end: bool = False,
     manifest: str = METADATA_FILE,
 ) -> tuple[str, ...]:
-    """Download every file; returns what is wrong with them, nothing when all are good.
+    """Download every file, and return the problems found. Empty if all files are intact.
 
-    Stops early when one is bad, unless `to_the_end`. Problems name the `manifest`. Raises the
-    port's errors and the target's.
+    Stops early at a bad file, unless `to_the_end`. The problem texts refer to `manifest`. Raises
+    the errors of the object store and of the target.
     """
     problems: list[str] = []
 

@@ -49,7 +49,7 @@ _INDIFFERENT: Final = ("min(", "max(", "count(DISTINCT ", "first_value(")
 
 
 class _RequiredColumns(NamedTuple):
-    """What a query looks at in a table of invocations."""
+    """The columns that a query reads from a table of invocations."""
 
     table: SqlTable
     columns: frozenset[str]
@@ -77,9 +77,10 @@ def counted_frame(plan: Any, new_context: Callable[[], Any], read: ReadTable) ->
 
 
 def _need(plan: Any) -> _RequiredColumns | None:
-    """The columns that a plan needs.
+    """The columns that a plan needs, if counted groups of rows can answer it.
 
-    None if it reads others, or is more than one aggregation of filtered rows.
+    None if it reads columns that are not counted, or does more than one aggregation of filtered
+    rows.
     """
     text: str = plan.display_indent()
     source = _aggregated(plan)
@@ -124,7 +125,7 @@ def _need_of_join(join: Any, text: str, tables: list[str]) -> _RequiredColumns |
 
 
 def _aggregated(plan: Any) -> Any | None:
-    """The input of the only aggregation; None if counted rows cannot answer it."""
+    """The input of the plan's only aggregation. None if counted rows cannot answer it."""
     while kind_of(plan) in _TOP:
         if kind_of(plan) == "Limit" and plan.to_variant().fetch() is None:
             return None

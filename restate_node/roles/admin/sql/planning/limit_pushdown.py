@@ -46,7 +46,7 @@ class TopN:
 
 
 def first_rows(plan: Any) -> dict[str, TopN]:
-    """What the optimised plan of a query needs, by table."""
+    """The tables of which the optimised plan needs only the first rows in order of time."""
     scanned = scanned_tables(plan)
     found: dict[str, TopN] = {}
     for at, sort in enumerate(_sorts(plan)):
@@ -63,7 +63,7 @@ def first_rows(plan: Any) -> dict[str, TopN]:
 
 
 def grouped_by_key(plan: Any) -> str | None:
-    """The table, if the query needs just one arbitrary row for each service, key and status.
+    """The scanned table, if the query needs only one row for each service, key and status.
 
     `restate services status` uses such a query to find the invocations that hold keys. Completed
     invocations have no retries, so the sum of retries stays correct, too.

@@ -47,8 +47,9 @@ def scanned_tables(plan: Any) -> list[str]:
 
 
 def origin_of(plan: Any, column: Any) -> tuple[str, str] | None:
-    """The table and the column whose values a result column passes on unchanged. None if anything
-    but a filter may drop rows of that table on the way.
+    """Trace a result column back to the table and column that it copies unchanged.
+
+    None if any operator other than a filter may drop rows of that table on the way.
     """
     node = plan.to_variant()
     match kind_of(plan):
@@ -67,7 +68,7 @@ def origin_of(plan: Any, column: Any) -> tuple[str, str] | None:
 
 
 def _relation(plan: Any) -> str:
-    """What the columns of a plan are qualified with; empty if that is not certain."""
+    """The table name or alias that qualifies a plan's columns. Empty if that is not certain."""
     match kind_of(plan):
         case "TableScan":
             return plan.to_variant().table_name()

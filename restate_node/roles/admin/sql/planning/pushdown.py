@@ -64,9 +64,9 @@ def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> R
 
 
 def _key_prefix(expression: Expression, schema: Schema, guesses: Sequence[str]) -> str:
-    """One of the `guesses` that is a prefix of every service key that passes the filter, or "".
+    """Find a common prefix of all service keys that pass the filter, among the `guesses`.
 
-    An example is `ab` for `>= 'ab' and < 'ac'`.
+    An example is `ab` for `>= 'ab' and < 'ac'`. Returns "" if no guess fits.
     """
     field, kind = pc.field("service_key"), schema.field("service_key").type
     for guess in filter(None, reversed(guesses[:VALUES_MAX])):
@@ -116,7 +116,7 @@ def _deployments(
 
 
 def _has_failed(expression: Expression, schema: Schema) -> bool | None:
-    """Whether the rows that can pass have failed; None unless it is the same for all."""
+    """True if only failed rows pass the filter, False if no failed row does, otherwise None."""
     if "completion_result" not in str(expression):
         return None
     result = pc.field("completion_result")
@@ -173,9 +173,10 @@ def _proved(
     guesses: Sequence[Any],
     known: Expression = None,
 ) -> frozenset[Any] | None:
-    """The `guesses` for a column's value that can pass the filter; None if other values may, too.
+    """Prove that only values among `guesses` pass the filter in this column.
 
-    `known` is a condition that holds for all rows in question.
+    Returns the guesses that can pass, or None if other values may pass too. `known` is a condition
+    that holds for all rows in question.
     """
     kind = schema.field(column).type
     fitting = [guess for guess in guesses if _fits(guess, kind)]
@@ -217,7 +218,7 @@ def _fits(guess: Any, kind: DataType) -> bool:
 
 
 def _unquoted(literal: str) -> str | None:
-    """A literal as Arrow prints it; None if that is not understood."""
+    """Parse a literal in the form that Arrow prints. None if it cannot be parsed."""
     try:
         return json.loads(literal, strict=False)
     except ValueError:

@@ -122,5 +122,5 @@ def _partitions_of(keys: Iterable[int], partitions: PartitionTable) -> list[Part
 
 
 def _only(values: frozenset[str] | None) -> str | None:
-    """The only value, or None: a request cannot name several."""
+    """The set's value if it has exactly one, else None, since a request can name only one."""
     return next(iter(values)) if values is not None and len(values) == 1 else None

@@ -78,8 +78,10 @@ def read_value_piece(leader: LeaderRequests, request: ReadPiece, reply: Reply) -
 
 
 def attach(leader: LeaderRequests, request: AttachInvocation, reply: Reply) -> None:
-    """Answers by `reply`; raises RpcFailure. If the tables lack the invocation, a newer leader
-    may have accepted it: `DeferredLookups` finds out.
+    """Answer a request for an invocation's outcome, through `reply`. Raises RpcFailure.
+
+    If the tables lack the invocation, a newer leader may have accepted it. `DeferredLookups` finds
+    that out.
     """
     if _find(leader, request) is None:
         key = partition_key_of_id(request.invocation)
@@ -132,9 +134,10 @@ def store_step_result(leader: LeaderRequests, request: StoreStepResult, reply: R
 def _join(
     leader: LeaderRequests, call: Invocation, record: InvocationRecord, wait: bool, reply: Reply
 ) -> None:
-    """Answer from the record of an invocation that exists already: nothing is written. If
-    another call began the run of a workflow, this call returns at once and does not wait for
-    its result.
+    """Answer a submission from the record of the existing invocation, without a write.
+
+    If it is a workflow that another call has started, the answer comes at once, without the
+    workflow's result.
     """
     is_new = record.random_seed == call.random_seed
     if not wait or (not is_new and record.target.kind is TargetKind.WORKFLOW_RUN):

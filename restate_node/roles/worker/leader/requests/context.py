@@ -42,7 +42,10 @@ _ARGUMENT_MISSING: Final = RpcFailure(RpcCode.FORBIDDEN, "its argument is no lon
 
 
 class LeaderRequests:
-    """The requests of one term. Each function in `handlers.HANDLERS` gets this object."""
+    """The state that all requests of one leadership term share.
+
+    Each function in `handlers.HANDLERS` gets this object.
+    """
 
     def __init__(
         self,
@@ -107,7 +110,7 @@ class LeaderRequests:
         self.check_questions()
 
     def check_questions(self) -> None:
-        """Raise RpcFailure if no further caller may wait for an answer."""
+        """Raise RpcFailure if too many callers already wait for an answer."""
         if self.submissions.is_full:
             raise RpcFailure(RpcCode.OVERLOADED, "too many callers wait for answers; retry")
 
@@ -134,7 +137,10 @@ class LeaderRequests:
         self.take(key, command, committed)
 
     def ticket(self, reply: Reply) -> tuple[bytes, OnCommitted]:
-        """Create the ticket for a command whose reply waits until it is applied."""
+        """Create a ticket: a random id that matches a command with its reply once it is applied.
+
+        Also returns the callback for the command's append.
+        """
         ticket = self.context.rng.randbytes(TICKET_BYTES)
         self.submissions.operate(ticket, reply)
 
@@ -145,7 +151,10 @@ class LeaderRequests:
         return ticket, committed
 
     def ask_the_log(self, key: int, answer: Callable[[], None], reply: Reply) -> None:
-        """Append an empty record, and call `answer` when it is applied. Raises RpcFailure."""
+        """Append an empty barrier record, and call `answer` when it is applied.
+
+        Raises RpcFailure.
+        """
         self.admit(key)
         if self.unknown.is_full:
             text = "too many callers ask for unknown invocations; retry"

@@ -67,7 +67,7 @@ def control(leader: LeaderRequests, request: ControlInvocation, reply: Reply) ->
 
 
 def preview_restart(leader: LeaderRequests, request: PreviewRestart, reply: Reply) -> None:
-    """Make the checks of a restart."""
+    """Check whether an invocation can be restarted, without restarting it."""
     reply(preview(leader.store, leader.context.services.journal, request))
 
 
@@ -77,10 +77,10 @@ def read_journal(leader: LeaderRequests, request: ReadJournal, reply: Reply) -> 
 
 
 def move(leader: LeaderRequests, request: MoveInvocation, reply: Reply) -> None:
-    """Write a change of the deployment; reply when it is applied. Raises RpcFailure.
+    """Move an invocation to another deployment; reply when applied. Raises RpcFailure.
 
-    The change ends a running attempt, and the next one would repeat its step. So an invocation
-    stays where it is while its handler works.
+    A move ends a running attempt, and the next attempt would repeat the running step. So an
+    invocation is not moved while its handler works.
     """
     change = request.change
     key = partition_key_of_id(change.invocation)
@@ -97,7 +97,10 @@ def move(leader: LeaderRequests, request: MoveInvocation, reply: Reply) -> None:
 
 
 def strand(leader: LeaderRequests, request: PauseStrandedInvocation, reply: Reply) -> None:
-    """Write the pause, with the hook; reply when it is applied. Raises RpcFailure."""
+    """Pause an invocation that its code cannot continue, with its failure hook.
+
+    Replies when the pause is applied. Raises RpcFailure.
+    """
     invocation, context = request.change.invocation, leader.context
     key = partition_key_of_id(invocation)
     leader.admit(key)
@@ -136,10 +139,10 @@ def patch_state(leader: LeaderRequests, request: PatchState, reply: Reply) -> No
 
 
 def _patch_of(leader: LeaderRequests, request: PatchState) -> wal.PatchState:
-    """The record, in a form that all nodes understand; raises RpcFailure.
+    """Build the log record for a state patch, in a form that all nodes understand.
 
-    The old form changes state at once, so it is for free keys only. An invocation that is in
-    the log but not applied yet may still take the key: this gap ends with the upgrade.
+    The old form changes state at once, so it raises RpcFailure if the key is locked. An invocation
+    that is in the log but not applied yet may still take the key. That race ends with the upgrade.
     """
     fields = (request.service, request.key, request.new_state, request.expected_version)
     if request.scope is not None or leader.context.cluster_format.has(Feature.QUEUED_PATCHES):

@@ -31,7 +31,10 @@ def ingest(leader: LeaderRequests, request: IngestBatch, reply: Reply) -> None:
 
 
 def read_last_records(leader: LeaderRequests, request: ReadLastRecords, reply: Reply) -> None:
-    """Reply when the tables have all acknowledged batches. Raises RpcFailure."""
+    """Reply with each producer's last record, once all acknowledged batches are applied.
+
+    Raises RpcFailure.
+    """
 
     def answer() -> None:
         number = leader.partition.id

@@ -35,8 +35,9 @@ def write_stream(leader: LeaderRequests, request: SubmitWrite, reply: Reply) -> 
 
 
 def read_stream(leader: LeaderRequests, request: ReadStream, reply: Reply) -> None:
-    """Read a page of a stream. Raises RpcFailure. As in `attach`, a newer leader may know
-    more.
+    """Read a page of a stream. Raises RpcFailure.
+
+    If the stream is not found, first confirm that no newer leader knows it, as `attach` does.
     """
     readers, key = leader.readers, partition_key_of_id(request.invocation)
     if (page := readers.page(request)).status is ReadStatus.FOUND:
