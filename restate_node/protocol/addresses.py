@@ -66,13 +66,13 @@ def of_other_hosts(configuration: NodesConfiguration, name: str) -> list[Node]:
 
 
 def route_targets(configuration: NodesConfiguration, name: str) -> list[str]:
-    """The addresses to which a node looks up its route, to learn its own address.
+    """The addresses that a node uses in a route lookup, to learn its own IP address.
 
-    Without any, its own address is loopback.
+    If there are none, the node uses loopback.
 
-    A further member of a host uses the address of the first member, and the first member uses only
-    those of other hosts. Otherwise the members would keep each other on the address of a network
-    that the machine has left.
+    A further member of a host looks up the route to the first member. The first member looks up
+    only routes to other hosts. Otherwise, after the machine has left a network, the members would
+    keep each other on the old address.
     """
     if name == host_of(name):
         nodes = of_other_hosts(configuration, name)

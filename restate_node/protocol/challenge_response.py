@@ -80,7 +80,10 @@ class AuthInitiator:
         )
 
     def answer(self, theirs: ChallengeResponse) -> tuple[ChallengeResponse, Hello] | None:
-        """The answer to the peer's proof. None if the peer does not know the secret."""
+        """Verify the peer's proof of the secret, and return this node's proof and its Hello.
+
+        None if the peer does not know the secret.
+        """
         nonces = self._nonce + theirs.nonce
         for secret in self._secret.accepted if self._secret else ():
             if _is_among(secret.code("accepting", nonces), (theirs.code, theirs.newer_code)):
@@ -104,7 +107,7 @@ class AuthResponder:
         self._has_seen_proof = False
 
     def ask(self, greeting: Hello) -> ChallengeResponse | HandshakeRejected | None:
-        """The answer to a Hello. None if the handshake can continue without another proof."""
+        """Answer a Hello with a challenge or a rejection. None if no further proof is needed."""
         secret = self._secret
         says_nothing = not greeting.cluster_name
         is_required = secret is not None and secret.is_required

@@ -34,8 +34,10 @@ TICKS: Final = 50
 
 
 class ClockSkews:
-    """The differences that one node reports. A report changes only by more than the threshold, so
-    that a clock near the threshold does not cause many reports.
+    """Tracks how far the clocks of other nodes differ from this node's clock.
+
+    A reported skew is updated only when it changes by more than the threshold, so that a clock near
+    the threshold does not cause many reports.
     """
 
     def __init__(self, options: GossipOptions) -> None:
@@ -48,13 +50,17 @@ class ClockSkews:
         self._reported: dict[PlainNodeId, int] = {}
 
     def ahead_ms(self, node: PlainNodeId) -> int:
-        """How far the clock of that node is ahead, as last reported; negative if it is behind, 0 if
-        the difference is below the threshold.
+        """The last reported skew of a node's clock: positive if ahead, negative if behind.
+
+        A skew below the threshold is reported as 0.
         """
         return self._reported.get(node, 0)
 
     def heard(self, node: PlainNodeId, sent_at_ms: int, unix_ms: int, now: float) -> bool:
-        """Measure with a gossip message that was sent at this time. True if the report changes."""
+        """Measure a node's clock skew from the timestamp of its gossip message.
+
+        Returns True if the reported skew changes.
+        """
         origin, own = _origin(sent_at_ms, now), _origin(unix_ms, now)
         since, highest = self._highest.get(node, (now, origin))
         measured = max(highest, origin)
@@ -73,20 +79,19 @@ class ClockSkews:
         return True
 
     def keep_only(self, nodes: Iterable[PlainNodeId]) -> None:
-        """Forget the clocks of former nodes."""
+        """Forget the clocks of all nodes except these."""
         for node in self._origins.keys() - set(nodes):
             for known in (self._highest, self._origins, self._reported):
                 known.pop(node, None)
 
     def is_settled(self, others: Iterable[PlainNodeId]) -> bool:
-        """Whether most of the compared clocks agree, or no clock of these nodes is left to
-        compare.
-        """
+        """Whether the cluster time is settled: most compared clocks agree, or all were compared."""
         return self._agreed is not None or self._origins.keys() >= set(others)
 
     def cluster_ms(self, unix_ms: int, now: float) -> int:
-        """The wall time of the cluster. It is that of this node, unless more than half of all
-        clocks agree on another one.
+        """The wall time of the cluster.
+
+        This is the local time, unless more than half of all clocks agree on a different time.
         """
         if self._agreed is None:
             return unix_ms
@@ -105,8 +110,9 @@ class ClockSkews:
     def wrong_clocks(
         self, me: PlainNodeId, others: Iterable[PlainNodeId]
     ) -> dict[PlainNodeId, int]:
-        """The clocks that differ from the median of these nodes, and by how many milliseconds. The
-        clock of this node is among them if it differs from the others.
+        """The nodes whose clocks differ from the median, each with its skew in milliseconds.
+
+        This node's own clock may be among them.
         """
         ahead_ms = {me: 0, **{node: self.ahead_ms(node) for node in others}}
         middle = median_low(ahead_ms.values())

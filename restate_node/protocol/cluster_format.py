@@ -74,7 +74,7 @@ class ClusterFormat:
 
 
 class CachedClusterFormat(ClusterFormat):
-    """`cluster_format` of the newest configuration, cheap enough to ask for each record."""
+    """Caches `cluster_format` of the newest configuration, so it is cheap for each record."""
 
     def __init__(self, nodes: Callable[[], NodesConfiguration]) -> None:
         super().__init__()

@@ -66,19 +66,25 @@ def can_do_without(
 
 
 def delay_ms(probe_s: float, store_wait_s: float) -> int:
-    """The delay of a disk, from the time of a probe and the longest present wait for a store."""
+    """The latency of a disk, from a probe's duration and the longest wait of a pending write."""
     delay_s = max(probe_s, store_wait_s if store_wait_s >= STORE_WAIT_S else 0.0)
     return round(min(delay_s * 1000, DELAY_MS_MAX))
 
 
 class DiskFailureDetector:
-    """The verdict on one disk. Times are monotonic seconds."""
+    """Decides whether a node's disk is failing, by comparing its latency with that of peers.
+
+    Times are monotonic seconds.
+    """
 
     def __init__(self) -> None:
         self._verdict = FlapDamper(FAILING_AFTER_S)
 
     def judge(self, own_ms: int, peers: Collection[DiskReport], now_s: float) -> DiskReport:
-        """What the node reports from now on. `peers` are the living nodes on other hosts."""
+        """Update the disk's health from its latency `own_ms`, and return the report to gossip.
+
+        `peers` are the reports of the living nodes on other hosts.
+        """
         faster = sum(peer.delay_ms * SLOW_FACTOR <= own_ms for peer in peers)
         lags = own_ms >= SLOW_MS and 2 * faster > len(peers)
         self._verdict.observe(now_s, has_symptom=lags, is_needed=_is_needed(peers))

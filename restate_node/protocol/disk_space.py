@@ -49,7 +49,7 @@ def reserve_bytes(disk_bytes: int) -> int:
 
 
 def room_needed(reserved_bytes: int, *, had_room: bool) -> int:
-    """The room that a node needs to accept new work."""
+    """The free disk space that a node needs to accept new work."""
     return reserved_bytes * (2 if had_room else 3)
 
 
@@ -86,7 +86,10 @@ def disks_blocking_partition(
     nodes: NodesConfiguration,
     full: Collection[PlainNodeId],
 ) -> frozenset[PlainNodeId]:
-    """The nodes whose full disks keep a partition from new work. `tail` is the end of its log."""
+    """The nodes whose full disks stop a partition from accepting new work.
+
+    `tail` is the last segment of the partition's log.
+    """
     if leader in full:
         return frozenset((leader,))
     if not isinstance(tail, ReplicatedSegment):

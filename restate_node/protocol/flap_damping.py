@@ -25,7 +25,10 @@ assert PROBATION_S <= PROBATION_S_MAX, "a relapse does not shorten the probation
 
 
 class FlapDamper:
-    """The verdict on one part of a node. Times are monotonic seconds."""
+    """Adds hysteresis to a health check, so that a flapping symptom gives a stable verdict.
+
+    Times are monotonic seconds.
+    """
 
     def __init__(self, failing_after_s: float) -> None:
         self._failing_after_s = failing_after_s
@@ -37,7 +40,10 @@ class FlapDamper:
         self.is_failing = False
 
     def observe(self, now_s: float, *, has_symptom: bool, is_needed: bool) -> None:
-        """Update `is_failing`. With `is_needed`, the failure ends as soon as the symptom does."""
+        """Record whether the symptom is present now, and update `is_failing`.
+
+        With `is_needed`, there is no probation: the failure ends as soon as the symptom does.
+        """
         if has_symptom != self._has_symptom:
             self._has_symptom, self._since_s = has_symptom, now_s
         lasted_s = now_s - self._since_s

@@ -80,7 +80,10 @@ class KnownProcess(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class PollResult:
-    """The result of one round of questions. All times are seconds of one monotonic clock."""
+    """The result of one round of polling the configured addresses for a cluster.
+
+    All times are seconds of one monotonic clock.
+    """
 
     me: PeerInfo
     """The introduction that this node sent in this round."""
@@ -102,7 +105,7 @@ class JoinCluster(msgspec.Struct, frozen=True):
 
 
 class ClaimBootstrap(msgspec.Struct, frozen=True):
-    """Ask all addresses again at once, with this state."""
+    """Claim the right to provision: poll all addresses again at once, announcing `standing`."""
 
     standing: FormationState
 
@@ -113,7 +116,7 @@ class BootstrapCluster:
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Ask again later, with this state. `reason` is for operators."""
+    """Poll the addresses again later, announcing `standing`. `reason` is for operators."""
 
     reason: str
     standing: FormationState
@@ -129,7 +132,7 @@ Verdict: TypeAlias = JoinCluster | ClaimBootstrap | BootstrapCluster | Wait | Wr
 
 
 def decide(poll: PollResult) -> Verdict:
-    """Decide what to do after a round."""
+    """Decide after a round of polling whether to join a cluster, provision one, or wait."""
     answers = [each.answer for each in poll.asked if each.answer is not None]
     nodes = [who for who in answers if who.standing is FormationState.JOINED]
     if nodes or poll.me.standing is FormationState.JOINED:

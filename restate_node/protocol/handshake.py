@@ -54,7 +54,7 @@ def hello(me: Identity, lane: int) -> Hello:
 def answer(
     me: Identity, greeting: Hello, known_generation: KnownGeneration
 ) -> Welcome | HandshakeRejected:
-    """The accepting node's decision."""
+    """Accept or reject the Hello of a connecting node."""
     reason = (
         _no_common_version(greeting.protocol_version, greeting.newest_protocol_version)
         or _other_cluster(me, greeting.cluster_name, greeting.fingerprint)
@@ -84,7 +84,10 @@ def objection(
 
 
 def _no_common_version(oldest: int, newest: int) -> str | None:
-    """Why a node with these versions and this one cannot talk."""
+    """Why this node cannot talk to a peer with the protocol versions `oldest` to `newest`.
+
+    None if they have a version in common.
+    """
     if newest < PROTOCOL_VERSION_MIN:
         return (
             f"protocol version {newest} is too old for this cluster: start restate-node "

@@ -88,12 +88,15 @@ def first_configuration(
 
 
 def first_logs(wanted: ClusterConfiguration) -> Logs:
-    """Only the configuration of logs. The first leader of each partition creates its log."""
+    """The log metadata of a new cluster: the configuration, and no logs yet.
+
+    The first leader of each partition creates its log.
+    """
     return Logs(FIRST_VERSION, configuration=wanted.provider)
 
 
 def first_partition_table(wanted: ClusterConfiguration) -> PartitionTable:
-    """Equal shares of the key space."""
+    """The partition table of a new cluster, which splits the key space into equal ranges."""
     return PartitionTable.equal_ranges(wanted.partition_count, wanted.partition_replication)
 
 
@@ -135,7 +138,10 @@ def _too_new(configuration: NodesConfiguration) -> str | None:
 
 
 def why_no_members(configuration: NodesConfiguration, host: str) -> str | None:
-    """Why this host cannot get a further member now. Earlier releases would count it as a copy."""
+    """Why this host cannot get a further member now, or None if it can.
+
+    Earlier releases would count the member as a separate copy.
+    """
     if configuration.by_name(host) is None:
         return f"its first member '{host}' is not in the cluster"
     if cluster_format(configuration) < Feature.MEMBERS.since:

@@ -15,7 +15,10 @@ MARKS_MAX: Final = 64
 
 
 class LagTracker:
-    """The targets that the position has not reached, each with the time when it was first seen."""
+    """Measures how many seconds a position lags behind a moving target.
+
+    It remembers when it first saw each target that the position has not reached yet.
+    """
 
     def __init__(self) -> None:
         self._marks: list[tuple[int, float]] = []
@@ -32,5 +35,5 @@ class LagTracker:
         self._marks = marks
 
     def seconds(self, now_s: float) -> float:
-        """The lag. 0 if the position had reached the target at the last `note`."""
+        """The lag in seconds. 0 if the position had reached the target at the last `note`."""
         return now_s - self._marks[0][1] if self._marks else 0.0

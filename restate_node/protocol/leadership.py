@@ -70,7 +70,7 @@ class IllegalTransition(AssertionError):
 
 
 class ElectionOutcome(Enum):
-    """What an announcement in the log means for this processor."""
+    """What a leader's announcement in the log means for this partition processor."""
 
     FOLLOW = "follow"
     """Another node leads, and this one did not."""
@@ -92,7 +92,7 @@ class Leadership:
     __slots__ = ("_epoch", "_history", "_me", "_next_sequence", "observed", "state")
 
     def __init__(self, me: GenerationalNodeId, observed: PartitionLeader | None) -> None:
-        """`observed` is the last leader according to the partition's tables."""
+        """Start as a follower. `observed` is the last leader in the partition's tables."""
         self._me = me
         self._epoch = NO_EPOCH
         self._next_sequence = 0
@@ -117,8 +117,9 @@ class Leadership:
         return True
 
     def claimed(self, epoch: LeaderEpoch) -> SelfProposal | None:
-        """Process a granted epoch. Returns the number of the announcement, or None if the epoch is
-        too old.
+        """Record that the metadata store has granted this node a leader epoch.
+
+        Returns the sequence number for the leader's announcement, or None if the epoch is too old.
         """
         if epoch <= self._highest():
             self._step(ElectionEvent.STEP_DOWN)
@@ -146,7 +147,7 @@ class Leadership:
         return ElectionOutcome.WON
 
     def started(self) -> None:
-        """The leader's tasks are running."""
+        """Record that the leader's tasks have started."""
         self._step(ElectionEvent.STARTED)
 
     def step_down(self) -> None:

@@ -34,7 +34,7 @@ AUTOMATIC_BYTES_MIN: Final = 512 * MEBIBYTE
 
 
 class MemberPlan(msgspec.Struct, frozen=True):
-    """The members of one host."""
+    """The planned number of members (node processes) on one host, and their memory."""
 
     wanted: int
     """The number of members that the host should have, including the first."""
@@ -60,7 +60,7 @@ def plan_members(
 
 
 class MemberAction(Enum):
-    """What the first member does with a further one."""
+    """What a host's first member does with one of its further members."""
 
     RUN = "run"
     RETIRE = "retire"

@@ -65,14 +65,20 @@ class MetadataLimits(msgspec.Struct, frozen=True):
 
 
 class _ClientSession(msgspec.Struct, array_like=True):
-    """The remembered outcomes by sequence number, in the order of application."""
+    """One client's command outcomes by sequence number, kept to deduplicate retries.
+
+    They are in the order of application.
+    """
 
     forgotten_up_to: int = -1
     outcomes: dict[int, Outcome] = {}
 
 
 class _KvSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="metadata-kv-1"):
-    """A snapshot. The clients are a list, because their order decides which is forgotten first."""
+    """A snapshot of the metadata store.
+
+    The clients are a list, because their order decides which is evicted first.
+    """
 
     applied: Index
     identity: ClusterIdentity | None
@@ -131,9 +137,7 @@ class MetadataKv:
     # -- changing
 
     def apply(self, index: Index, command: Command) -> Outcome:
-        """Apply the command committed at `index`. If it was applied before, return its former
-        outcome.
-        """
+        """Apply the command committed at `index`. A retried request gets its former outcome."""
         assert index > self.applied, (
             f"index {index} was applied before: the last one is {self.applied}"
         )
@@ -218,7 +222,7 @@ class MetadataKv:
     # -- remembering
 
     def _remembered(self, request: RequestId) -> _ClientSession:
-        """The client's remembered outcomes. The client becomes the last one to be forgotten."""
+        """Get or create the client's session, and mark it as the most recently used."""
         client = self._clients.pop(request.client, None) or _ClientSession()
         self._clients[request.client] = client
         if len(self._clients) > self._limits.clients_max:

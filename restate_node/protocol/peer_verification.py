@@ -15,8 +15,10 @@ from ipaddress import IPv6Address
 
 
 def are_allowed(names: Sequence[str], patterns: Sequence[str]) -> bool:
-    """Whether one of the names fits one of the patterns. Case does not matter, as in host names.
-    Without patterns the signature is enough.
+    """Whether one of a certificate's names matches one of the allowed patterns.
+
+    Case does not matter, as in host names. Without patterns, any name is allowed: a valid signature
+    is enough.
     """
     if not patterns:
         return True

@@ -37,7 +37,7 @@ ELECTIONS_S_MAX: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class StartProgress:
-    """What a node knows while it is not ready."""
+    """A starting node's view of itself and the cluster, from which its readiness is decided."""
 
     me: Node
     nodes: NodesConfiguration
@@ -81,7 +81,7 @@ def obstacles(start: StartProgress) -> Iterator[str]:
 
 
 def awaits_repair_text(node: PlainNodeId) -> str:
-    """The obstacle that only an operator can remove."""
+    """The reason why a node that has lost its log data is not ready, with the repair command."""
     command = f"restatectl replicated-loglet repair --node N{node}"
     return f"the log server of this node has lost its data: run `{command}`"
 
@@ -89,8 +89,8 @@ def awaits_repair_text(node: PlainNodeId) -> str:
 def _can_elect(start: StartProgress) -> bool:
     """Whether enough nodes are alive for the partitions to get leaders.
 
-    If not, readiness must not wait for leaders: the next node may be started only when this one is
-    ready.
+    If not, readiness must not wait for leaders. The missing nodes may be started only after this
+    node is ready.
     """
     one, provider = ReplicationProperty.of_nodes(1), start.logs.configuration
     needs = {Role.ADMIN: one, Role.WORKER: start.table.replication or one}

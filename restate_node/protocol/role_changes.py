@@ -23,7 +23,7 @@ def refusal(
     logs: Logs,
     epochs: Iterable[EpochMetadata],
 ) -> str | None:
-    """Why the node still needs some of these roles, and what releases it. None if it needs none."""
+    """Why the node may not drop these roles yet, and how to free it. None if it may."""
     needed = [text for role, text in _obligations(node, nodes, logs, epochs) if role in dropped]
     if not needed:
         return None

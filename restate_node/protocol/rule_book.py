@@ -120,10 +120,10 @@ def patterns_for(path: Sequence[str]) -> Iterator[str]:
 def changes_between(
     old: Mapping[str, Limits], new: Mapping[str, Limits]
 ) -> list[tuple[str, Limits | None]]:
-    """The steps from one set of rules to another; None deletes.
+    """The ordered updates that turn the `old` rules into the `new` ones. None deletes a rule.
 
-    After any number of steps, each counter has either its old or its new limits: specific rules are
-    written first and deleted last. A wildcard sorts before every name.
+    Specific rules are written first and deleted last. So after any number of updates, each counter
+    has either its old or its new limits. The order relies on a wildcard sorting before every name.
     """
     written = [pattern for pattern, limits in new.items() if old.get(pattern) != limits]
     deleted = old.keys() - new.keys()
@@ -138,7 +138,7 @@ def _expect(pattern: str, rule: Rule | None, version: int) -> None:
 
 
 def _replaced(old: Rule | None, put: PutRule, version: int, now_ms: int) -> Rule:
-    """The rule after a put.
+    """The rule that results from applying `put` to `old`.
 
     A new rule gets `version`, which no rule has had. A change of the limits or of `disabled` adds
     one to the rule's own version.

@@ -25,7 +25,7 @@ _OF_HANDLER: Final = {
 
 
 def differences(known: Deployment, found: Deployment) -> list[str]:
-    """One phrase for each difference.
+    """Describe how the `found` deployment differs from the registered one, one phrase each.
 
     Options that operators can change for a service are left out.
     """

@@ -96,8 +96,10 @@ def route_of(headers: Mapping[str, str], routing_headers: Iterable[str]) -> Rout
 
 
 def deployment_at(schema: Schema, uri: str, route: Route = ()) -> Deployment | None:
-    """The deployment at an address that was registered last, or None. Others may have moved to the
-    same address. The query is ignored, because it contains changing keys.
+    """The most recently registered deployment at this address, or None.
+
+    Several deployments may have moved to the same address. The URI's query is ignored, because it
+    contains changing keys.
     """
     address = uri.partition("?")[0]
     there = [d for d in schema.deployments.values() if d.uri.partition("?")[0] == address]
@@ -134,11 +136,12 @@ def register_in_steps(
 
 
 def update(schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool) -> Decision:
-    """Change the address or headers of a deployment. `overwrite` also replaces its services by the
-    discovered ones.
+    """Change the address or headers of a deployment.
 
-    Another deployment may have the same address. So invocations of broken code can continue with
-    fixed code that was registered first.
+    `overwrite` also replaces its services by the discovered ones.
+
+    The new address may belong to another deployment. That lets invocations of broken code continue
+    with fixed code that is already registered.
     """
     return at_once(update_in_steps(schema, deployment, discovered, overwrite=overwrite))
 
@@ -204,14 +207,14 @@ def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | Regi
 def objection(
     schema: Schema, discovered: Deployment, *, is_breaking: bool = False
 ) -> RegistrationRejection | None:
-    """The rule that the deployment's services would violate."""
+    """Why the deployment's services cannot be registered, or None if they can."""
     return _check_deployment(discovered) or _check_types(
         schema, discovered.services.values(), allowed=is_breaking
     )
 
 
 def with_deployment(schema: Schema, deployment: Deployment) -> Schema:
-    """The next schema, in which this deployment has its id."""
+    """The next version of the schema, with this deployment added or replaced."""
     deployments: Mapping[str, Deployment] = {**schema.deployments, deployment.id: deployment}
     return replace(schema, version=Version(schema.version + 1), deployments=deployments)
 

@@ -71,8 +71,8 @@ def allows_trim(
 ) -> bool:
     """Whether a new snapshot would let the leader trim the log further.
 
-    It would not if something else has kept the log from being trimmed even up to the newest
-    snapshot.
+    False if the log is not even trimmed up to the newest snapshot, because something else is then
+    holding back the trim.
     """
     if newest is None:
         return is_worth_proposing(applied, None)

@@ -54,9 +54,9 @@ def available_key(service: str, distance: Callable[[int], Locality], rng: Random
 
 
 def key_within(service: str, keys: KeyRange, rng: Random) -> int | None:
-    """A random partition key for the service within that range; None if the range has none.
+    """A random partition key for the service within `keys`, or None.
 
-    That happens if there are many partitions.
+    With many partitions, a range may contain none of the service's keys.
     """
     within = _keys_within(service, keys)
     return rng.choice(within) if within else None
@@ -69,7 +69,7 @@ def _keys_within(service: str, keys: KeyRange) -> tuple[int, ...]:
 
 
 class FanOutKeys:
-    """The current partition key of each service that a large fan-out calls."""
+    """Gives the calls of a large fan-out one partition key per service, for a series of calls."""
 
     def __init__(self, distance: Callable[[int], Locality], rng: Random) -> None:
         self._distance = distance
@@ -88,7 +88,7 @@ class FanOutKeys:
 
 
 class StickyKeys:
-    """The current partition key of each service."""
+    """Reuses one partition key per service for a series of calls, then chooses a new one."""
 
     def __init__(
         self, distance: Callable[[int], Locality], rng: Random, concurrency_limit: int
@@ -100,11 +100,14 @@ class StickyKeys:
         self.fit_to(concurrency_limit)
 
     def fit_to(self, concurrency_limit: int) -> None:
-        """Set the length of a series from the number of invocations that a node runs at a time."""
+        """Set how many calls in a row share a partition key, from the node's concurrency limit."""
         self._series_calls = max(1, min(concurrency_limit // SERIES_PER_LIMIT, SERIES_CALLS_MAX))
 
     def next(self, service: str) -> int:
-        """The key for the next call. A series ends early if its leader moves away."""
+        """The partition key for the service's next call.
+
+        A new key is chosen early if the partition's leader moves further away or is unavailable.
+        """
         if self._calls % self._series_calls == 0:
             self._chosen.clear()
         self._calls += 1

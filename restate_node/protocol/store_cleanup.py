@@ -29,7 +29,7 @@ def has_moved_away(epoch: EpochMetadata, me: PlainNodeId) -> bool:
 
 
 def is_redundant(applied: Lsn, replicas: Mapping[PlainNodeId, ProcessorStatus | None]) -> bool:
-    """Whether the replicas make a store with that applied LSN redundant.
+    """Whether this node's store is redundant, because all replicas are durable up to `applied`.
 
     A status of None means that a replica has not answered.
     """

@@ -23,7 +23,10 @@ beginning, unless that was trimmed."""
 
 
 def is_sound(status: ProcessorStatus, *, is_chosen: bool = False) -> bool:
-    """Whether others may copy the store of this replica. `is_chosen`: an operator has named it."""
+    """Whether a replica is healthy enough for others to copy its store.
+
+    `is_chosen` means that an operator has named it, so it may even differ from other replicas.
+    """
     is_trusted = is_chosen or status.differs_at_lsn is None
     return status.replay_status is ReplayStatus.ACTIVE and status.problem is None and is_trusted
 

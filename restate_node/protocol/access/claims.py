@@ -61,10 +61,11 @@ def _is_text(character: str) -> bool:
 
 
 def _claim(claims: Mapping[str, Any], path: str) -> object:
-    """The claim at a dotted path, or None.
+    """Look up the claim at a dotted path. None if it is missing or ambiguous.
 
-    Since a name may itself contain dots, a path can be split in several ways. The split in which
-    only the last name has dots wins. Another split counts only if no other one finds a value.
+    A claim's name may itself contain dots, so a path can be split in several ways. The split in
+    which only the last name has dots wins. Any other split counts only if it is the only one that
+    finds a value.
     """
     if (plain := _plain_reading(claims, path)) is not None:
         return plain
@@ -89,7 +90,10 @@ def _readings(claims: Mapping[str, Any], path: str) -> Iterator[object]:
 
 
 def _words(claim: object) -> list[str]:
-    """The words of a claim, which is a list, a text with spaces, or an object with them as keys."""
+    """Split a claim into words.
+
+    The claim is a list of words, a space-separated string, or an object whose keys are the words.
+    """
     if isinstance(claim, str):
         return claim.split()
     if isinstance(claim, dict):

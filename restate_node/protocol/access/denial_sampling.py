@@ -25,7 +25,10 @@ class DenialLogSampler:
         self._left_out = 0
 
     def admit(self, kind: Hashable, now_s: float) -> int | None:
-        """Decide whether a refusal gets a line. If so, return how many got none since the last."""
+        """Decide whether to log a refusal. None means that it is not logged.
+
+        Otherwise, return the number of refusals that were skipped since the last logged one.
+        """
         if now_s >= self._ends_s:
             self._ends_s, self._kinds = now_s + WINDOW_S, set()
         if kind in self._kinds or len(self._kinds) >= LINES_MAX:

@@ -11,10 +11,11 @@ from restate_node.types.options.node import NodeOptions
 
 
 def is_side_door_open(options: NodeOptions) -> bool:
-    """Whether a port requires tokens, while any client may use the port for nodes.
+    """Whether a client can bypass token authentication by using the port for nodes.
 
-    A loopback address does not count as closed: tokens also keep out the users of the machine. A
-    unix socket does: the permissions of its file decide.
+    That is the case if some port requires tokens, while the port for nodes is open to any client. A
+    loopback address still counts as open, because tokens also keep out the users of the machine. A
+    unix socket counts as closed, because its file permissions decide.
     """
     if options.listen_mode is ListenMode.UNIX:
         return False

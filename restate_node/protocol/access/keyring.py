@@ -67,8 +67,9 @@ class Keyring:
         *,
         are_keys_current: bool = True,
     ) -> None:
-        """`are_keys_current` says that the last request for the OIDC provider's keys has
-        succeeded.
+        """Create a keyring from the configured tokens and networks, and a JWT verifier.
+
+        `are_keys_current` says that the last request for the OIDC provider's keys has succeeded.
         """
         self._unknown = unknown or UnknownCredentialCache()
         self._key_grace_ms: float = 0
@@ -82,9 +83,10 @@ class Keyring:
         self.by_address = lru_cache(ADDRESSES_MAX)(self._by_address)
 
     def by_token(self, token: bytes, now_ms: int, grace_ms: int = 0) -> Principal | Unauthenticated:
-        """The owner of a token.
+        """Authenticate a token: return its principal, or the reason why it is refused.
 
-        For `grace_ms`, this node's files may just be late with the token or key.
+        `grace_ms` is the grace period for an unknown token or signing key, which may not have
+        reached this node's files yet.
         """
         digest = sha256(token).digest()
         found = self._listed.get(digest) or self._verified.get(digest)

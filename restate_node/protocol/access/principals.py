@@ -50,9 +50,9 @@ class Denial(NamedTuple):
 
     @property
     def header(self) -> tuple[str, str]:
-        """The header that tells the client what to do.
+        """The response header for this refusal: `Retry-After` for 503, else `WWW-Authenticate`.
 
-        A challenge would make it discard a token that may be good.
+        With 503, a challenge would make the client discard a token that may be valid.
         """
         if self.status == 503:
             return "retry-after", str(RETRY_AFTER_S)
@@ -60,7 +60,7 @@ class Denial(NamedTuple):
 
 
 class Principal(msgspec.Struct, frozen=True):
-    """A known caller."""
+    """An authenticated caller, with its roles and the services that it may use."""
 
     name: str
     roles: frozenset[AccessRole]
@@ -120,8 +120,9 @@ class Principal(msgspec.Struct, frozen=True):
     def takeovers(self, application: str) -> frozenset[str]:
         """The services that the caller may take over from HTTP deployments.
 
-        These are the services that its role `serve` names. A list that limits both `invoke` and
-        `serve` grants none, since it may name a service only to allow calls.
+        These are the services that are listed for its role `serve`. If the roles `invoke` and
+        `serve` share one list, no takeover is allowed, because a service may be listed only to
+        allow calls.
         """
         named = filter(None, self._served_in(application))
         return frozenset(() if self.has_shared_scope else named)
@@ -154,5 +155,5 @@ class Unauthenticated(msgspec.Struct, frozen=True):
 
 
 def with_included(roles: Iterable[AccessRole]) -> frozenset[AccessRole]:
-    """These roles, and all that they include."""
+    """Expand access roles with all the roles that they imply."""
     return frozenset(included for role in roles for included in _INCLUDED[role])

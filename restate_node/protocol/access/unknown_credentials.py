@@ -36,7 +36,7 @@ class UnknownCredentialCache:
         self._since_ms: dict[bytes, float] = {}
 
     def set_known(self, digests: Iterable[bytes]) -> None:
-        """Set the credentials that the node has now. Others that it had before are revoked."""
+        """Set the credentials that the node has now. Any that it no longer has count as revoked."""
         known = frozenset(digests)
         for revoked in sorted(self._known - known):
             self._remember(revoked, -inf)

@@ -51,8 +51,8 @@ def stamp(
 ) -> IncrementTimes:
     """Compute the times of the increment after `former`, and detect a step of the clock.
 
-    `began_ms` is None unless it is whole. `elapsed_ms` is the monotonic time since `former`, which
-    only its uploader knows.
+    `began_ms` is None unless the new increment is whole (`Increment.is_whole`). `elapsed_ms` is the
+    monotonic time since `former`, and is None unless this node has uploaded `former`.
     """
     if former is None:
         return IncrementTimes(began_ms or 0, now_ms)
@@ -67,10 +67,10 @@ def stamp(
 
 
 def steps_to_keep(steps: Sequence[ClockStep], oldest: FullBackup | None) -> tuple[ClockStep, ...]:
-    """The clock steps that matter from the oldest full backup on.
+    """The clock steps to keep: those that matter from the oldest full backup on.
 
-    Above `STEPS_MAX`, the oldest forward leap is dropped, which can only make more times count as
-    ambiguous. If there are still too many steps, the series must end.
+    If there are more than `STEPS_MAX`, the oldest forward leap is dropped. That can only make more
+    times count as ambiguous. If there are still too many steps, the series must end.
     """
     kept = [
         step
@@ -83,7 +83,11 @@ def steps_to_keep(steps: Sequence[ClockStep], oldest: FullBackup | None) -> tupl
 
 
 class RestorableSpan(NamedTuple):
-    """The times that one full backup restores in one era, or in the leap after it."""
+    """A time range that one full backup can restore.
+
+    The range is either one era (the time between two steps of the clock), or the forward leap of
+    the clock after an era.
+    """
 
     times: TimeRange
     first: int

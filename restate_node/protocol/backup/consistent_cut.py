@@ -35,7 +35,7 @@ MESSAGES_PER_SCAN: Final = 64
 
 
 class Dependency(NamedTuple):
-    """The record at `lsn` needs a record of another partition."""
+    """A constraint on a cut: if it includes `lsn`, it must include `other_lsn` of `other`."""
 
     lsn: Lsn
     other: PartitionId
@@ -46,7 +46,7 @@ class MessageHistory:
     """The messages that one partition creates, accepts and deletes, from the floor on."""
 
     def __init__(self, partition: PartitionId, table: PartitionTable, rows: TableReader) -> None:
-        """`rows` are the partition's rows at the floor of the cut."""
+        """Start the history from `rows`, the partition's rows at the lowest possible cut."""
         self.last = tables.read_applied(rows, partition)
         self._partition = partition
         self._table = table
@@ -76,20 +76,20 @@ class MessageHistory:
         self.last = lsn
 
     def creation_of(self, number: int) -> Lsn:
-        """Where this partition has created a message."""
+        """The LSN at which this partition created the outbox message with this number."""
         index = number - self._first_number
         if index < 0:
             return INVALID_LSN
         return self._created[index] if index < len(self._created) else NEVER
 
     def acceptance_of(self, sender: PartitionId, number: int) -> Lsn:
-        """Where this partition has accepted a message."""
+        """The LSN at which this partition accepted the message with this number from `sender`."""
         accepted = self._accepted.get(sender, [])
         index = bisect_left(accepted, number, key=lambda pair: pair[0])
         return accepted[index][1] if index < len(accepted) else NEVER
 
     def needs_of_accepted(self, others: Mapping[PartitionId, MessageHistory]) -> list[Dependency]:
-        """The dependencies by which each accepted message must have been created within the cut."""
+        """The dependencies of accepted messages: the cut must include each message's creation."""
         return [
             Dependency(lsn, sender, others[sender].creation_of(number))
             for sender, accepted in self._accepted.items()
@@ -98,7 +98,7 @@ class MessageHistory:
         ]
 
     def needs_of_deleted(self, others: Mapping[PartitionId, MessageHistory]) -> list[Dependency]:
-        """The dependencies by which each deleted message must have been accepted within the cut."""
+        """The dependencies of deleted outbox messages: the cut must include their acceptance."""
         return [
             Dependency(lsn, receiver, others[receiver].acceptance_of(self._partition, number))
             for lsn, receiver, number in self._deleted

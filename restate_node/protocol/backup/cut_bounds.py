@@ -42,10 +42,13 @@ from restate_node.types.log.offsets import INVALID_LSN, Lsn
 
 
 class CutBounds:
-    """Takes the increments of a series in order, from the first one of the full backup on."""
+    """Computes the lowest and highest LSN at which a restore can cut each log.
+
+    The caller adds the increments of a series in order, starting with the full backup's first one.
+    """
 
     def __init__(self, catalog: Catalog, base: BaseBackup, at_ms: int | None, now_ms: int) -> None:
-        """Without `at_ms`, the bounds are those for restoring everything."""
+        """Prepare the bounds for a restore to the time `at_ms`. None restores everything."""
         self.base = base
         self.at_ms = at_ms
         self.start: Increment | None = None
@@ -60,7 +63,7 @@ class CutBounds:
         self._anchor: Increment | None = None
 
     def add(self, increment: Increment) -> None:
-        """Take the next increment that can be read."""
+        """Add the next readable increment of the series, and update the bounds."""
         is_before = self.at_ms is None or increment.written_ms <= self.at_ms
         if increment.is_whole and (is_before or not self.is_anchored):
             self._floor = {} if self.last is None else self.last.positions
@@ -83,7 +86,7 @@ class CutBounds:
 
     @property
     def has_reached_time(self) -> bool:
-        """Whether no further increment is needed."""
+        """Whether the added increments cover the time to restore, so that no more are needed."""
         if self.at_ms is None or self.last is None:
             return False
         return self.is_anchored and self.last.complete_ms >= self.at_ms
@@ -111,9 +114,10 @@ class CutBounds:
         return self.last.positions[partition].lsn
 
     def is_too_late(self, partition: PartitionId, lsn: Lsn, written_ms: int) -> bool:
-        """Whether this record was written after the time to restore, so that its log ends before
-        it. Records up to the anchor were committed in time, whatever the clocks of their writers
-        said. Raises BackupError for a later one with a time that cannot be true.
+        """Whether a record was written after the time to restore, so the log is cut before it.
+
+        Records up to the anchor increment were committed in time, whatever their timestamps say.
+        Raises BackupError if a later record has an impossible timestamp.
         """
         assert self._anchor is not None and self.last is not None, "the window is anchored"
         if self.at_ms is None or lsn <= self._anchor.positions[partition].lsn:

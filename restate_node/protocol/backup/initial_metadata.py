@@ -22,8 +22,8 @@ def replication_for(
 ) -> ReplicationProperty:
     """The default replication of a restored cluster.
 
-    It is that of the node's options, raised to the copies of the former cluster as far as there are
-    nodes for them.
+    The configured replication is raised to the former cluster's number of copies, but not above the
+    number of nodes.
     """
     copies = min(former_copies, nodes)
     return configured if configured.copies >= copies else ReplicationProperty.of_nodes(copies)
@@ -32,7 +32,10 @@ def replication_for(
 def first_logs_after(
     applied: Mapping[LogId, Lsn], provider: ProviderConfiguration, now_ms: int
 ) -> Logs:
-    """Logs that are trimmed up to these LSNs. The first leader of each opens its first segment."""
+    """The initial logs of a restored cluster, each trimmed up to its `applied` LSN.
+
+    The first leader of each partition opens the first segment of its log.
+    """
     chains = {
         log: Chain((SealMarker(Lsn(lsn + 1), SegmentIndex(0), now_ms, CLOSED_FOR_READERS),))
         for log, lsn in applied.items()

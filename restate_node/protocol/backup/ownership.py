@@ -29,7 +29,10 @@ def decide_claim(
     is_held: bool = False,
     is_ordered: bool = False,
 ) -> OwnershipClaim | str:
-    """The claim that the destination must have before this cluster writes, or why it must not."""
+    """Decide whether this cluster may write to the backup destination.
+
+    Returns the ownership claim that the destination must have first, or the reason for refusing.
+    """
     if found is not None and found.fingerprint == own.fingerprint:
         return found
     if found is None:
@@ -57,8 +60,9 @@ def decide_claim(
 
 
 def is_silent(unchanged_ms: int, interval_ms: int) -> bool:
-    """Whether a cluster counts as stopped that was seen to write nothing for this long. The times
-    in its increments do not count, because either clock may be wrong.
+    """Whether a cluster counts as stopped after writing nothing for `unchanged_ms`.
+
+    The timestamps in its increments are ignored, because either cluster's clock may be wrong.
     """
     return unchanged_ms > silence_needed_ms(interval_ms)
 

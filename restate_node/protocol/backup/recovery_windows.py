@@ -72,7 +72,7 @@ class BaseBackup(msgspec.Struct, frozen=True):
 
 
 class UnusableBackup(NamedTuple):
-    """A full backup that is not among the bases, and why."""
+    """A full backup that no restore can start from, and the reason."""
 
     fingerprint: int
     name: str
@@ -116,9 +116,7 @@ class Catalog:
 
     @property
     def current(self) -> BaseBackup | None:
-        """The newest full backup, if the destination's owner still continues its series of
-        increments.
-        """
+        """The newest full backup, if the destination's owner still adds increments to it."""
         if self.bases and self.bases[-1].end == self.head:
             return self.bases[-1]
         return None
@@ -140,11 +138,14 @@ class Catalog:
     # ------------------------------------------------------------ times
 
     def steps_of(self, base: BaseBackup) -> Sequence[ClockStep]:
-        """The steps of the clock in the history of the base."""
+        """The clock steps that were recorded in the cluster history of this full backup."""
         return self.heads.get(base.full.fingerprint, base.end).steps
 
     def spans(self, base: BaseBackup) -> list[RestorableSpan]:
-        """The times that the base restores, unless another era has them, too."""
+        """The time spans that this full backup can restore.
+
+        They may include ambiguous times, which the clock showed twice because it was set back.
+        """
         return list(spans_of(base.full, base.end, self.steps_of(base)))
 
     def ranges(self, now_ms: int = 0) -> list[TimeRange]:
@@ -158,7 +159,11 @@ class Catalog:
         return [times for times in ranges if not is_in_future(times.from_ms, last_ms)]
 
     def gaps(self, now_ms: int = 0) -> list[TimeRange]:
-        """The times between the ranges, and after them while a new series has no full backup."""
+        """The time ranges that cannot be restored.
+
+        They lie between the restorable ranges. While a new series has no full backup, the time
+        after the last range is a gap, too.
+        """
         ranges = united(self.ranges(now_ms))
         gaps = [TimeRange(before.to_ms, after.from_ms) for before, after in pairwise(ranges)]
         if self.newest_ms is not None and self.head is not None and self.current is None:
@@ -182,7 +187,7 @@ class Catalog:
         return [base for base in fitting if base.series == fitting[0].series]
 
     def later_histories(self, base: BaseBackup, at_ms: int) -> dict[str, int]:
-        """The other cluster histories that continue after that time, each with its newest time."""
+        """The other cluster histories that continue after `at_ms`, each with its newest time."""
         return {
             history_name(fingerprint): head.complete_ms
             for fingerprint, head in self.heads.items()
@@ -214,7 +219,7 @@ class Catalog:
     # ------------------------------------------------------------ expiry
 
     def expired(self, now_ms: int, kept_ms: int) -> list[BaseBackup]:
-        """The bases that no restore of the last `kept_ms` needs."""
+        """The full backups that may be deleted: no restore to the last `kept_ms` needs them."""
         needless = [
             base
             for before, base in pairwise(self.bases[:-EXTRAS_KEPT])
@@ -235,8 +240,9 @@ class Catalog:
         return [base for base in self.bases if base in needless]
 
     def _ages(self, bases: Sequence[BaseBackup], now_ms: int) -> list[tuple[BaseBackup, TimeRange]]:
-        """Each base with the times that decide its expiry. A time in the future is replaced by the
-        time at which the next base begins.
+        """Pair each full backup with the time range that decides when it expires.
+
+        A time in the future is replaced by the time at which the next full backup begins.
         """
         found: list[tuple[BaseBackup, TimeRange]] = []
         next_ms = now_ms
@@ -264,7 +270,7 @@ def listed_full(full: FullBackup) -> FullBackupInfo:
 
 
 def doubt_text(times: TimeRange) -> str:
-    """Why these times are refused."""
+    """The error text for a time range that cannot be restored, because a clock was wrong."""
     return f"a clock was wrong, and the times from {range_text(times)} are in doubt"
 
 

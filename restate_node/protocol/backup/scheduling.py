@@ -36,8 +36,10 @@ def full_backup_reason(
 ) -> BackupReason | None:
     """Why a full backup is due now; None if it is not.
 
-    `reads_rows` says that all leaders read the rows of their copies. Load makes a backup due at
-    half of `replay_ms_max`, because the replay keeps growing until that backup is complete.
+    `reads_rows` means that all leaders check their store copies by reading the rows.
+
+    A backup is also due when the estimated replay time reaches half of `replay_ms_max`. The margin
+    is needed because the replay keeps growing until that backup is complete.
     """
     if (base := catalog.current) is None:
         return BackupReason.BEGINNING
@@ -57,7 +59,10 @@ def full_backup_reason(
 
 
 def damage_of(catalog: Catalog, proof: VerificationRecord) -> str | None:
-    """The known corruption, until a newer full backup has made the corrupted files needless."""
+    """Describe the corruption that verification has found in the backup, or return None.
+
+    Corruption no longer counts once a newer full backup has replaced the corrupted files.
+    """
     if proof.damage is None or not catalog.bases:
         return None
     return proof.damage.reason if proof.damage.full_backup == catalog.bases[-1].full.name else None

@@ -26,7 +26,10 @@ class _BackoffState(NamedTuple):
 
 
 class UploadAssigner:
-    """What one uploader knows about the leaders. A node that restarts is asked again at once."""
+    """Assigns each log's upload to its leader, and backs off from leaders that have failed.
+
+    The backoff ends when the leader's node restarts.
+    """
 
     def __init__(self, uploader: GenerationalNodeId) -> None:
         self._uploader = uploader
@@ -39,7 +42,10 @@ class UploadAssigner:
         alive: Collection[GenerationalNodeId],
         now_s: float,
     ) -> dict[GenerationalNodeId, list[PartitionId]]:
-        """The logs of each worker node, in the given order."""
+        """Assign each log to the node that uploads it: its leader if possible, else the uploader.
+
+        Each node's logs stay in the given order.
+        """
         self._pauses = {node: pause for node, pause in self._pauses.items() if node in alive}
         able = set(alive) - {node for node, pause in self._pauses.items() if now_s < pause.until_s}
         shares: dict[GenerationalNodeId, list[PartitionId]] = {}
@@ -50,9 +56,9 @@ class UploadAssigner:
         return shares
 
     def failed(self, leader: GenerationalNodeId, now_s: float) -> None:
-        """Record a leader's failure.
+        """Record that a leader has failed to upload, and back off from it.
 
-        It gets no share for a while, and for longer after each failure in a row.
+        It is assigned no logs for a while. The backoff grows with each failure in a row.
         """
         failures = self._pauses[leader].failures if leader in self._pauses else 0
         self._pauses[leader] = _BackoffState(

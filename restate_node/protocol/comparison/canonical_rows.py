@@ -59,7 +59,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def canonical_row(stored: tables.TableReader, key: bytes, row: bytes) -> bytes:
-    """The canonical value of a row of `stored`, which reads rows as they are on the disk."""
+    """Convert a row's value to the canonical form in which replicas compare it.
+
+    `stored` reads rows as they are on the disk.
+    """
     decoder = _decoders.get(key[: tables.KIND_BYTES])
     if decoder is None:
         return row

@@ -28,7 +28,7 @@ _MASK: Final = (1 << 64) - 1
 
 
 def hash_rows(stored: TableReader, request: HashRows) -> Steps[RowHashes]:
-    """Answer the request from rows as they are on the disk."""
+    """Hash a partition's rows, as they are on the disk, for a comparison of replicas."""
     return _listed(stored, request) if request.buckets else _summed(stored)
 
 

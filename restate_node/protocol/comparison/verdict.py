@@ -61,7 +61,10 @@ class ComparisonResult:
 
 
 def judge(lsn: Lsn, answers: Answers, silent: Mapping[PlainNodeId, str]) -> ComparisonResult:
-    """The verdict, still without keys. Each replica MUST be in one of the two mappings."""
+    """Decide from the replicas' hashes whether their rows are equal.
+
+    The result does not list the differing keys yet. Each replica MUST be in `answers` or `silent`.
+    """
     if differing_buckets(answers):
         result = ComparisonStatus.DIFFERENT
     else:
@@ -71,7 +74,7 @@ def judge(lsn: Lsn, answers: Answers, silent: Mapping[PlainNodeId, str]) -> Comp
 
 
 def differing_buckets(answers: Answers) -> frozenset[int]:
-    """The first buckets whose sums differ. Each of them has a key that differs."""
+    """The first hash buckets in which the replicas differ. Each contains a differing key."""
     columns = enumerate(zip(*(answer.sums for answer in answers.values()), strict=True))
     return frozenset(islice((bucket for bucket, sums in columns if len(set(sums)) > 1), KEYS_MAX))
 
@@ -93,8 +96,10 @@ def differing_keys(pages: Answers) -> tuple[list[DifferingKey], bytes | None]:
 
 
 def is_due(last: LastComparison | None, tried_ms: int, now_ms: int, interval_ms: int) -> bool:
-    """Whether a leader compares now. `tried_ms` is its last attempt, or the start of its replica.
-    After a difference or an attempt without a result, the next one comes within an hour.
+    """Whether the leader should start a comparison of the replicas now.
+
+    `tried_ms` is the time of the last attempt, or of the start of the leader's replica. If a
+    comparison finds a difference or has no result, the next one is due within an hour.
     """
     if now_ms - tried_ms < min(interval_ms, RETRY_MS):
         return False

@@ -47,10 +47,10 @@ class Absences:
             self._returned[node] = now, now - before[node]
 
     def expected_back(self, options: WorkerOptions, now: float) -> dict[PlainNodeId, float]:
-        """The nodes within the replacement delay, each with the time that is left."""
+        """The down nodes whose replicas are not replaced yet, each with its remaining seconds."""
         return self.shorter_than(options.replica_replacement_delay_ms / 1000, now)
 
     def shorter_than(self, limit_s: float, now: float) -> dict[PlainNodeId, float]:
-        """The nodes that have been down for less than that, each with the time that is left."""
+        """The nodes that are down for less than `limit_s`, each with its remaining seconds."""
         left = {node: since + limit_s - now for node, since in self._since.items()}
         return {node: left_s for node, left_s in left.items() if left_s > 0}

@@ -32,8 +32,10 @@ class ProcessorMode(Enum):
 
 
 class ProcessorReport(msgspec.Struct, frozen=True):
-    """What a worker node reports of one processor. `replay_active`: it has caught up with the log;
-    `is_wanted`: the controller ordered it to lead.
+    """A worker node's report on one partition processor.
+
+    `replay_active` means that the processor has caught up with the log. `is_wanted` means that the
+    controller has ordered it to lead.
     """
 
     mode: ProcessorMode
@@ -45,14 +47,16 @@ class ProcessorReport(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """
-    Everything a plan depends on.
+    """A snapshot of the cluster's state, from which the controller plans replicas and leaders.
 
     `targets` are the leaders appointed so far, if remembered. `expected_back` are nodes that are
-    down, but keep their replicas; `in_grace` are those of them that died a moment ago (`absences`).
-    `steady`: the same nodes have been alive for a while, so moves that spread the load will last.
-    `was_paused`: the controller has just returned from a pause, so a successor may still act.
-    Nodes with `full` or `failing` disks keep their replicas, but others should lead.
+    down, but keep their replicas. `in_grace` are the nodes in `expected_back` that died a moment
+    ago (`absences`). Nodes with `full` or `failing` disks keep their replicas, but others should
+    lead.
+
+    `steady` means that the same nodes have been alive for a while, so moves that spread the load
+    will last. `was_paused` means that the controller has just returned from a pause, so a successor
+    may still act.
     """
 
     nodes: NodesConfiguration

@@ -63,7 +63,7 @@ def appointments(view: ClusterView) -> list[AppointLeader]:
 
 
 class _Election:
-    """One pass over all partitions: first the necessary moves, then those that balance the load."""
+    """Chooses the leaders of all partitions: necessary moves first, then load balancing."""
 
     def __init__(self, view: ClusterView) -> None:
         self._view = view
@@ -148,14 +148,17 @@ class _Election:
         self._appointed[partition] = AppointLeader(partition, node, reason)
 
     def _remind(self, partition: PartitionId, epoch: EpochMetadata) -> None:
-        """Appoint a frozen leader again if it is alive but does not lead: it has restarted."""
+        """Reappoint the leader of a partition with frozen leadership, after its node restarted.
+
+        A restart shows as a node that is alive but does not lead.
+        """
         assert epoch.leader is not None, "a frozen leadership has a leader"
         node = epoch.leader.id
         if node in self._living and not self._leads(node, partition):
             self._appoint(partition, node, "the leadership is frozen and its node came back")
 
     def _incumbent(self, partition: PartitionId, epoch: EpochMetadata) -> PlainNodeId | None:
-        """The living node that leads, or the one that was appointed to take over from it."""
+        """The partition's living leader, or its successor if one has been appointed."""
         leader = self._leader(partition, epoch)
         successor = self._view.targets.get(partition)
         if leader is None or successor is None or epoch.placed is None:

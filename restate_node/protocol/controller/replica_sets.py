@@ -76,7 +76,7 @@ def latest_set(epoch: EpochMetadata | None) -> ReplicaSet:
 
 
 def _everywhere(view: ClusterView) -> dict[PartitionId, DesiredReplicas]:
-    """One replica on each host. Its members take the partitions in turn."""
+    """Place one replica of each partition on each host, round robin among its members."""
     hosts = by_host(view.workers()).values()
     if not hosts:
         return {}
@@ -95,7 +95,7 @@ def _is_frozen(view: ClusterView, partition: PartitionId) -> bool:
 
 @dataclass(slots=True)
 class _Assignment:
-    """The replica sets during the assignment."""
+    """The working state of the algorithm that assigns replica sets to partitions."""
 
     view: ClusterView
     replication: ReplicationProperty
@@ -118,7 +118,7 @@ class _Assignment:
             self.load.update(latest_set(self.view.epochs.get(partition)))
 
     def keep(self, partition: PartitionId) -> None:
-        """Keep nodes in their order, as long as the partition can still be spread as required."""
+        """Keep the partition's existing replicas, in order, while its replication can be met."""
         kept: list[PlainNodeId] = []
         awaited = self._awaited(partition).intersection(self.retainable)
         for node in latest_set(self.view.epochs.get(partition)):
@@ -191,7 +191,10 @@ class _Assignment:
     def _move(
         self, partitions: Iterable[PartitionId], source: PlainNodeId, target: PlainNodeId
     ) -> bool:
-        """Move one of the partitions: if possible one whose store the source has yet to get."""
+        """Move one of the partitions from `source` to `target`. False if none can move.
+
+        A partition is preferred if `source` does not have its store yet.
+        """
         movable = [p for p in partitions if source in self.sets[p] and target not in self.sets[p]]
         for partition in sorted(movable, key=lambda p: self.view.has_store(source, p)):
             moved = [target if node == source else node for node in self.sets[partition]]

@@ -54,7 +54,7 @@ from restate_node.types.partitions import EpochMetadata, PartitionTable
 
 
 class RetirementStep(Enum):
-    """The steps, in their order."""
+    """The steps by which a node leaves the cluster, in their order."""
 
     DRAIN = "drain"
     LEADERS = "leaders"
@@ -68,7 +68,7 @@ class RetirementStep(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Retirement:
-    """The retirement of `node` in a cluster as it is now."""
+    """Decides whether and how `node` can leave the cluster, given the cluster's present state."""
 
     node: Node
     nodes: NodesConfiguration
@@ -109,7 +109,7 @@ class Retirement:
         return [replace(self, node=one, together=frozenset(leaving)) for one in leaving.values()]
 
     def drained(self) -> Node:
-        """The node in states in which it gets nothing new."""
+        """The node's entry with its worker and storage states set so that it gets no new work."""
         node = self.node
         if node.has_role(Role.WORKER) and node.worker_state is not WorkerState.DISABLED:
             node = replace(node, worker_state=WorkerState.DRAINING)
@@ -147,7 +147,7 @@ class Retirement:
         return f"N{self.node.id} cannot retire: {reasons[0]}" if reasons else None
 
     def warnings(self) -> list[str]:
-        """What gets worse, although no data loses a copy."""
+        """Warnings about the fault tolerance that the retirement costs, even if all copies stay."""
         voters = [node for node in self._others() if _votes(node)]
         fragile: list[str] = []
         if _votes(self.node) and len(voters) == 2:
@@ -194,7 +194,10 @@ class Retirement:
                 yield f"no other living node has the role {role.value}; add or start one"
 
     def _partition_replication(self) -> ReplicationProperty:
-        """Partitions that run on every worker node must keep as many copies as their logs."""
+        """The replication that partitions must keep after the retirement.
+
+        If partitions run on every worker node, it is the replication of their logs.
+        """
         return self.table.replication or self.logs.configuration.replication
 
     def _lacking_voters(self, of_logs: ReplicationProperty) -> str | None:
@@ -241,7 +244,7 @@ class Retirement:
                     )
 
     def _has_all_records(self, params: ReplicatedParams) -> bool:
-        """Whether the living nodes include one of every write quorum."""
+        """Whether each write quorum of the loglet has a living node, so no record is lost."""
         quorum = NodesetChecker(params.nodeset, self.nodes, params.replication)
         return quorum.proves(quorum.effective - self.dead)
 
@@ -257,7 +260,10 @@ class Retirement:
 
 
 def joint_steps(retirements: Sequence[Retirement]) -> dict[RetirementStep, tuple[Retirement, int]]:
-    """The steps that are left of all, in order: who takes each next, and their total count."""
+    """Merge the remaining steps of several retirements, in order.
+
+    Each step maps to the retirement that takes it next, and to the step's total count.
+    """
     remaining = [(one, one.remaining()) for one in retirements]
     steps: dict[RetirementStep, tuple[Retirement, int]] = {}
     for step in RetirementStep:

@@ -1,4 +1,4 @@
-"""What follows from the facts, for all rules: which nodes take part, and what has stopped.
+"""Derives the input of all diagnosis rules: which nodes take part, and what has stopped.
 
     nodes ─┬─ silent
              └─ answer ─┬─ starting or stopping
@@ -41,7 +41,10 @@ _NO_NODES: Final = frozenset[PlainNodeId]()
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """What does not work. The number of a log is that of its partition."""
+    """The parts of a cluster that have stopped: its metadata store, logs and partitions.
+
+    A log has the same number as its partition.
+    """
 
     metadata: bool
     logs: frozenset[int]
@@ -62,7 +65,7 @@ def worst(outages: Iterable[Outage]) -> Outage | None:
 
 
 class ClusterAnalysis:
-    """The facts of a cluster that has a layout."""
+    """The state of a cluster, derived from its nodes' reports and its layout, for diagnosis."""
 
     def __init__(self, facts: ClusterFacts, layout: Topology) -> None:
         self.layout = layout
@@ -122,7 +125,7 @@ class ClusterAnalysis:
 
     @property
     def has_impaired_nodes(self) -> bool:
-        """Whether a finding about nodes explains what has stopped."""
+        """Whether any node is missing or cannot store, which explains what has stopped."""
         return self.storing != self.nodes.keys()
 
     def all_replicas(self) -> Iterator[tuple[PlainNodeId, ReplicaFacts]]:
@@ -134,12 +137,12 @@ class ClusterAnalysis:
         return {node for node, replica in self.replicas[partition].items() if replica.is_active}
 
     def is_blocked(self, partition: int) -> bool:
-        """Whether the partition's own replicas explain why it has no leader."""
+        """Whether the partition has no active replica, and a replica reports an obstacle."""
         replicas = self.replicas[partition].values()
         return not self.active(partition) and any(replica.obstacle for replica in replicas)
 
     def is_stalled(self, replica: ReplicaFacts) -> bool:
-        """Whether the replica has applied nothing since a time at which its log had more."""
+        """Whether the replica was behind its log at an earlier sample, and is still there."""
         if replica.obstacle or replica.transfer or replica.earlier is None:
             return False
         siblings = self.replicas[replica.partition].values()
@@ -147,11 +150,11 @@ class ClusterAnalysis:
         return replica.earlier.applied_lsn == replica.progress.applied_lsn < last_lsn
 
     def host_count(self, nodes: Collection[PlainNodeId]) -> int:
-        """How many copies these nodes can hold."""
+        """The number of distinct hosts of these nodes, which is how many copies they can hold."""
         return len({self.nodes[node].host for node in nodes})
 
     def quorum(self, nodeset: Collection[PlainNodeId], replication: str) -> NodesetChecker:
-        """The quorums of a nodeset. Its unknown nodes count as removed."""
+        """Build the quorum checker for a nodeset. Unknown nodes count as removed."""
         nodes = {node: self.nodes.get(node, TOMBSTONE) for node in nodeset}
         configuration = NodesConfiguration(Version(1), self.layout.cluster_name, nodes)
         return NodesetChecker(nodeset, configuration, ReplicationProperty.parse(replication))
@@ -159,7 +162,7 @@ class ClusterAnalysis:
     # ------------------------------------------------------------ one more failure
 
     def outage_without(self, node: PlainNodeId) -> Outage:
-        """The outage that would remain if the host of this node failed, too."""
+        """The outage that the cluster would have if this node's host failed, too."""
         host, numbers = self.hosts[self.nodes[node].host], range(self.layout.partitions)
         alone = (n for n in numbers if (active := self.active(n)) and active <= host)
         return Outage(self._lacks_majority(host), self._logs_without(host), frozenset(alone))
@@ -199,7 +202,7 @@ class ClusterAnalysis:
         return effect if self.calls_wait else f"calls continue, but {effect}"
 
     def effect_of(self, partitions: Collection[int]) -> str:
-        """What it means for callers that these partitions have stopped."""
+        """A phrase that says which calls wait because these partitions have stopped."""
         if len(partitions) >= self.layout.partitions:
             return "no call succeeds"
         return f"the calls of {some('partition', partitions)} of {self.layout.partitions} wait"
@@ -244,7 +247,7 @@ class ClusterAnalysis:
     # ------------------------------------------------------------ inside
 
     def _waiting(self) -> set[int]:
-        """The partitions that have stopped for another reason than their own replicas."""
+        """The stopped partitions, except those that their own replicas block (`is_blocked`)."""
         stopped = self.outage.logs | self.outage.partitions | self.stalled | self.unwritten
         return {n for n in stopped if not self.is_blocked(n)}
 
@@ -267,7 +270,10 @@ class ClusterAnalysis:
         return frozenset(log for segment in segments for log in segment.logs)
 
     def _takes_records(self, segment: ReplicationGroup, without: frozenset[PlainNodeId]) -> bool:
-        """Whether the log can continue. Without its sequencer, the segment needs a seal first."""
+        """Whether the segment's log can still accept records if the nodes `without` fail.
+
+        If its sequencer is missing, the remaining nodes must also be able to seal the segment.
+        """
         quorum, others = self.quorum(segment.nodeset, segment.replication), self.storing - without
         has_sequencer = segment.sequencer in self.present and segment.sequencer not in without
         can_go_on = has_sequencer or quorum.f_majority(others).passed
@@ -275,7 +281,10 @@ class ClusterAnalysis:
 
 
 def _largest_side(ready: dict[PlainNodeId, NodeFacts]) -> dict[PlainNodeId, NodeFacts]:
-    """The largest group of nodes that one node reaches in both directions, counted by hosts."""
+    """The largest side of a network partition, measured by its number of hosts.
+
+    A side consists of one node, and the nodes that it can reach in both directions.
+    """
 
     def side(node: PlainNodeId) -> dict[PlainNodeId, NodeFacts]:
         missing = ready[node].peers.out_of_reach

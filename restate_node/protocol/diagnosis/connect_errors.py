@@ -24,7 +24,7 @@ certificate is refused sees only a reset."""
 
 
 class ConnectErrors:
-    """The errors that the nodes report for some links. `selects` gets their source and target."""
+    """The connection errors that nodes report, for the links that `selects(source, target)`."""
 
     def __init__(
         self, cluster: ClusterAnalysis, selects: Callable[[PlainNodeId, PlainNodeId], bool]

@@ -31,7 +31,10 @@ _Segments: TypeAlias = dict[tuple[tuple[PlainNodeId, ...], str, PlainNodeId | No
 
 
 def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> Topology:
-    """The layout. A sealed log counts as open on all log servers: its next append chooses."""
+    """Build the cluster's layout for a diagnosis from its metadata.
+
+    A sealed log counts as open on all log servers, because its next append chooses a new nodeset.
+    """
     wanted = str(logs.configuration.replication)
     servers = tuple(node.id for node in nodes.log_servers() if node.storage_state.in_new_nodesets)
     open_: _Segments = defaultdict(set)
@@ -68,7 +71,7 @@ def _copies(segments: _Segments) -> tuple[ReplicationGroup, ...]:
 
 
 def replica_of(status: ProcessorStatus) -> ReplicaFacts:
-    """The facts in a status, which nodes of all releases report."""
+    """Extract a replica's facts from its processor status, which all releases report."""
     applied = status.applied_lsn or 0
     return ReplicaFacts(
         status.partition,
@@ -83,7 +86,7 @@ def replica_of(status: ProcessorStatus) -> ReplicaFacts:
 
 
 def vote_of(node: PlainNodeId | None, status: MetadataServerStatus) -> VoteFacts:
-    """The facts in the status of that node's metadata server."""
+    """Extract a node's Raft voting state from the status of its metadata server."""
     votes = status.phase is MetadataServerPhase.MEMBER
     nodes = tuple(sorted(status.voters))
     return VoteFacts(
@@ -109,7 +112,7 @@ def joined(documents: Sequence[ClusterFacts]) -> ClusterFacts:
 
 
 def without_users_text(facts: ClusterFacts) -> ClusterFacts:
-    """The facts for a bundle: without keys, and without messages that may quote a payload."""
+    """Redact the facts for a support bundle: drop keys, and messages that may quote a payload."""
     return replace(facts, nodes=tuple(map(_cleaned, facts.nodes)))
 
 

@@ -40,7 +40,10 @@ _VERDICTS: Final = {Severity.ERROR: HealthStatus.ERROR, Severity.WARNING: Health
 
 
 def judge(facts: ClusterFacts) -> Diagnosis:
-    """The findings, worst first, and the verdict that the worst one gives."""
+    """Diagnose a cluster: apply all rules to the facts, and sort the findings worst first.
+
+    The worst finding determines the verdict.
+    """
     if facts.layout is None or not facts.layout.partitions:
         return Diagnosis(
             HealthStatus.UNKNOWN, (_not_joined(facts) if facts.nodes else _silence(facts),)

@@ -8,7 +8,7 @@ from restate_node.types.nodes import Role
 
 
 class SharedOption(NamedTuple):
-    """The options whose keys begin with `prefix`."""
+    """A group of options that should be equal across nodes, selected by a key prefix."""
 
     prefix: str
     role: Role | None = None
@@ -58,5 +58,5 @@ SHARED_OPTIONS: Final = (
 
 
 def shared_option(key: str) -> SharedOption | None:
-    """The row for an option, if it has one."""
+    """The entry of `SHARED_OPTIONS` that covers this option key, or None."""
     return next((option for option in SHARED_OPTIONS if key.startswith(option.prefix)), None)

@@ -99,7 +99,7 @@ def _other_bytes(disk: DiskFacts, usage: DiskUsage) -> int:
 
 
 def _remedy(disk: DiskFacts) -> Remediation:
-    """The remedy for the largest part of the stores, if that frees enough."""
+    """The remedy for a full disk: shrink the largest stored data, or else enlarge the disk."""
     if (usage := disk.usage) is None:
         return ENLARGE
     first = "Enlarge the disk"
@@ -121,7 +121,7 @@ def _remedy(disk: DiskFacts) -> Remediation:
 
 
 def _is_enough(disk: DiskFacts, freed_bytes: int) -> bool:
-    """Whether the disk would be neither full nor nearly full with that much more space."""
+    """Whether the disk would be neither full nor nearly full after freeing `freed_bytes`."""
     free_bytes = disk.free_bytes + freed_bytes
     needed_bytes = room_needed(reserve_bytes(disk.size_bytes), had_room=not disk.is_full)
     return free_bytes >= needed_bytes and not is_low(free_bytes, disk.size_bytes)
@@ -132,7 +132,7 @@ def _row_bytes(rows: Iterable[StoredRows]) -> int:
 
 
 def _deletion(rows: StoredRows, first: str) -> Remediation:
-    """How to delete these rows, as the alternative to the `first` advice."""
+    """Build the advice to delete these rows, offered as an alternative to the advice `first`."""
     service = shlex.quote(rows.service)
     if rows.kind == UNFINISHED:
         return Remediation(

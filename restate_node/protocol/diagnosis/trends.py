@@ -16,7 +16,10 @@ EXTRAPOLATION_MAX: Final = 24
 
 
 class Trend(Generic[Value]):
-    """The values of the last `span_s`, at most one for each `step_s`, and one from before."""
+    """A sliding window of samples over the last `span_s`, at most one per `step_s`.
+
+    It also keeps the newest sample from before the window.
+    """
 
     def __init__(self, span_s: float, step_s: float = 1.0) -> None:
         self._span_s = span_s

@@ -64,8 +64,10 @@ def _failing(cluster: ClusterAnalysis, blame: FailureSource) -> list[FailureGrou
 def _lasting(
     cluster: ClusterAnalysis, blame: FailureSource, key: Callable[[FailureGroup], str]
 ) -> list[list[FailureGroup]]:
-    """The groups of failures that have outlasted their grace period. The oldest failure decides for
-    its group, because a new leader counts the time from its own first attempt.
+    """The groups of failures that have outlasted their grace period.
+
+    A group's age is that of its oldest failure, because a new leader counts the time only from its
+    own first attempt.
     """
     groups = _groups(_failing(cluster, blame), key)
     return [group for group in groups if group[0].for_ms >= GRACE_PERIOD_MS[blame]]
@@ -74,7 +76,7 @@ def _lasting(
 def _groups(
     all_: Iterable[FailureGroup], key: Callable[[FailureGroup], str]
 ) -> list[list[FailureGroup]]:
-    """Joins the reports of all leaders. Each group begins with its oldest."""
+    """Group the failures that the leaders report by `key`, each group with its oldest first."""
     groups = defaultdict[str, list[FailureGroup]](list)
     for one in sorted(all_, key=lambda one: -one.for_ms):
         groups[key(one)].append(one)
@@ -115,7 +117,7 @@ def hold(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _is_stopped(cluster: ClusterAnalysis) -> bool:
-    """Whether another finding explains why work waits."""
+    """Whether the cluster has an outage or is on hold, which explains why work waits."""
     return bool(cluster.outage) or cluster.layout.held_since_ms is not None
 
 

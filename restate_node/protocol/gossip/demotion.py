@@ -61,7 +61,10 @@ class DemotionTimer:
         return self._verdict.is_failing
 
     def observe(self, now_s: float, *, is_outside: bool, is_needed: bool) -> None:
-        """Update `is_demoted`. With `is_needed`, the node returns without a probation."""
+        """Record whether this node is outside the serving group now, and update `is_demoted`.
+
+        With `is_needed`, the node returns without a probation.
+        """
         if is_outside and self._outside_at_s is not None:
             self._spans.append((now_s, now_s - self._outside_at_s))
         self._outside_at_s = now_s if is_outside else None
@@ -113,10 +116,10 @@ def nodes_to_demote(
     broken: Collection[BrokenLink],
     logs: Logs | None = None,
 ) -> frozenset[PlainNodeId]:
-    """The living nodes outside of the serving group. Empty if no group can serve, or continue the
-    `logs`.
+    """The living nodes to demote: those outside the group that keeps serving.
 
-    The group is built around a majority that needs no detour, if there is one.
+    Empty if no group can serve, or can continue the `logs`. If a majority is connected without
+    detours, the group is built around that majority.
     """
     cut = [link for link in broken if link.through is None]
     conflicts = _by_node(living, cut)
@@ -134,7 +137,7 @@ def nodes_to_demote(
 
 
 def _by_node(living: Set[PlainNodeId], links: Iterable[BrokenLink]) -> _Conflicts:
-    """The other ends of each node's links. The nodes with the fewest come first."""
+    """Map each node to the peers at the other end of its broken links, fewest peers first."""
     ends = {node: set[PlainNodeId]() for node in living}
     for link in links:
         if link.source in ends and link.target in ends:
@@ -146,7 +149,7 @@ def _by_node(living: Set[PlainNodeId], links: Iterable[BrokenLink]) -> _Conflict
 def _largest_group(
     nodes: NodesConfiguration, conflicts: _Conflicts, can_work: Callable[[_Group], bool]
 ) -> _Group | None:
-    """The largest group without conflicts that can work.
+    """The largest group of nodes that has no conflicts and passes `can_work`, or None.
 
     It searches greedily from each node, because an exact search takes exponential time.
     """
@@ -156,7 +159,7 @@ def _largest_group(
 
 
 def _grown(start: _Group, conflicts: _Conflicts) -> _Group:
-    """Add each node that has no conflict with the nodes before it."""
+    """Extend the group `start` greedily with each node that conflicts with no node in it."""
     group = set(start)
     for node, others in conflicts.items():
         if group.isdisjoint(others):

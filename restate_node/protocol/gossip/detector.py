@@ -124,7 +124,10 @@ class FailureDetector:
         return self._me.phase
 
     def is_lonely(self, now: float) -> bool:
-        """Whether there are peers, and all have long been silent. Never before one is dead."""
+        """Whether this node has peers, but has heard from none of them for a long time.
+
+        This never becomes true before a peer counts as dead.
+        """
         return bool(self._peers) and self._time.at(now) - self._received_at > self._lonely_s
 
     def states(self) -> dict[PlainNodeId, NodeLiveness]:
@@ -138,7 +141,7 @@ class FailureDetector:
         return self._leaders.snapshot()
 
     def silent_s(self, node: PlainNodeId, now: float) -> float | None:
-        """Seconds since the last sign of life; None when there never was one."""
+        """Seconds since this node last heard of `node`; None if it never has."""
         if node == self._me.node.id:
             return 0.0
         peer = self._peers.get(node)
@@ -235,7 +238,7 @@ class FailureDetector:
         return effects
 
     def judge_links(self, answered: Container[PlainNodeId], now: float) -> list[Effect]:
-        """Judge the links by the peers that have answered directly since the last tick."""
+        """Update the link states, given the peers that answered directly since the last tick."""
         probed = self._links.tick(self._time.at(now), self._peers, answered)
         effects: list[Effect] = [Probe(probed)] if probed else []
         if self._links.detour_probes:
@@ -248,7 +251,10 @@ class FailureDetector:
         return effects
 
     def judge_large_probes(self, answered: Container[PlainNodeId], now: float) -> list[Effect]:
-        """Judge the links by the peers that have answered a large probe. Follows `judge_links`."""
+        """Update the state of the links, given the peers that have answered a full-size probe.
+
+        Call it after `judge_links`.
+        """
         probed = self._links.tick_large(self._time.at(now), self._peers, answered)
         return [ProbeLarge(probed)] if probed else []
 
@@ -257,14 +263,17 @@ class FailureDetector:
         self._links.detour_opened(target, through)
 
     def set_demoted(self, is_demoted: bool) -> list[Effect]:
-        """Demote this node, or restore it. Its next beat tells the others."""
+        """Demote this node, or restore it. Its next heartbeat tells the other nodes."""
         if is_demoted == self._me.is_demoted:
             return []
         self._me = replace(self._me, is_demoted=is_demoted)
         return [self._states_changed()]
 
     def enter(self, phase: LifecyclePhase, now: float, unix_ms: int) -> list[Effect]:
-        """Mark this node as ready or about to leave. An earlier phase is ignored."""
+        """Move this node to a later lifecycle phase, such as ready or about to leave.
+
+        An earlier phase is ignored.
+        """
         if phase <= self._me.phase:
             return []
         self._me = replace(self._me, phase=phase)

@@ -28,9 +28,10 @@ def is_cut_off(
     missing: Set[PlainNodeId],
     led: Iterable[tuple[PlainNodeId, Segment]],
 ) -> bool:
-    """Whether this node is cut off.
+    """Whether this node is cut off from its cluster, given the `missing` nodes.
 
-    `led` has the leader and the end of the log of each partition whose leader is alive.
+    `led` has one pair for each partition with a living leader: the leader, and the last segment of
+    the log.
     """
     if not missing:
         return False

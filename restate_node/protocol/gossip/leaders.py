@@ -54,7 +54,10 @@ class LeaderTable:
         return changed
 
     def take_news(self) -> tuple[Leadership, ...]:
-        """Entries for the next message; each is given out `NEWS_MESSAGES` times."""
+        """Take the changed leaderships for the next gossip message.
+
+        Each is sent in `NEWS_MESSAGES` messages.
+        """
         chosen = list(islice(self._news, LEADERSHIPS_PER_MESSAGE_MAX))
         for partition in chosen:
             left = self._news.pop(partition) - 1
@@ -63,9 +66,9 @@ class LeaderTable:
         return tuple(self._by_partition[partition] for partition in chosen)
 
     def take_stretch(self) -> tuple[Leadership, ...]:
-        """The next part of the table to gossip, or all of it if it fits.
+        """Take the next slice of the leader table to gossip, or the whole table if it fits.
 
-        After the end, it starts over.
+        After the last slice, it starts over.
         """
         start = self._stretch_start if self._stretch_start < len(self._by_partition) else 0
         end = start + LEADERSHIPS_PER_MESSAGE_MAX

@@ -50,7 +50,7 @@ Peers = Mapping[PlainNodeId, PeerRecord]
 
 
 class LinkThresholds(msgspec.Struct, frozen=True):
-    """The limits for a link without answers."""
+    """The thresholds at which a link that gets no answers is probed, and counts as broken."""
 
     probe_after_s: float
     broken_after_beats: int
@@ -92,7 +92,7 @@ class LinkMonitor:
         """The peers to try through a third node after this tick. See `detour_opened`."""
 
     def tick(self, at: float, peers: Peers, answered: Container[PlainNodeId]) -> list[PlainNodeId]:
-        """Judge all links by the answers since the last tick. Returns the peers to probe."""
+        """Update all links from the answers since the last tick. Returns the peers to probe."""
         links = self._links = {node: self._links.get(node) or _Link(at) for node in peers}
         for node, link in links.items():
             self._judge(link, peers[node], at, has_answered=node in answered)
@@ -114,8 +114,9 @@ class LinkMonitor:
     def tick_large(
         self, at: float, peers: Peers, answered: Container[PlainNodeId]
     ) -> list[PlainNodeId]:
-        """Judge all links by the large answers since the last tick. Returns the peers that get a
-        large probe. Call it after `tick`.
+        """Update all links from the answers to full-size probes since the last tick.
+
+        Returns the peers that are due for such a probe. Call it after `tick`.
         """
         due: list[PlainNodeId] = []
         for node, link in self._links.items():
@@ -151,13 +152,14 @@ class LinkMonitor:
         link.broken_until = at + max(self._rules.probation_s, self._rules.probe_after_s)
 
     def _is_failing(self, link: _Link, part: float = 1.0) -> bool:
-        """Whether the link has reached this fraction of one of the limits at which it is broken."""
+        """Whether the link has reached the fraction `part` of a threshold for broken links."""
         lacks_small = link.unanswered_beats >= part * self._rules.broken_after_beats
         return lacks_small or link.only_small_answers_s > part * ONLY_SMALL_ANSWERS_S_MAX
 
     def _route(self, target: PlainNodeId, at: float, peers: Peers) -> PlainNodeId | None:
-        """Choose the route to a peer. The present detour stays, unless it has no connection, or its
-        third node is about to stop. Returns the third node to probe, if a detour is needed.
+        """Choose the route to a peer. Returns a relay node to probe, if a new detour is needed.
+
+        The present detour stays, unless it has no connection, or its relay node is about to stop.
         """
         link, is_broken = self._links[target], at < self._links[target].broken_until
         if not is_broken:
@@ -180,7 +182,7 @@ class LinkMonitor:
         return self._rng.choice(best)
 
     def _third_nodes(self, target: PlainNodeId, at: float, peers: Peers) -> list[PlainNodeId]:
-        """The peers that this node reaches, and that reach the target."""
+        """The peers that could relay to `target`: this node reaches them, and they reach it."""
         return [
             node
             for node, link in self._links.items()

@@ -55,7 +55,7 @@ class DetectorTimeouts(msgspec.Struct, frozen=True):
 
     @property
     def busy_until_s(self) -> float:
-        """How long a node with an open connection may be silent."""
+        """The longer timeout for the silence of a node that still has an open connection."""
         return self.dead_after_s * BUSY_FACTOR
 
 
@@ -120,7 +120,10 @@ class PeerRecord:
             self._begin(node, 0, at)
 
     def hear(self, heard: Heartbeat, at: float, now: float, *, direct: bool) -> None:
-        """Merge a beat; `direct` if it came from the node itself and proves that it lives."""
+        """Merge a heartbeat of this peer.
+
+        `direct` means that it came from the peer itself, and so proves that the peer is alive.
+        """
         life = (heard.node.generation, heard.instance_ts)
         known = (self.node.generation, self.instance_ts)
         if life < known:
@@ -141,7 +144,10 @@ class PeerRecord:
         self.phase = max(self.phase, heard.phase)
 
     def forgive(self, not_before: float) -> None:
-        """Ignore silence before that time, as this node was stalled. A dead peer stays dead."""
+        """Ignore the peer's silence before `not_before`, because this node itself was stalled.
+
+        A dead peer stays dead.
+        """
         if self.state is NodeLiveness.DEAD:
             return
         self._known_since = max(self._known_since, not_before)
@@ -184,7 +190,7 @@ class PeerRecord:
         return True
 
     def as_beat(self) -> Heartbeat:
-        """The beat of this peer, to pass on to other nodes."""
+        """The latest known heartbeat of this peer, to pass on to other nodes."""
         return Heartbeat(
             self.node, self.instance_ts, self.beat, self.phase, self.broken_links, self.is_demoted
         )

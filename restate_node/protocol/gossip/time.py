@@ -30,12 +30,12 @@ class PauseAwareClock:
         self._elapsed = 0.0
 
     def at(self, now: float) -> float:
-        """The pause-aware time of a moment after the last step."""
+        """Convert `now`, a monotonic time after the last step, to this clock's time."""
         step = max(0.0, now - self._stepped_at)
         return self._elapsed + min(step, STEP_TICKS_MAX * self._tick_s)
 
     def step(self, now: float) -> bool:
-        """Advance the time. Returns True if the step came too late and was cut."""
+        """Advance the clock. Returns True if the node was stalled, so the step was capped."""
         was_away = now - self._stepped_at > STEP_TICKS_MAX * self._tick_s
         self._elapsed = self.at(now)
         self._stepped_at = max(now, self._stepped_at)

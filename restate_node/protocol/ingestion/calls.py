@@ -65,7 +65,10 @@ class CallFactory:
         self._permit: Callable[[str], None] = lambda _: None
 
     def set_caller(self, name: str | None, permit: Callable[[str], None]) -> None:
-        """`permit` gets the services of the following calls, and raises to end the stream."""
+        """Set the caller's name, and the authorization callback for the following calls.
+
+        `permit` gets the name of each called service, and raises to end the stream.
+        """
         self._caller = () if name is None else (Header(CALLER_HEADER, name),)
         self._permit, self._last = permit, None
 
@@ -169,7 +172,10 @@ def _bucket(producer: bytes, series: int) -> int:
 
 
 def _passed_on(headers: Mapping[str, str]) -> dict[str, Header]:
-    """The headers by lower-case name. Sorted, because protobuf maps have a random order."""
+    """The headers to forward, by lower-case name, without the reserved ones.
+
+    They are sorted, because protobuf maps have a random order.
+    """
     return {
         lower: Header(name, headers[name])
         for name in sorted(headers)

@@ -178,7 +178,7 @@ class IngestionStream:
 
 
 def producer_named(producer_id: str) -> bytes:
-    """The id by which the partitions know a named producer."""
+    """Derive the id under which partitions know a producer from the producer's name."""
     return digest_of(b"producer", producer_id.encode()).to_bytes(PRODUCER_ID_BYTES)
 
 

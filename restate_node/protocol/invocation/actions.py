@@ -31,7 +31,7 @@ def split_actions(
 ) -> tuple[list[SessionEvent], list[SessionEvent]]:
     """Split the events in two: the first `count` actions, and the rest.
 
-    A batch that is split asks for its acknowledgements with its second part.
+    If a batch of entries is split, its second part gets all requests for acknowledgement.
     """
     for index, event in enumerate(events):
         if count == 0:

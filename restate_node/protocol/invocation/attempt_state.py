@@ -1,4 +1,4 @@
-"""The state of one attempt, and what follows from it.
+"""The state machine of one attempt to run a handler.
 
     CONNECTING ─▶ OPENING ─▶ RUNNING ─┬─────────────┬▶ COMPLETED ─▶ RELEASED
                                       └▶ SUSPENDING ┘
@@ -145,7 +145,10 @@ class AttemptMachine:
         return event.failure
 
     def ask_to_suspend(self) -> bool:
-        """Whether to end the request body now, which asks the SDK to suspend."""
+        """Begin to suspend a running attempt. Returns whether to end the request body now.
+
+        The end of the body asks the SDK to suspend.
+        """
         if self.state is not RUNNING or self.session is None:
             return False
         self._move(SUSPENDING)
@@ -174,15 +177,17 @@ class AttemptMachine:
 
     @property
     def only_waits(self) -> bool:
-        """Whether the handler, if it is silent, runs no step."""
+        """Whether the handler runs no step, so that its silence means that it waits."""
         if (session := self.session) is None:
             return False
         return self.is_idle if session.reports_waits else not session.has_open_steps
 
     @property
     def may_have_woken(self) -> bool:
-        """Whether a handler that `only_waits` may have got what it waited for. If its SDK reports
-        no waits, only its journal and the result of a step count.
+        """Whether a waiting handler (see `only_waits`) may have received what it waited for.
+
+        If the SDK does not report its waits, this is judged only from the journal and the result of
+        a step.
         """
         if self.awaiting is None or self.session is None:
             return self._is_between_steps

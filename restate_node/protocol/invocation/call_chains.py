@@ -52,7 +52,10 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_deduplicated(self) -> bool:
-        """Whether a second call with the same key would get the outcome of this one."""
+        """Whether the invocation has an idempotency key, or is a workflow's run.
+
+        A second call with the same key would then get this invocation's outcome.
+        """
         if self.idempotency_key is not None:
             return True
         if self.target_service_name is None or self.target_service_key is None:
@@ -61,14 +64,14 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
         return self.id == id_text(resolve(run))
 
     def caller(self, action: BatchAction) -> str | None:
-        """The id of the caller, if the action on that caller would also reach this invocation."""
+        """The id of the invocation's caller, if applying `action` to the caller also affects it."""
         return self.invoked_by_id if self.invoked_as in _REACHED.get(action, ()) else None
 
 
 def callers(
     row: ChainRow, action: BatchAction, known: Mapping[str, ChainRow]
 ) -> Iterator[ChainRow]:
-    """The invocations above this one, the nearest first."""
+    """The invocation's chain of callers, starting with its direct caller."""
     seen = {row.id}  # A purged id may be used again, even further down.
     while len(seen) <= DEPTH_MAX and (above := known.get(row.caller(action) or "")):
         if above.id in seen:
@@ -84,8 +87,9 @@ def is_covered(
     matching: Container[str],
     named: Container[str] | None,
 ) -> bool:
-    """Whether the action on a caller takes care of this invocation. `named` are the ids that the
-    operator has given, if any.
+    """Whether the batch's action on one of the invocation's callers also covers the invocation.
+
+    `named` are the ids that the operator has given, if any.
     """
     for above in callers(row, action, known):
         if action is not BatchAction.RESTART and above.status == "completed":
@@ -103,10 +107,10 @@ def _had(row: ChainRow, action: BatchAction) -> bool:
 
 
 def held_back(callees: Iterable[ChainRow], known: Mapping[str, ChainRow]) -> Iterator[str]:
-    """The callers that a batch must not restart.
+    """The ids of the callers that a batch must not restart.
 
-    Such a restart would repeat a callee that was already restarted on its own, or run a callee
-    again whose cancellation or kill has made the caller fail.
+    Restarting such a caller would run one of these callees again. Either the callee was already
+    restarted on its own, or it was cancelled or killed, and that made the caller fail.
     """
     for callee in callees:
         for above in callers(callee, BatchAction.RESTART, known):

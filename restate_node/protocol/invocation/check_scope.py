@@ -48,8 +48,10 @@ class CheckScope:
         return pinned or (None if latest is None else latest.id)
 
     def concerns(self, service: str, pinned: str | None) -> bool:
-        """Whether the check covers such an invocation. A move covers only pinned invocations,
-        because the others go to the latest deployment anyway.
+        """Whether the check covers an invocation of `service` with this pinned deployment.
+
+        A move covers only pinned invocations, because the others go to the latest deployment
+        anyway.
         """
         return (pinned if self.is_move else self.home_of(service, pinned)) in self.sources
 
@@ -63,7 +65,10 @@ class CheckScope:
         return own.services[service].is_session and self.code[service].services[service].is_session
 
     def obstacle(self, service: str, handler: str, service_type: str | None = None) -> Verdict:
-        """The verdict for all invocations of a handler. None if their journals decide."""
+        """The verdict for all invocations of a handler, if it can be given without a replay.
+
+        None if their journals must be replayed.
+        """
         if service in self.skip or f"{service}/{handler}" in self.skip:
             return BY_REQUEST
         if service not in self.code:
@@ -85,8 +90,10 @@ def scope_of_check(
     skip: Iterable[str] = (),
     route: Route = (),
 ) -> CheckScope:
-    """Decide which invocations a check covers. Without a `source`, the code is taken as the
-    successor of the deployment at its address, and of all that have one of its services.
+    """Decide which invocations a check of new code covers.
+
+    Without a `source`, it covers the deployment at the code's address, and all deployments that
+    share a service with the code.
     """
     related = {
         known.id
@@ -100,8 +107,10 @@ def scope_of_check(
 
 
 def without_waiting_jobs(scope: CheckScope) -> CheckScope:
-    """The scope for a deploy. A job that has not begun fits any code: it waits until a worker can
-    run it. So the time of a deploy does not grow with the backlog.
+    """Narrow the scope of a deploy's check, so that it skips jobs that have not begun.
+
+    Such a job fits any code, because it waits until a worker can run it. So the time of a deploy
+    does not grow with the backlog.
     """
     services = filter(None, map(scope.schema.service, scope.schema.service_names()))
     return replace(scope, only_begun_of=tuple(one.name for one in services if one.has_only_tasks))
@@ -110,7 +119,7 @@ def without_waiting_jobs(scope: CheckScope) -> CheckScope:
 def scope_of_move(
     schema: Schema, source: str, code: Mapping[str, Deployment], skip: Iterable[str] = ()
 ) -> CheckScope:
-    """The invocations that are pinned to `source`."""
+    """The scope of the check before a move: the invocations pinned to the deployment `source`."""
     return CheckScope(
         schema,
         code,

@@ -27,7 +27,7 @@ SUSPICION_MAX: Final = len(ISOLATION_WAITS_S) - 1
 
 
 class Crash(msgspec.Struct, frozen=True):
-    """The worker of an attempt has ended."""
+    """An attempt that has failed because its worker process has ended."""
 
     failure: AttemptFailure
     uses_retry: bool
@@ -45,7 +45,7 @@ def crash_of(reason: str, suspicion: int, *, is_shared: bool) -> Crash:
 
 
 def unseen_crash(suspicion: int) -> Crash:
-    """The crash of a worker that has ended its node, too, so that no leader saw it.
+    """Describe a worker's crash that also ended its node, so that no leader saw the crash.
 
     It uses up no retry: the invocation may not have been running, and an isolated attempt is
     counted before it begins.

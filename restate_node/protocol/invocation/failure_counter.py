@@ -33,7 +33,7 @@ _BLAMES: Final[dict[str, FailureSource]] = {
 
 
 def is_suspect(suspicion: int) -> bool:
-    """Whether an invocation has met so many crashes that it may be their cause."""
+    """Whether an invocation was involved in so many worker crashes that it may cause them."""
     return suspicion >= SUSPICION_MAX
 
 
@@ -90,9 +90,9 @@ class FailureCounter:
         now_ms: int,
         delay_ms: int,
     ) -> None:
-        """Count a failed attempt, whose retry follows after the delay.
+        """Count a failed attempt that will be retried after `delay_ms`.
 
-        `called` are the deployment and the handler.
+        `called` is the pair of deployment and handler.
         """
         cause = _CounterKey(blame_of(failure.error_code, failure.suspicion), *called)
         if self.causes.get(invocation) != cause:
@@ -119,7 +119,7 @@ class FailureCounter:
                 del self._groups[cause]
 
     def examples(self, now_ms: int) -> dict[RawInvocationId, FailureGroup]:
-        """Each group of failures, keyed by its invocation that has failed for the longest time."""
+        """The groups of failures, each keyed by the invocation that has failed the longest."""
         for cause in list(self._groups):
             self._expire(cause, now_ms)
         found: dict[RawInvocationId, FailureGroup] = {}

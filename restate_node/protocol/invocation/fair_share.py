@@ -30,7 +30,10 @@ _Name = TypeVar("_Name")
 
 
 class SlotOwner(msgspec.Struct, frozen=True, gc=False):
-    """The service of a run, and the deployment that gets its new calls."""
+    """The service, deployment and handler against which a concurrency slot is counted.
+
+    The deployment is the one that gets the service's new calls.
+    """
 
     service: str
     deployment: str
@@ -39,7 +42,7 @@ class SlotOwner(msgspec.Struct, frozen=True, gc=False):
 
 
 class FairShareLimiter:
-    """The slots of a node, counted by their holders."""
+    """Shares a node's concurrency slots fairly among services and deployments."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
@@ -52,7 +55,10 @@ class FairShareLimiter:
         return self._services.get(service, 0)
 
     def may_take(self, holder: SlotOwner, *, is_only_service: bool) -> bool:
-        """Whether the holder may take one more slot. A service without a run gets any free slot."""
+        """Whether the holder may take one more slot.
+
+        A service that holds none gets any free slot.
+        """
         free = self.limit - self.taken
         if free > 1 and free > self.taken:  # Below half of the limit, no share is used up.
             return True

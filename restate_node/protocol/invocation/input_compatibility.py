@@ -47,12 +47,13 @@ _MAY_REJECT: Final = not_proven(
 def input_mismatch(
     value: bytes, new: InputRules, old: InputRules | None, *, is_replaced: bool = False
 ) -> Mismatch | None:
-    """Check whether the code can read the input: None if it can.
+    """Check whether new code can read an invocation's input. Returns None if it can.
 
-    It may take long, so call it in a thread.
+    The check may take long, so call it in a thread.
 
-    `old` is registered for the code that took the call. If that code `is_replaced` at its address,
-    the registry may have the new rules already: then they do not excuse an invalid value.
+    `old` are the registered input rules of the code that accepted the call. If that code
+    `is_replaced` at its address, `old` may already be the new rules. Equal rules then do not excuse
+    an invalid value.
     """
     if not _bodies(new) or (not value and NoBody() in new.rules):
         return None

@@ -35,11 +35,10 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
-    """Whether this end of an attempt is an SDK's way to stop when the server asks it to.
+    """Whether this failure is only the SDK's response to the server's request to suspend.
 
-    A handler that cannot wait for anything stored has two such ways: it suspends with an open step,
-    or, as a session does, reports an error outside of any step and asks for the next attempt at
-    once.
+    A handler with nothing stored to wait for can stop in two ways. It suspends with an open step.
+    Or, as a session does, it reports an error outside of any step and asks for an immediate retry.
     """
     if failure.related_command_type == MessageType.RUN_COMMAND:
         return failure.error_code is ErrorCode.ATTEMPT_FAILED
@@ -47,7 +46,7 @@ def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
 
 
 class InterruptionCounter:
-    """Counts the interruptions of one run."""
+    """Counts the interrupted attempts within one run of an invocation."""
 
     def __init__(self) -> None:
         self._in_row = 0

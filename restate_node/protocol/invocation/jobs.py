@@ -53,7 +53,7 @@ class StartWindow:
         self._starts_ms = deque[int]()
 
     def pause_ms(self, rate: Rate | None, now_ms: int) -> int:
-        """The least time until a further job has room. 0 if it has room now."""
+        """The minimum wait until the rate limit lets another job start. 0 if one may start now."""
         if rate is None:
             self._starts_ms.clear()
             return 0
@@ -72,7 +72,7 @@ class StartWindow:
 
 
 def is_declined(failure: AttemptFailure) -> bool:
-    """Whether the worker's code does not fit the job, whose function it has not called."""
+    """Whether a worker has declined the job without running it, as its code does not fit."""
     return failure.message.startswith(NO_WORKER) and failure.related_command_name is None
 
 
@@ -83,12 +83,15 @@ def unregistered(target: Target) -> AttemptFailure:
 
 
 def is_callable(handler: ResolvedHandler, target: Target) -> bool:
-    """Whether the ingress would accept a call of this target, now that it knows the handler."""
+    """Whether the ingress would accept a call of `target`, given its now registered handler."""
     return handler.public and handler.kind is target.kind
 
 
 def retry_headers(counts: FailureCounts, last: AttemptFailure) -> tuple[tuple[str, str], ...]:
-    """The headers of the attempt after a failure. The SDK limits retries by the same count."""
+    """The headers that tell a job's retry its attempt number, and whether the last one timed out.
+
+    The SDK limits retries by the same count.
+    """
     number = ATTEMPT_HEADER, str(counts.since_entry + 1)
     has_timed_out = last.error_code is ErrorCode.ABORTED and last.related_command_name is not None
     return (number, (TIMED_OUT_HEADER, "1")) if has_timed_out else (number,)

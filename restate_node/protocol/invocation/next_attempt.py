@@ -60,7 +60,7 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FailedAttempt(msgspec.Struct, frozen=True):
-    """A failure, and all else that decides what follows it."""
+    """A failed attempt, with all the inputs that `next_attempt` needs to decide on a retry."""
 
     target: Target
     failure: AttemptFailure
@@ -80,7 +80,10 @@ class Retry(RetryAfter, frozen=True):
 
 
 class AwaitCode(msgspec.Struct, frozen=True):
-    """Count nothing, and wait. A registration ends the wait early."""
+    """Wait for code that can run the job, without counting a failure.
+
+    The registration of a deployment ends the wait early.
+    """
 
     reason: AttemptFailure
     delay_ms: int
@@ -122,9 +125,9 @@ def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
 
 
 def stored_retry(scope: str | None, delay_ms: int) -> Retry:
-    """The decision to retry after a delay whose due time is stored.
+    """Build the decision to retry, for a retry whose due time is persisted.
 
-    `delay_ms` is the whole delay, or the part that is left when a later run takes over.
+    `delay_ms` is the whole delay, or its remainder if a later run of the invocation takes over.
     """
     return Retry(delay_ms, frees_slots(scope, delay_ms), is_stored=True)
 

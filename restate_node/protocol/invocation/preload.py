@@ -39,7 +39,7 @@ class PreloadMode(Enum):
 def preload_for(
     journal: Iterable[Entry], name_of: Callable[[Entry], str]
 ) -> PreloadMode | tuple[str, ...]:
-    """The state with which a replay of this journal makes the same reads."""
+    """Choose the state to preload, so that a replay makes the same reads as this journal."""
     reads = [entry for entry in journal if entry.kind in _READS]
     if not any(entry.kind in _LAZY for entry in reads):
         return PreloadMode.ALL if reads else PreloadMode.BY_SIZE

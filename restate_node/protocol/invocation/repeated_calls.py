@@ -26,7 +26,7 @@ Position: TypeAlias = tuple[str, str, int]
 
 
 class RestartEffect(Enum):
-    """What the restarts of its callers do with a callee."""
+    """The effect of a caller's restart on one of its callees."""
 
     REPEATED = auto()
     KEPT = auto()
@@ -70,7 +70,7 @@ class JournalNeeded(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RestartGraph:
-    """The past and planned restarts in some chains. All methods raise JournalNeeded."""
+    """The past and planned restarts in some call chains. All methods may raise JournalNeeded."""
 
     known: Mapping[str, ChainRow]
     planned: Container[str] = ()
@@ -80,7 +80,11 @@ class RestartGraph:
     """The calls in each invocation's journal. None for an invocation that is not retained."""
 
     def repetition(self, callee: ChainRow) -> RestartEffect:
-        """Whether restarts repeat the callee. The nearest restart that does not keep it decides."""
+        """Whether restarts of the callee's callers run the callee again.
+
+        The callers are checked from the nearest up. The first restart that does not keep the callee
+        decides.
+        """
         path = [callee]
         for above in callers(callee, BatchAction.RESTART, self.known):
             is_restarted = above.restarted_as is not None or above.id in self.planned
@@ -103,7 +107,7 @@ class RestartGraph:
         return held
 
     def _follow(self, caller: ChainRow, path: Sequence[ChainRow]) -> RestartEffect:
-        """Descend along the calls that correspond to `path`, which ends with the callee."""
+        """Find the effect of restarting `caller` on the callee at the end of the call `path`."""
         if self.step is None and caller.restarted_as is None:
             return _expected(path)
         former = current = caller.id

@@ -89,10 +89,10 @@ def has_progress(journal: Journal) -> bool:
 
 
 class Replay:
-    """The replays of one journal. Its methods raise MalformedMessage.
+    """Replays one journal against code, to check that it fits. Methods raise MalformedMessage.
 
-    Some SDKs execute a step without a result during the replay. Unless `sends_open_steps`, the
-    journal is cut there.
+    During a replay, some SDKs execute a step that has no result yet. So the journal is cut before
+    such a step, unless `sends_open_steps` is set.
     """
 
     def __init__(self, journal: Journal, codec: ReplayCodec, *, sends_open_steps: bool) -> None:
@@ -151,7 +151,7 @@ class Replay:
     def _wait(self) -> Replays:
         """Find out what the code waits for, after it has issued no further command.
 
-        Its SDK says for what only if no command is left.
+        The SDK reports its await point only if the replayed journal has no command left.
         """
         answer = yield [*self._entries, *self._guards()]
         if isinstance(answer, AttemptSuspended):
@@ -173,8 +173,9 @@ class Replay:
         return {number: step for number, step in steps if step.completion not in ended}
 
     def _fenced(self, commands: int) -> list[Entry]:
-        """The entries to replay: the first N commands, all notifications in order, and the
-        fence.
+        """The entries to replay: the first `commands` commands, all notifications, and the fence.
+
+        The fence is a command that no handler issues, so the replay stops there.
         """
         omitted = set(self._commands[commands:])
         kept = (entry for at, entry in enumerate(self._entries) if at not in omitted)
@@ -183,8 +184,8 @@ class Replay:
     def _guards(self) -> list[Entry]:
         """Failed results to append to the replayed journal, so that the code executes no step.
 
-        An SDK does not run a step that has a result. So there is one for each open step, and one
-        for each of the next completion ids, which new steps would take. The search for the next id
+        An SDK does not run a step that has a result. So each open step gets a result, and so does
+        each of the next completion ids, which new steps would take. The search for the next id
         counts eager reads of state, because each takes an id that its entry does not show.
         """
         following = 1
@@ -220,9 +221,9 @@ class Replay:
         )
 
     def _mismatch(self, answer: Answer, fence: int | None = None) -> Verdict:
-        """The verdict for an SDK's mismatch.
+        """Turn the SDK's answer to a replay into a verdict that says how the code differs.
 
-        `fence` is the number of the command that the fence has replaced.
+        `fence` is the number of the command that was replaced to stop the replay.
         """
         if isinstance(answer, AttemptSuspended):
             return Mismatch(MismatchCause.WAITS, _WAITS)

@@ -39,7 +39,7 @@ from restate_node.types.execution.replays import (
 
 
 class Continuation(Enum):
-    """Where code goes after the last entry."""
+    """What replayed code does after the last entry of the journal."""
 
     ON = auto()
     """The code issues a further command."""
@@ -74,7 +74,7 @@ _MAY_GO_ON: Final = not_proven(
 
 
 def by_record(journal: Journal, new: Ending) -> Mismatch | None:
-    """The verdict from what the partition knows. None if the code fits."""
+    """Compare the new code's ending with the invocation's recorded state. None if the code fits."""
     old = journal.awaiting
     if old is not None:
         if isinstance(new, AwaitPoint) and _awaited(old).isdisjoint(_awaited(new)):
@@ -94,9 +94,10 @@ def by_record(journal: Journal, new: Ending) -> Mismatch | None:
 
 
 def at_last_wait(journal: Journal) -> Journal | None:
-    """The journal as it was during the handler's last wait, without the notifications that ended
-    it. None if that wait is unknown. The handler has recorded nothing since, so code that could
-    have taken over then can do so now.
+    """The journal as it was during the handler's last wait. None if that wait is unknown.
+
+    The notifications that ended the wait are left out. The handler has recorded nothing since then.
+    So code that could have taken over during the wait can also do so now.
     """
     if (wait := journal.last_wait) is None:
         return None
@@ -107,7 +108,10 @@ def at_last_wait(journal: Journal) -> Journal | None:
 
 
 def compared(old: Ending, new: Ending) -> Mismatch | None:
-    """The verdict if both endings are known. None if the code fits."""
+    """Compare how the old and the new code continue after the journal.
+
+    None if the new code fits.
+    """
     if isinstance(new, RetryableFailure):
         return None if isinstance(old, RetryableFailure) else new.mismatch
     if isinstance(new, AwaitPoint):
@@ -129,7 +133,10 @@ def _awaited(point: AwaitPoint) -> set[NotificationId]:
 
 
 def _shape(point: AwaitPoint) -> object:
-    """The tree without its order, and without combinators that have one child or none."""
+    """Normalize an await point for comparison.
+
+    The order of children is ignored, and combinators with one child or none are dropped.
+    """
     own = AwaitPoint(point.completions, point.signals, point.named_signals)
     children: set[object] = {*_awaited(own), *map(_shape, point.nested)} - {None}
     if len(children) > 1:

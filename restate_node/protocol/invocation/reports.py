@@ -61,9 +61,9 @@ def in_pieces(
 
 
 def may_hold(entries: list[ProposedEntry], held: int) -> bool:
-    """Whether the entries may be held back for a later report.
+    """Whether the entries may be buffered for a later progress report.
 
-    They must all be small Run commands, and fit into one report with the `held` ones.
+    They must all be small Run commands, and fit into one report with the `held` buffered entries.
     """
     for entry in reversed(entries):  # The result of a quick step comes last.
         if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
@@ -72,13 +72,13 @@ def may_hold(entries: list[ProposedEntry], held: int) -> bool:
 
 
 def with_waits(held: list[HeldEntry], now_s: float) -> list[ProposedEntry]:
-    """The held entries, each with the time it was held, so that its step has its true start."""
+    """The buffered entries, each with how long it was held, so that step start times are right."""
     return [replace(entry, held_ms=int((now_s - since_s) * 1000)) for entry, since_s in held]
 
 
 def is_ahead(unstored: list[int]) -> bool:
-    """Whether so many reports are not yet stored that the next one must wait.
+    """Whether backpressure applies: too many reports or entries are not yet in the log.
 
-    `unstored` has the entry counts of the reports on their way.
+    `unstored` has the number of entries of each report in flight.
     """
     return len(unstored) >= UNSTORED_REPORTS_MAX or sum(unstored) >= UNSTORED_ENTRIES_MAX

@@ -44,7 +44,7 @@ BUSY: Final = (429, 503)
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """Pauses between attempts. `attempts_max` counts all attempts; None: unlimited."""
+    """An exponential backoff policy. `attempts_max` counts all attempts; None is unlimited."""
 
     initial_ms: int
     factor: float
@@ -83,8 +83,8 @@ def _moment_ms(text: str) -> int | None:
 def is_limited(failure: AttemptFailure, course: ProgressStatus) -> bool:
     """Whether the failure uses up an attempt of the handler's retry policy.
 
-    A step with a retry policy of its own uses up none, except in a handler that starts over: its
-    SDK takes each attempt of the step for the first, so the step's policy would never end the
+    A step with its own retry policy uses up none, unless the handler starts over. The SDK of such a
+    handler takes each attempt of the step for the first, so the step's policy would never end the
     retries.
     """
     if failure.next_retry_delay_ms is None:
@@ -117,7 +117,10 @@ def counted(
     limited: bool,
     has_new_entries: bool,
 ) -> FailureCounts:
-    """The counts with one more failure. `last` is None if the handler has recovered from it."""
+    """Add one failure to the failure counts.
+
+    `last` is the previous failure, or None if the handler has recovered from it.
+    """
     is_same_step = last is not None and last.related_command_name == failure.related_command_name
     return FailureCounts(
         against_policy=counts.against_policy + limited,

@@ -43,7 +43,7 @@ class EntryCodec(Protocol):
 
 
 class ProgressStatus(Enum):
-    """What the entries of an attempt show."""
+    """Whether the entries of an attempt show that its handler advances or starts over."""
 
     UNKNOWN = auto()
     ADVANCES = auto()
@@ -52,7 +52,7 @@ class ProgressStatus(Enum):
 
 
 class ProgressTracker:
-    """Follows one attempt, until an entry shows its course."""
+    """Watches the new entries of an attempt to tell whether the handler advances or starts over."""
 
     def __init__(self, journal: Sequence[Entry], codec: EntryCodec, *, is_session: bool) -> None:
         self.course = ProgressStatus.UNKNOWN

@@ -1,4 +1,4 @@
-"""The runs of a partition that wait for a slot.
+"""Queues the invocation runs of a partition that wait for a concurrency slot.
 
     Jobs/mail    1 2 3 4 5 6 …  one line for each handler, so that the backlog of one handler
     Jobs/reset   a b            does not hold up the others
@@ -33,15 +33,16 @@ HandlerName: TypeAlias = tuple[str, str]
 
 
 def resumed_line(name: HandlerName) -> HandlerName:
-    """The line for those runs of a handler whose invocations have begun earlier. Lines take turns,
-    so such a run does not wait behind the handler's whole backlog.
+    """The name of the handler's separate queue for invocations that resume.
+
+    The queues take turns, so a resumed invocation does not wait behind the handler's whole backlog.
     """
     service, handler = name
     return service, f"{handler}/resumed"
 
 
 def cancelled_line(name: HandlerName) -> HandlerName:
-    """The line for those runs of a handler that are cancelled. No throttle delays it."""
+    """The name of the handler's separate queue for cancelled invocations. It is not throttled."""
     service, handler = name
     return service, f"/{handler}"
 
@@ -52,15 +53,17 @@ def is_cancelled_line(handler: str | None) -> bool:
 
 
 def named_line(name: HandlerName, job_name: str) -> HandlerName:
-    """The line for the jobs of one name, if their handler runs several functions, as a queue of
-    Django does. Jobs that wait for other code keep their slots, and so fill only their own line.
+    """The name of the handler's separate queue for the jobs called `job_name`.
+
+    It is used if one handler runs several functions, as a queue of Django does. Jobs that wait for
+    other code keep their slots, and so block only their own queue.
     """
     service, handler = name
     return service, f"{handler}:{job_name[:NAME_CHARACTERS_MAX]}"
 
 
 class QueuedRun(msgspec.Struct, frozen=True, gc=False):
-    """Which run of an invocation waits, and since when."""
+    """A run of an invocation that waits for a concurrency slot: its number, and since when."""
 
     number: int
     since_ms: int
@@ -69,7 +72,10 @@ class QueuedRun(msgspec.Struct, frozen=True, gc=False):
 
 
 class RunQueue:
-    """The runs that wait for a slot, by handler. It holds at most one run of each invocation."""
+    """The invocation runs that wait for a concurrency slot, with one line (queue) per handler.
+
+    It holds at most one run of each invocation.
+    """
 
     def __init__(self) -> None:
         self._lines: dict[HandlerName, OrderedDict[RawInvocationId, QueuedRun]] = {}
@@ -85,7 +91,7 @@ class RunQueue:
         return name in self._lines
 
     def has_room_for(self, name: HandlerName) -> bool:
-        """Whether a run may wait in this `named_line`."""
+        """Whether this `named_line` exists already, or the limit of lines allows one more."""
         return name in self._lines or len(self._lines) < NAMED_LINES_MAX
 
     def find(self, invocation: RawInvocationId) -> QueuedRun | None:
@@ -93,7 +99,7 @@ class RunQueue:
         return next((line[invocation] for line in self._lines.values() if invocation in line), None)
 
     def services(self) -> Iterator[tuple[str, int, int]]:
-        """For each handler: its service, how many runs wait, and since when."""
+        """For each handler's queue, yield its service, its length, and since when runs wait."""
         for (service, _), line in self._lines.items():
             first = islice(line.values(), OLDEST_SEARCHED_MAX)
             yield service, len(line), min(run.since_ms for run in first)

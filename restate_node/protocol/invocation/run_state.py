@@ -1,5 +1,7 @@
 """The state of one run of an invocation, and what follows each of its attempts.
 
+A run lasts from the leader's start of the invocation until it completes, suspends or pauses.
+
     PREPARING ◀─▶ ATTEMPTING ◀─ BACKING_OFF
         └───────────────────────────▲
 
@@ -121,19 +123,22 @@ class RunMachine:
         return failure if failure and failure.error_code is ErrorCode.ABORTED else None
 
     def announce_timeout(self) -> bool:
-        """Whether to tell the hook about the `timeout`.
+        """Whether to report the last attempt's timeout to the failure hook.
 
-        Of equal timeouts in a row, only the first is told.
+        If the same timeout occurs several times in a row, only the first is reported.
         """
         is_new, self._announced = self._announced != self.last_failure, self.last_failure
         return is_new
 
 
 def frees_slots(scope: str | None, delay_ms: int) -> bool:
-    """Whether a run should end and free its scope's slots for this pause, once no step runs."""
+    """Whether a retry delay is so long that the invocation should free its scope's slots.
+
+    The invocation's run then ends, once no step is running.
+    """
     return scope is not None and delay_ms > SLOT_KEPT_MS_MAX
 
 
 def failure_for_callers(failure: AttemptFailure) -> Failure:
-    """The outcome of an invocation that has no attempt left."""
+    """The failure that callers get when an invocation has no attempt left."""
     return Failure(failure.code if failure.code in HTTP_ERRORS else ATTEMPT_FAILED, failure.message)

@@ -38,8 +38,10 @@ class StepCodec(Protocol):
 def open_step(
     point: AwaitPoint, entries: Iterable[Entry], ended: Container[int], codec: StepCodec
 ) -> Step | None:
-    """The first step among the entries that is awaited and has no result: neither there nor in
-    `ended`, the completion ids of steps that this attempt has ended.
+    """The first awaited step among the entries that has no result yet.
+
+    A step also has a result if its completion id is in `ended`, the steps that this attempt has
+    ended.
     """
     awaited = {
         identity.number for identity in notifications(point) if isinstance(identity, CompletionId)

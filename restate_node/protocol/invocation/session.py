@@ -80,7 +80,7 @@ class EntriesProposed(msgspec.Struct, frozen=True):
 
 
 class AwaitHint(msgspec.Struct, frozen=True):
-    """A hint: the handler waits for this now (version 7)."""
+    """The SDK's hint that the handler now waits at this await point (protocol version 7)."""
 
     point: AwaitPoint
 
@@ -295,7 +295,7 @@ class Session:
         return not self._ended_steps.isdisjoint(awaited)
 
     def _chunks(self, begin: SessionStart) -> Iterator[bytes]:
-        """The opening in chunks. It joins small frames, so that a journal takes few writes."""
+        """Yield the start message and the journal, with small frames joined to save writes."""
         parts = [self._codec.start_frame(begin)]
         size_bytes = len(parts[0])
         for entry in begin.journal:

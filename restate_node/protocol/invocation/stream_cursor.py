@@ -56,7 +56,10 @@ class StreamUnavailable(Exception):
 
 
 class _Retransmission(msgspec.Struct):
-    """The rest of a part that is sent again: its rows from `start` up to its reset at `stop`."""
+    """The remaining text of a stream's part, which a reader gets again after a reset.
+
+    It has the part's rows from `start` up to the reset at `stop`.
+    """
 
     part: str
     start: int
@@ -75,8 +78,9 @@ class StreamCursor:
         awaits: bool = False,
         wants_status: bool = False,
     ) -> None:
-        """`cluster` is its fingerprint. With `awaits`, the invocation need not exist yet. Raises
-        StreamUnavailable.
+        """Start a reader of the stream after the event `last_id`. Raises StreamUnavailable.
+
+        `cluster` is the cluster's fingerprint. With `awaits`, the invocation need not exist yet.
         """
         self.invocation = invocation
         self.has_ended = last_id == END_ID
@@ -114,8 +118,9 @@ class StreamCursor:
         return ReadStream(partition, self.invocation, self._mark, self._row, self.has_begun, known)
 
     def take(self, page: StreamPage) -> bytes:
-        """The events of the page; there may be none. Raises StreamUnavailable, only for the first
-        page.
+        """Advance over a page of the stream, and return its server-sent events, if any.
+
+        Raises StreamUnavailable, only for the first page.
         """
         had_begun = self.has_begun
         if page.status is ReadStatus.OTHER_STREAM and not had_begun:

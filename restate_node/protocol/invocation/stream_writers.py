@@ -53,7 +53,7 @@ class StreamWriters:
         return None
 
     def replaces(self, write: StreamWrite) -> bool:
-        """Whether the write is the first of its step to its part."""
+        """Whether this is a step's first write to this part, which replaces the step's old text."""
         return bool(write.step) and (write.part, write.step) not in self._steps
 
     def written(self, write: StreamWrite) -> None:

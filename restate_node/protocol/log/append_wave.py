@@ -63,7 +63,7 @@ class SendStore(msgspec.Struct, frozen=True):
 
 
 class Committed(msgspec.Struct, frozen=True):
-    """The group is durable on a write quorum."""
+    """The group of batches is durable on a write quorum."""
 
 
 class SealedByMajority(msgspec.Struct, frozen=True):
@@ -131,7 +131,7 @@ class Graylist:
 
 
 class WavePhase(Enum):
-    """The phase of a group."""
+    """The phase of an `AppendWave`, which stores one group of batches on the log servers."""
 
     NEW = "new"
     WAITING = "waiting"
@@ -142,9 +142,9 @@ class WavePhase(Enum):
 
 
 class AppendWave:
-    """The state machine that stores one group in waves.
+    """The state machine that stores one group of batches on a write quorum of log servers.
 
-    Each method takes an event, and returns effects.
+    Each round of store requests is a *wave*. Each method takes an event, and returns effects.
     """
 
     __slots__ = (
@@ -178,10 +178,10 @@ class AppendWave:
         self.waves = 0
 
     def judge_by(self, quorum: NodesetChecker) -> None:
-        """Use this configuration from now on.
+        """Use the quorums of this nodes configuration from now on.
 
-        Before each wave, the caller MUST pass the latest configuration. A log server that it
-        removed may be alive and refuse every store, which looks like a temporary refusal.
+        Before each wave, the caller MUST pass the latest configuration. Otherwise a log server that
+        was removed may be alive and refuse every store, which looks like a temporary refusal.
         """
         self._quorum = quorum
 
@@ -249,8 +249,9 @@ class AppendWave:
         return [NextWaveAfter(self._back_off_ms)]
 
     def _choose(self, now_ms: int) -> SpreadChoice:
-        """Choose the targets of the next wave. Log servers with an open request count as if they
-        had the group.
+        """Choose the log servers for the next wave of store requests.
+
+        A log server with an unanswered request counts as if it had stored the group.
         """
         unusable: Set[PlainNodeId] = self._graylist.sealed
         if self.waves >= DEAD_WAVES_MAX:

@@ -42,8 +42,10 @@ def next_move(
     me: GenerationalNodeId,
     unfit: Collection[PlainNodeId] = (),
 ) -> tuple[LogId, ReconfigureLog] | None:
-    """The best move of a log that `me` writes. `unfit` log servers are dead or full: they get no
-    log, and their logs stay as they are.
+    """Choose a log to move from a busy log server to a less busy one, or None.
+
+    Only logs whose sequencer is `me` are considered. `unfit` log servers are dead or full: they get
+    no log, and their logs stay as they are.
     """
     if logs.configuration.kind is not ProviderKind.REPLICATED:
         return None

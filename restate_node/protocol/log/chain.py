@@ -123,7 +123,7 @@ class SegmentMismatch(msgspec.Struct, frozen=True):
 
 
 class BaseMismatch(msgspec.Struct, frozen=True):
-    """The LSN does not continue the tail. Find the tail again."""
+    """The edit's LSN does not fit the chain's last segment. Find the log's tail again."""
 
     tail: Segment
 
@@ -250,7 +250,10 @@ def _move(chain: Chain, edit: MoveSegment) -> EditOutcome:
 
 
 def _ending_in(chain: Chain, segment: Segment) -> Chain:
-    """Append the segment. It replaces a tail with the same base, which is empty."""
+    """The chain with this segment appended.
+
+    If the last segment has the same base LSN, it is empty, and is replaced.
+    """
     kept = chain.segments
     if chain.tail.base_lsn == segment.base_lsn:
         kept = kept[:-1]

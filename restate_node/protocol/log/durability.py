@@ -52,11 +52,11 @@ def mode_of(
     relies_on_peers: bool = False,
     has_fewer_copies: bool = False,
 ) -> DurabilityMode:
-    """The mode in effect: the configured one, or a default.
+    """The durability mode in effect: the configured one, or a default.
 
-    `relies_on_peers`: there is no repository, and a new replica can get its store from another one.
-    `has_fewer_copies`: the partition survives fewer failures than its log, so its replicas alone
-    cannot replace the log.
+    `relies_on_peers` means that there is no snapshot repository, and a new replica can get its
+    store from another replica. `has_fewer_copies` means that the partition survives fewer failures
+    than its log, so its replicas alone cannot replace the log.
     """
     if configured is not None:
         return configured
@@ -69,8 +69,9 @@ def mode_of(
 def durable_point(
     mode: DurabilityMode, archived: Lsn | None, replicas: Sequence[Lsn | None]
 ) -> Lsn | None:
-    """Records up to this LSN can be deleted; None if none can. `replicas` has one entry per
-    replica.
+    """The LSN up to which the log's records can be deleted, or None if none can.
+
+    `replicas` has one entry per replica.
     """
     match mode:
         case DurabilityMode.NONE:
@@ -107,10 +108,9 @@ def trim_limit(
 ) -> Lsn | None:
     """The LSN up to which a log may be trimmed.
 
-    It is the durable point, with two exceptions for a log that is about to fill a disk.
-
-    The newest snapshot then counts as archived, not the oldest. If the repository fails as well,
-    the log may be trimmed as far as in a cluster without a repository.
+    Normally it is the durable point. If the log is about to fill a disk, the newest snapshot counts
+    as archived instead of the oldest. If the repository fails as well, the log may be trimmed as
+    far as in a cluster without a repository.
     """
     if not lacks_space:
         return durable_point(mode, archive.oldest, replicas)
@@ -132,7 +132,7 @@ class SlowReader(NamedTuple):
 
 
 class TrimQueue:
-    """The durable points of one partition that are not yet old enough."""
+    """Delays trims: queues the durable points of one partition until they are old enough."""
 
     def __init__(self) -> None:
         self._points: deque[tuple[Lsn, int]] = deque()
@@ -154,9 +154,11 @@ class TrimQueue:
         at_most: Lsn | None = None,
         readers: Sequence[SlowReader] = (),
     ) -> Lsn | None:
-        """Return the highest point that is older than the delay, and drop it and all lower points.
+        """Return the highest durable point that is due for a trim, or None.
 
-        Points above `at_most` wait.
+        A point is due once it is older than the delay, plus the wait for any of the `readers` that
+        is behind it. It is dropped from the queue with all lower points. Points above `at_most`
+        stay.
         """
         found: Lsn | None = None
         while self._points:

@@ -1,5 +1,4 @@
-"""Computes with the runs of a loglet that a log server has stored: digests, gaps, and answers to
-readers.
+"""Computes digests, gaps and answers to readers from the records that a log server has stored.
 
 A *run* is the result of one store: consecutive records under the key of their first offset. Runs
 never overlap, and there may be gaps between them (see `loglet_store`). These functions use the ends
@@ -33,7 +32,7 @@ class OffsetRange(msgspec.Struct, frozen=True, order=True):
 
 
 def span(run: StoredRun) -> OffsetRange:
-    """The offsets of a run."""
+    """The offset range of a stored run of consecutive records."""
     return OffsetRange(run.first_offset, LogletOffset(run.first_offset + run.count))
 
 
@@ -49,13 +48,13 @@ def merged(spans: Iterable[OffsetRange]) -> list[OffsetRange]:
 
 
 def clipped(spans: Iterable[OffsetRange], window: OffsetRange) -> list[OffsetRange]:
-    """The parts of ascending spans inside the window."""
+    """Clip the ascending offset ranges to `window`, and drop those outside it."""
     inside = (OffsetRange(max(s.first, window.first), min(s.tail, window.tail)) for s in spans)
     return [one for one in inside if one.first < one.tail]
 
 
 def holes(spans: Iterable[OffsetRange], window: OffsetRange) -> list[OffsetRange]:
-    """The parts of the window that no span covers. A backfill has to write them."""
+    """The offset ranges in `window` that no span covers. A backfill has to write them."""
     missing: list[OffsetRange] = []
     position = window.first
     for one in clipped(spans, window):
@@ -70,7 +69,7 @@ def holes(spans: Iterable[OffsetRange], window: OffsetRange) -> list[OffsetRange
 def digest(
     spans: Iterable[OffsetRange], window: OffsetRange, trim_point: LogletOffset
 ) -> list[DigestEntry]:
-    """The digest of the window. Its entries have inclusive ends.
+    """List which offsets of `window` are trimmed or stored, as ranges with inclusive ends.
 
     The spans MUST be durable: a repair relies on a digest as much as on an OK.
     """
@@ -119,7 +118,7 @@ def unbroken_from(spans: Iterable[OffsetRange], trim_point: LogletOffset) -> Log
 
 
 def part(run: StoredRun, window: OffsetRange) -> StoredRun:
-    """The records of the run inside the window. The two must overlap."""
+    """Cut a stored run of records to the offsets in `window`. The two must overlap."""
     if window.first <= run.first_offset < run.first_offset + run.count <= window.tail:
         return run
     first = max(run.first_offset, window.first)
@@ -132,7 +131,7 @@ def part(run: StoredRun, window: OffsetRange) -> StoredRun:
 def answer(
     runs: Iterable[StoredRun], window: OffsetRange, bytes_max: int
 ) -> tuple[list[StoredRun], LogletOffset]:
-    """The runs for a reader of the window, and the offset at which it continues.
+    """Select the stored runs of records to return for a read, and the offset of the next read.
 
     Stops before the run that would exceed `bytes_max`, but returns at least one: a run larger than
     the reader's limit is returned whole. Consumes no more of `runs` than necessary.

@@ -59,8 +59,9 @@ _TAIL_MAX = OFFSET_MAX + 1
 
 
 class PersistedLoglet(msgspec.Struct, frozen=True):
-    """The state that must survive a crash, besides the records. The local tail follows from the
-    records.
+    """The state of a loglet that must survive a crash, besides its records.
+
+    The local tail is not stored, because it follows from the records.
     """
 
     sequencer: GenerationalNodeId | None = None
@@ -70,7 +71,7 @@ class PersistedLoglet(msgspec.Struct, frozen=True):
 
 
 class Admit(msgspec.Struct, frozen=True):
-    """Write the records after `skip`, sync, call `durable(tail)`, then answer OK."""
+    """Accept the store: write the records after `skip`, sync, call `durable(tail)`, answer OK."""
 
     first_offset: LogletOffset
     tail: LogletOffset
@@ -93,7 +94,10 @@ class WaitInFlight(msgspec.Struct, frozen=True):
 
 
 class WaitForSeal(msgspec.Struct, frozen=True):
-    """A seal is being written. Once it is durable, answer a store with SEALED, a seal with OK."""
+    """Wait for the seal that is being written.
+
+    Once the seal is durable, answer a store request with SEALED, and a seal request with OK.
+    """
 
 
 class Reject(msgspec.Struct, frozen=True):
@@ -103,7 +107,10 @@ class Reject(msgspec.Struct, frozen=True):
 
 
 class PersistSeal(msgspec.Struct, frozen=True):
-    """Write `persist` after everything staged, sync, call `seal_durable()`, then answer OK."""
+    """Accept the seal: write `persist` after everything staged, and sync.
+
+    Then call `seal_durable()`, and answer OK.
+    """
 
     persist: PersistedLoglet
 
@@ -113,8 +120,9 @@ class AlreadySealed(msgspec.Struct, frozen=True):
 
 
 class PersistTrim(msgspec.Struct, frozen=True):
-    """Write `persist`, sync, call `durable(trim_point + 1)`, then answer OK. Records up to the trim
-    point can be deleted afterwards.
+    """Accept the trim: write `persist`, sync, call `durable(trim_point + 1)`, then answer OK.
+
+    Records up to the trim point can be deleted afterwards.
     """
 
     persist: PersistedLoglet
@@ -220,7 +228,10 @@ class LogletState:
         self.disabled = True
 
     def _refusal(self, store: Store, sender: GenerationalNodeId) -> Status | None:
-        """Check the rules in order of precedence. Returns None if the store is acceptable."""
+        """The status with which to reject a store request, or None if it is acceptable.
+
+        The rules are checked in order of precedence.
+        """
         if self.sealed and not store.repair:
             # Otherwise a former sequencer could commit at LSNs that the next segment uses.
             return Status.SEALED
@@ -240,7 +251,10 @@ class LogletState:
         return None
 
     def _is_covered(self, first: LogletOffset, tail: LogletOffset) -> bool:
-        """Whether all these offsets below the staged tail are trimmed, stored or staged."""
+        """Whether no offset of `[first, tail)` below the staged tail is missing here.
+
+        An offset is not missing if it is trimmed, stored or staged.
+        """
         return tail <= self.trim_point + 1 or self.unbroken_from <= first
 
     def _stage(self, store: Store, tail: LogletOffset) -> Admit:
@@ -291,16 +305,17 @@ class LogletState:
         self.sealed = True
 
     def ended(self) -> None:
-        """Record that the chain has ended the loglet, and that the store has a row that says so.
-        This equals a seal, for a log server that may have lost its own seal.
+        """Mark the loglet as sealed, because a stored row says that the log's chain has ended it.
+
+        The row replaces the seal on a log server that may have lost its own.
         """
         self.sealed = True
 
     def trim(self, trim: TrimLoglet) -> TrimDecision:
-        """Decide what to do with a trim. The trim point never moves back.
+        """Decide what to do with a trim request. The trim point never moves back.
 
-        It may pass the local tail, as a jump does: trimmed records are committed, and this log
-        server no longer lacks them.
+        The trim point may pass the local tail. Trimmed records are committed, so this log server no
+        longer counts as lacking them.
         """
         self.release(trim.known_global_tail)
         if trim.trim_point >= max(self.known_global_tail, self.local_tail):
@@ -339,11 +354,10 @@ class LogletState:
         return LogletInfo(self.header(status), self.trim_point)
 
     def readable(self, request: GetRecords) -> tuple[LogletOffset, LogletOffset]:
-        """The window `[first, tail)` that the log server may return. Empty if first == tail.
+        """The offsets `[first, tail)` that the log server may return. Empty if first == tail.
 
-        It contains no trimmed records. It contains records above the global tail only on request:
-        for a repair, or for a reader that knows from the chain where the loglet ends. Even then it
-        contains only durable records.
+        Trimmed records are excluded. Durable records above the global tail are included only on
+        request: for a repair, or for a reader that knows from the chain where the loglet ends.
         """
         first = max(request.from_offset, self.trim_point + 1)
         # A seal may still drop the records above it, after a reader has applied them.

@@ -189,7 +189,10 @@ def _choose(
 def _spread(
     nodes: Sequence[Node], scopes: Sequence[LocationScope], preference: _Preference
 ) -> list[Node]:
-    """Order by preference. If a smaller scope is named, alternate between its domains."""
+    """Order the nodes by preference, alternating between the failure domains of `scopes[0]`.
+
+    Without scopes, only the preference counts.
+    """
     if not scopes:
         return sorted(nodes, key=preference)
     return _interleaved(_domains(nodes, scopes[0], preference), preference)
@@ -198,7 +201,10 @@ def _spread(
 def _domains(
     nodes: Sequence[Node], scope: LocationScope, preference: _Preference
 ) -> list[list[Node]]:
-    """The nodes of each domain by preference. Domains are in the order of their best node."""
+    """Group the nodes by failure domain, each group in order of preference.
+
+    The groups are in the order of their best node.
+    """
     domains: dict[str, list[Node]] = {}
     for node in sorted(nodes, key=preference):
         domains.setdefault(node.location.domain(scope), []).append(node)

@@ -76,8 +76,9 @@ def judge_log(
     dead: Collection[PlainNodeId] = (),
     use: Use = UNUSED,
 ) -> LogDecision:
-    """Check the tail of a log. `me` is this node, which leads the log's partition. `full` are nodes
-    whose disk is full.
+    """Decide whether a log keeps its last segment, or gets a new one on a better nodeset.
+
+    `me` is this node, which leads the log's partition. `full` are nodes whose disk is full.
     """
     if configuration.kind is not ProviderKind.REPLICATED:
         return KeepSegment(f"new segments are {configuration.kind.value}")
@@ -112,7 +113,7 @@ def judge_log(
 def missed_for_seal(
     params: ReplicatedParams, nodes: NodesConfiguration, dead: Collection[PlainNodeId]
 ) -> frozenset[PlainNodeId]:
-    """The dead nodes of the nodeset if a seal needs any of them, otherwise the empty set."""
+    """The dead nodes that prevent a seal of the loglet. Empty if the living nodes can seal it."""
     quorum = NodesetChecker(params.nodeset, nodes, params.replication)
     missed = quorum.effective.intersection(dead)
     return frozenset() if quorum.f_majority(quorum.effective - missed).passed else missed

@@ -37,7 +37,10 @@ from restate_node.types.nodes import NodeLocation, NodesConfiguration
 
 
 class FMajority(Enum):
-    """How reliably the answers of some nodes represent all nodes."""
+    """Whether, and how reliably, some log servers form an f-majority.
+
+    An f-majority is so large that the remaining servers cannot form a write quorum.
+    """
 
     SUCCESS = "success"
     SUCCESS_WITH_RISK = "success-with-risk"
@@ -64,11 +67,14 @@ class _Scope(msgspec.Struct, frozen=True):
         return max(1, len(self.domains) - self.factor + 1)
 
     def covers(self, nodes: frozenset[PlainNodeId]) -> bool:
-        """Whether enough domains include one of the nodes."""
+        """Whether `nodes` span as many failure domains as the replication demands."""
         return sum(not domain.isdisjoint(nodes) for domain in self.domains) >= self.factor
 
     def majority(self, nodes: frozenset[PlainNodeId]) -> FMajority:
-        """Whether `nodes` include enough complete domains. Never returns BEST_EFFORT."""
+        """Whether `nodes` cover enough whole failure domains for an f-majority.
+
+        Never returns BEST_EFFORT.
+        """
         # One silent node is enough for its domain to take part in a write quorum.
         sure = sum(domain <= nodes for domain in self.authoritative)
         if sure >= self.needed:
@@ -139,7 +145,7 @@ class NodesetChecker:
         return all(scope.covers(holders) for scope in self._scopes)
 
     def f_majority(self, nodes: Iterable[PlainNodeId]) -> FMajority:
-        """How reliably `nodes` represent the whole nodeset."""
+        """Whether, and how reliably, `nodes` form an f-majority of the nodeset."""
         answered = self.effective.intersection(nodes)
         found = [self._node_majority(answered)]
         found.extend(scope.majority(answered) for scope in self._scopes)
@@ -152,9 +158,10 @@ class NodesetChecker:
         return FMajority.NONE
 
     def proves(self, nodes: Iterable[PlainNodeId]) -> bool:
-        """Whether `nodes` include a reliable node of every write quorum that ever existed. Then a
-        record that they do not have was never acknowledged, and a record that they reject never
-        will be.
+        """Whether `nodes` include a reliable node of every write quorum that ever existed.
+
+        If so, a record that none of them has was never acknowledged. A record that they reject will
+        never be acknowledged.
         """
         trusted = self._authoritative.intersection(nodes)
         # A node that is empty now may have been part of a write quorum, so it counts as silent.
@@ -169,8 +176,7 @@ class NodesetChecker:
     def exhausted_by(
         self, nodes: Iterable[PlainNodeId], repairable: Collection[PlainNodeId] = ()
     ) -> bool:
-        """Whether the writable nodes are too few for a write quorum, and `nodes` include all of
-        them.
+        """Whether no write quorum is possible, even though `nodes` include all writable nodes.
 
         `repairable` are nodes that accept stores now, although the nodes configuration says
         otherwise.
@@ -216,7 +222,8 @@ def _domain(
 def _former_domain(
     node: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
 ) -> str | PlainNodeId:
-    """The failure domain of a node. The location of a removed node is unknown, so in the worst
-    case it was in a domain of its own.
+    """The failure domain of a node that may have been removed.
+
+    A removed node's location is unknown, so the worst case is assumed: a domain of its own.
     """
     return node if nodes.is_tombstone(node) else _domain(node, scope, nodes)

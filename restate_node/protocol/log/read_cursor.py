@@ -55,7 +55,7 @@ class ReadFrom(msgspec.Struct, frozen=True):
 
 
 class AwaitTail(msgspec.Struct, frozen=True):
-    """Everything known to be committed is read. Wait until the loglet passes `offset`."""
+    """All records known to be committed were read. Wait until the loglet passes `offset`."""
 
     segment: LogletSegment
     offset: LogletOffset
@@ -150,7 +150,7 @@ class ReadCursor:
     def _take(
         self, segment: LogletSegment, runs: Sequence[StoredRun], window: OffsetRange
     ) -> list[RecordRun]:
-        """The runs that continue without a gap, cut to the window."""
+        """Deliver the stored records from the window's start up to its end, or to the first gap."""
         taken: list[RecordRun] = []
         position = window.first
         for run in runs:
@@ -189,7 +189,7 @@ class ReadCursor:
         return OffsetRange(to_offset(base, self.position), tail)
 
     def _skip(self, to: Lsn) -> TrimGap:
-        """Skip to `to`, and return the gap."""
+        """Move the cursor to `to`, and return the skipped LSNs as a trim gap."""
         gap = TrimGap(self.position, Lsn(to - 1))
         self._advance(to)
         return gap

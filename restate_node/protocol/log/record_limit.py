@@ -27,7 +27,7 @@ class RecordTooLarge(Exception):
 
 
 class RecordLimit(msgspec.Struct, frozen=True):
-    """The limit of one node. Nodes with different configured limits can share a log."""
+    """One node's size limit for log records. Nodes with different limits can share a log."""
 
     configured_bytes: int = RECORD_BYTES_MAX_AT_FIRST
     cluster_format: ClusterFormat = ALL_FEATURES

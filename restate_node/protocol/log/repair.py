@@ -78,7 +78,7 @@ Digests: TypeAlias = Mapping[PlainNodeId, Sequence[DigestEntry]]
 
 
 class RepairScope(msgspec.Struct, frozen=True):
-    """The log servers that take part."""
+    """The log servers that a repair reads from and writes to."""
 
     quorum: NodesetChecker
     readable: tuple[PlainNodeId, ...]
@@ -92,8 +92,9 @@ class RepairScope(msgspec.Struct, frozen=True):
 def plan_repair(
     scope: RepairScope, digests: Digests, first: LogletOffset, tail: LogletOffset
 ) -> RepairDecision:
-    """Plan a write quorum for each offset of `[first, tail)`, or copies on all remaining log
-    servers.
+    """Plan the copies that give each record of `[first, tail)` a write quorum.
+
+    If the tail is proven and too few log servers remain, all of them get a copy.
     """
     steps: list[RepairStep] = []
     for start, stop in _stretches(digests, first, tail):
@@ -152,8 +153,8 @@ def _targets(
 ) -> tuple[PlainNodeId, ...] | None:
     """Choose the fewest log servers that complete a write quorum, in order of preference.
 
-    Servers that have answered come first. If there are too few, the result is None; for a proven
-    tail, it is all writable servers that lack the records.
+    Servers that have answered come first. If no write quorum is possible, the result is None. For a
+    proven tail, the result is then all writable servers that lack the records.
     """
     lacking = [node for node in scope.writable if node not in holders]
     # Otherwise each attempt could choose the same dead target, and fail.

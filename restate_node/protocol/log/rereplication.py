@@ -46,7 +46,10 @@ LEFT: Final = frozenset((StorageState.GONE, StorageState.DISABLED))
 
 
 class RereplicationPlan(msgspec.Struct, frozen=True):
-    """Give each target all records of `work`, then write `params` to the chain."""
+    """A plan to replicate an ended segment to other log servers.
+
+    Copy all records of `work` to each target, then write `params` to the chain.
+    """
 
     work: RepairTask
     targets: tuple[PlainNodeId, ...]
@@ -55,8 +58,9 @@ class RereplicationPlan(msgspec.Struct, frozen=True):
 
 
 def can_move_segments(nodes: NodesConfiguration, leaving: Collection[PlainNodeId] = ()) -> bool:
-    """Whether all nodes that stay run a release that can read a moved segment. Earlier releases
-    would go on reading from its first nodeset.
+    """Whether all nodes that stay run a release that can read a moved segment.
+
+    Earlier releases would keep reading from the segment's original nodeset.
     """
     staying = {
         node.id: node
@@ -76,11 +80,11 @@ def next_move(
     before: Lsn | None = None,
     follows_replication: bool = True,
 ) -> RereplicationPlan | None:
-    """Plan the move of the newest segment that needs one and begins below `before`.
+    """Plan how to move an ended segment to other log servers, or return None.
 
-    Older segments can wait, because they are trimmed first.
-
-    Without `follows_replication`, only nodes that have left cause a move.
+    The newest segment that needs a move and begins below `before` is chosen. Older segments can
+    wait, because they are trimmed first. Without `follows_replication`, only nodes that have left
+    cause a move.
     """
     chain, configuration = logs.chain(log), logs.configuration
     if chain is None or configuration.kind is not ProviderKind.REPLICATED:
@@ -138,9 +142,9 @@ def _moved(
 ) -> ReplicatedParams:
     """The parameters of the segment after its move.
 
-    The former nodes stay in the nodeset beside the targets, so that trims reach them. If the
-    answering nodes would be no f-majority of that larger nodeset, the others are dropped: otherwise
-    no node could learn the trim point.
+    The former nodes stay in the nodeset beside the targets, so that trims reach them. But the
+    living, writable nodes must be an f-majority of that larger nodeset, or no node could learn the
+    trim point. If they are not, all other nodes are dropped.
     """
     kept = [node for node in params.nodeset if nodes.storage_state(node) not in LEFT]
     nodeset = tuple(dict.fromkeys((*targets, *kept)))

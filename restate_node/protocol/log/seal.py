@@ -54,7 +54,7 @@ class SealQuorumTracker:
     __slots__ = ("_failed", "_known_global_tail", "_max_local_tail", "_nodes", "_quorum", "_sealed")
 
     def __init__(self, quorum: NodesetChecker, nodes: Iterable[PlainNodeId]) -> None:
-        """`nodes` are the effective nodes of the nodeset. All of them receive the request."""
+        """Start a round of Seal requests to `nodes`, the effective nodes of the nodeset."""
         self._quorum = quorum
         self._nodes = frozenset(nodes)
         self._sealed: set[PlainNodeId] = set()
@@ -80,8 +80,9 @@ class SealQuorumTracker:
         return self.progress()
 
     def progress(self) -> SealProgress:
-        """The current result. Check it before the first answer: the nodeset may already be
-        insufficient.
+        """Whether the seal is done, pending or impossible.
+
+        Check it even before the first answer, because the nodeset may already be insufficient.
         """
         if self._quorum.f_majority(self._sealed).passed:
             return SealDone(self._max_local_tail, self._known_global_tail)

@@ -68,7 +68,7 @@ class SequencerOptions:
 
 
 class SequencerPhase(Enum):
-    """What the sequencer still accepts."""
+    """Whether the sequencer is still open for appends, or sealed."""
 
     OPEN = "open"
     SEALED = "sealed"
@@ -76,7 +76,7 @@ class SequencerPhase(Enum):
 
 
 class OffsetAssigned(msgspec.Struct, Generic[Token], frozen=True):
-    """The batch of `token` starts at `first_offset`."""
+    """The first offset that the sequencer has assigned to the append identified by `token`."""
 
     token: Token
     first_offset: LogletOffset
@@ -89,7 +89,7 @@ class AppendRefused(msgspec.Struct, frozen=True):
 
 
 class StoreGroup(msgspec.Struct, Generic[Token], frozen=True):
-    """Batches that are stored together."""
+    """A group of appended batches that the sequencer sends to the log servers together."""
 
     first_offset: LogletOffset
     tail: LogletOffset
@@ -99,8 +99,9 @@ class StoreGroup(msgspec.Struct, Generic[Token], frozen=True):
 
 
 class TailAdvance(msgspec.Struct, Generic[Token], frozen=True):
-    """Answer these appends with OK, in this order, and announce the global tail. Empty if an
-    earlier group is pending.
+    """The appends that a commit has completed, and the new global tail to announce.
+
+    Answer the appends with OK, in this order. There are none while an earlier group is pending.
     """
 
     appends: tuple[OffsetAssigned[Token], ...]
@@ -109,7 +110,7 @@ class TailAdvance(msgspec.Struct, Generic[Token], frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class InDoubtAppends(Generic[Token]):
-    """The appends without an answer after a seal."""
+    """The appends that were still unanswered when the sequencer was sealed."""
 
     sent: tuple[Token, ...]
     """Appends that may be written, now or later. Writing them again may duplicate them."""
@@ -225,7 +226,7 @@ class Sequencer(Generic[Token]):
         )
 
     def _join_waiting(self) -> StoreGroup[Token]:
-        """Join the waiting batches that fit into a group. At least one."""
+        """Join as many waiting batches as fit into one group, but at least one."""
         waiting = self._waiting
         joined = [waiting.popleft()]
         room = self._options.group_bytes_max - len(joined[0].batch.body)
@@ -237,7 +238,7 @@ class Sequencer(Generic[Token]):
         return StoreGroup(joined[0].first_offset, joined[-1].tail, batch, appends)
 
     def _release(self) -> tuple[OffsetAssigned[Token], ...]:
-        """Move the global tail past the oldest group."""
+        """Move the global tail past the oldest group, and return that group's appends."""
         group = self._groups.popleft()
         assert group.first_offset == self.known_global_tail, "the released groups have a gap"
         assert group.first_offset < group.tail <= self._next_offset, "the group left the window"

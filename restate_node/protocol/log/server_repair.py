@@ -65,7 +65,7 @@ class CopyStep(msgspec.Struct, frozen=True):
 
 
 class RepairWindow(msgspec.Struct, frozen=True):
-    """After these steps the server has all records below `tail`."""
+    """The copy steps that give the log server all records of the loglet below `tail`."""
 
     tail: LogletOffset
     steps: tuple[CopyStep, ...]
@@ -100,7 +100,7 @@ def unrepairable(node: Node) -> str | None:
 
 
 def open_segments(logs: Logs, node: PlainNodeId) -> dict[LogId, ReplicatedSegment]:
-    """The open segments that name the node, by log."""
+    """The open segments whose nodeset includes the node, by log."""
     return {
         log: chain.tail
         for log, chain in sorted(logs.chains.items())
@@ -109,7 +109,7 @@ def open_segments(logs: Logs, node: PlainNodeId) -> dict[LogId, ReplicatedSegmen
 
 
 def ended_loglets(logs: Logs, node: PlainNodeId) -> tuple[RepairTask, ...]:
-    """The ended loglets that name the node, by log."""
+    """A repair task for each ended loglet whose nodeset includes the node, ordered by log."""
     found: list[RepairTask] = []
     for log, chain in sorted(logs.chains.items()):
         for segment in chain.replicated:
@@ -121,8 +121,7 @@ def ended_loglets(logs: Logs, node: PlainNodeId) -> tuple[RepairTask, ...]:
 
 
 def ended_logs(logs: Logs) -> dict[LogId, SegmentIndex]:
-    """The index of each log's last segment. Up to that segment, the repaired log server accepts no
-    more records from sequencers.
+    """The index of each log's last segment, up to which a repaired log server refuses sequencers.
 
     The caller MUST first close the open segments that name the server. Other open segments count as
     ended, because the server gets none of their records.
@@ -136,10 +135,10 @@ def judge_window(
     end: LogletOffset,
     answers: Mapping[PlainNodeId, Checksums],
 ) -> WindowVerdict:
-    """Decide how to continue at `first`. The target MUST be among the nodes that answered.
+    """Plan the repair of the next range of offsets from `first`, or report why it is stuck.
 
-    `answers` are in the order in which to read. A window ends before the first problem, so the
-    repair saves as much as possible.
+    `answers` are in the order in which to read, and MUST include the target. The range ends before
+    the first problem, so the repair saves as much as possible.
     """
     assert target in answers, "the target must have answered"
     trim_point = max(answer.trim_point for answer in answers.values())
@@ -167,10 +166,10 @@ def _simple_steps(
     tail: LogletOffset,
     answers: Mapping[PlainNodeId, Checksums],
 ) -> tuple[CopyStep, ...] | None:
-    """Plan the copy steps of the usual case, at a twentieth of the cost.
+    """The fast path for planning copy steps, at a twentieth of the cost.
 
-    In that case, each node has the whole window or nothing, and all copies agree. Returns None if
-    each offset must be checked.
+    It applies if each node has all records of `[start, tail)` or none, and all copies agree.
+    Otherwise it returns None, and each offset must be checked.
     """
     sums = {node: _sums(answer, start, tail) for node, answer in answers.items()}
     holders = tuple(node for node, one in sums.items() if one)
@@ -184,7 +183,7 @@ def _simple_steps(
 
 
 def _sums(answer: Checksums, start: LogletOffset, tail: LogletOffset) -> bytes:
-    """The checksums of a window without gaps. Too short if the window has gaps."""
+    """The joined checksums of the records `[start, tail)`. Too short if records are missing."""
     pieces: list[bytes] = []
     for run in answer.runs:
         first = (start - run.first_offset) * SUM_BYTES

@@ -28,7 +28,10 @@ _NO_NODES: frozenset[PlainNodeId] = frozenset()
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """Send to these nodes, in this order. `graylist_dropped`: they include graylisted nodes."""
+    """The log servers to send a wave of stores to, in order.
+
+    `graylist_dropped` means that they include graylisted servers, which were recently silent.
+    """
 
     nodes: tuple[PlainNodeId, ...]
     graylist_dropped: bool = False
@@ -50,8 +53,9 @@ def choose_spread(
     sealed: Set[PlainNodeId] = _NO_NODES,
     committed: Set[PlainNodeId] = _NO_NODES,
 ) -> SpreadChoice:
-    """Choose the nodes to store to. Nodes that already have the records count towards the quorum,
-    but are not targets.
+    """Choose the log servers to send the records to.
+
+    Servers that already have the records count towards the write quorum, but are not targets.
     """
     usable = checker.writable - sealed
     trusted = usable - graylist

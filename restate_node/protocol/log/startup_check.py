@@ -35,19 +35,19 @@ class StartNormally(msgspec.Struct, frozen=True):
 
 
 class ProvisionStorage(msgspec.Struct, frozen=True):
-    """Write the marker if there is none, change the state to read-write, then start normally."""
+    """Provision the log store: write a missing storage marker, set read-write, and start."""
 
     write_marker: bool
 
 
 class ReportDataLoss(msgspec.Struct, frozen=True):
-    """Change the state to data-loss. Then stop with this error; if None, wait for a repair."""
+    """Set the storage state to data-loss. Then stop with `error`, or await a repair if None."""
 
     error: str | None
 
 
 class AwaitRepair(msgspec.Struct, frozen=True):
-    """Accept only repairs."""
+    """Start the log server, but accept only repairs."""
 
 
 class RefuseStart(msgspec.Struct, frozen=True):
@@ -89,10 +89,10 @@ def decide_start(
 
 
 def may_await_repair(node: Node, nodes: NodesConfiguration, *, has_moved: bool) -> bool:
-    """Whether a node with an empty directory stays up for a repair by default.
+    """Whether a node with an empty data directory stays up for a repair by default.
 
-    The node stops if no other host can have its records. It also stops at a new address, because it
-    may be a second node that got the same name by mistake.
+    The node stops if no other host can have its records. It also stops if it has a new address,
+    because it may be a second node that got the same name by mistake.
     """
     is_doubtful = has_moved and node.name == node.host  # A further member follows its first.
     return not is_doubtful and any(other.host != node.host for other in nodes.log_servers())

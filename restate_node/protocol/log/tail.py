@@ -99,7 +99,7 @@ from restate_node.types.messages.log import LogletHeader, LogletInfo
 
 
 class TailPending(msgspec.Struct, frozen=True):
-    """More answers are needed."""
+    """More log servers must answer before the loglet's tail is known."""
 
 
 class OpenTail(msgspec.Struct, frozen=True):
@@ -133,9 +133,7 @@ class NeedsSeal(msgspec.Struct, frozen=True):
 
 
 class WaitForQuorum(msgspec.Struct, frozen=True):
-    """Stores up to here are in flight. Wait until a write quorum has reached this tail, then ask
-    again.
-    """
+    """Writes up to `tail` are in flight. Ask again once a write quorum has reached it."""
 
     tail: LogletOffset
 
@@ -146,7 +144,10 @@ TailDecision: TypeAlias = (
 
 
 class TailQuorumTracker:
-    """Counts the answers of one search. A new answer replaces the node's former one."""
+    """Collects the log servers' answers in one search for a loglet's tail.
+
+    A node's new answer replaces its former one.
+    """
 
     __slots__ = (
         "_all_provisioning",
@@ -164,8 +165,10 @@ class TailQuorumTracker:
         repairable: Collection[PlainNodeId] = (),
         lowered: NodesetChecker | None = None,
     ) -> None:
-        """`all_provisioning` tells that no node of the nodeset was ever written to. `lowered` has
-        the quorums of the nodeset under the cluster's replication, if that demands less.
+        """Start a search for the tail, without any answers yet.
+
+        `all_provisioning` means that no node of the nodeset was ever written to. If the cluster's
+        replication demands less than the loglet's, `lowered` has the nodeset's quorums under it.
         """
         self._lowered = lowered
         self._quorum = quorum

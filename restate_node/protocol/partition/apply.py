@@ -72,7 +72,10 @@ def apply(
     envelope: wal.Envelope,
     transaction: Transaction,
 ) -> list[Effect]:
-    """Apply the record at that LSN, which MUST be the one after the last applied."""
+    """Apply one log record to the partition's rows, and return its effects.
+
+    `lsn` MUST be the LSN after the last applied one.
+    """
     if not _admit(partition.id, lsn, envelope.dedup, transaction):
         return []
     context = ApplyContext(partition, codec, transaction, envelope.at_ms)
@@ -88,17 +91,20 @@ def apply(
 
 
 def raise_format(partition: PartitionId, written: int, transaction: Transaction) -> None:
-    """Raise the partition's format to that of the next record.
+    """Raise the partition's data format to that of the next record.
 
-    From now on all replicas may write rows in it, and a release that does not know it opens neither
-    this store nor its snapshots.
+    From now on, all replicas may write rows in this format. A release that does not know the format
+    opens neither this store nor its snapshots.
     """
     if written > Format.FIRST and written > tables.read_format(transaction, partition):
         transaction.put([tables.write_format(partition, written)])
 
 
 def _admit(partition: PartitionId, lsn: Lsn, dedup: wal.Dedup | None, rows: Transaction) -> bool:
-    """Note the LSN, and the number of the writer. False if the record was seen before."""
+    """Store the applied LSN and the writer's sequence number.
+
+    False if the record is a duplicate.
+    """
     applied = tables.write_applied(partition, lsn)
     if dedup is not None:
         producer, number = producer_of(dedup), number_of(dedup)

@@ -46,8 +46,9 @@ class JournalCodec(Protocol):
     """Decodes entries; implemented by `wire.journal_codec`. All methods may raise MalformedMessage.
 
     Leaders up to 0.9.0 proposed steps and eager reads of state unchecked, so callers handle that
-    error for these commands. They do so exactly where those releases stop: replicas of two
-    releases then never apply one record differently. For other entries it means corruption.
+    error for these commands. Callers handle it exactly where those releases stop, so that replicas
+    of two releases never apply one record differently. For other entries, the error means
+    corruption.
     """
 
     def meaning(self, entry: Entry) -> Meaning: ...
@@ -100,7 +101,7 @@ class JournalCodec(Protocol):
 
 
 class ApplyContext:
-    """The context of one record."""
+    """The rows, time, effects and messages that commands use while one log record is applied."""
 
     __slots__ = (
         "codec",
@@ -135,7 +136,7 @@ class ApplyContext:
 
     @property
     def flow(self) -> Scheduler:
-        """The scheduler, created at its first use."""
+        """The flow control scheduler for this record, created at its first use."""
         if self.scheduler is None:
             self.scheduler = Scheduler(self.rows, self.now_ms, self.effects)
         return self.scheduler
@@ -145,7 +146,7 @@ class ApplyContext:
         return tables.read_format(self.rows, self.partition.id) >= feature.since
 
     def put(self, *mutations: Mutation) -> None:
-        """Change rows, and count the holders of large values."""
+        """Write or delete rows, and update the reference counts of large values."""
         if not self.large_values:
             self.rows.put(mutations)
             return

@@ -46,14 +46,14 @@ class PatchRejected(msgspec.Struct, frozen=True, gc=False):
 
 
 class DurabilityAdvanced(msgspec.Struct, frozen=True, gc=False):
-    """The log's records up to this point are no longer needed for recovery, as of this time."""
+    """The durable point has advanced: since `unix_ms`, recovery needs no record up to `point`."""
 
     point: Lsn
     unix_ms: int
 
 
 class ComparisonReached(msgspec.Struct, frozen=True, gc=False):
-    """The replica must copy its rows before it applies the next record."""
+    """The replica must copy its rows for a comparison, before it applies the next record."""
 
 
 # ---------------------------------------------------------------- invocations
@@ -70,7 +70,7 @@ class InvocationAccepted(msgspec.Struct, frozen=True, gc=False):
 
 
 class ArgumentMissing(msgspec.Struct, frozen=True, gc=False):
-    """A call has no effect, because it came too long after the pieces of its argument."""
+    """A call was dropped, because the pieces of its large argument had already expired."""
 
     invocation: RawInvocationId
     random_seed: int
@@ -98,28 +98,30 @@ class RunInvocation(msgspec.Struct, frozen=True, gc=False):
 
 
 class StopRun(msgspec.Struct, frozen=True, gc=False):
-    """The leader must stop the run of the invocation. Its later reports are dropped."""
+    """The leader must stop running the invocation. Later progress reports are dropped."""
 
     invocation: RawInvocationId
 
 
 class RetryNow(msgspec.Struct, frozen=True, gc=False):
-    """The leader must start the next attempt of that run now."""
+    """The leader must skip the retry delay, and start the invocation's next attempt now."""
 
     invocation: RawInvocationId
     run: int
 
 
 class CancelledInLine(msgspec.Struct, frozen=True, gc=False):
-    """The invocation needs a slot of its scope to see its cancellation."""
+    """A cancelled invocation waits for a concurrency slot, which it needs to see the signal."""
 
     invocation: RawInvocationId
 
 
 class EntriesStored(msgspec.Struct, frozen=True, gc=False):
-    """Entries of a run were stored. The journal now has `entries` entries, of which `commands` are
-    commands. The notifications are the new ones, in the order in which a handler must see them.
-    `is_report`: they were in a report of the run.
+    """New entries were stored in the journal of a running invocation.
+
+    The journal now has `entries` entries, of which `commands` are commands. `notifications` are the
+    new ones, in the order in which a handler must see them. `is_report` means that the entries came
+    in a progress report of this run.
     """
 
     invocation: RawInvocationId
@@ -137,18 +139,18 @@ class StreamAppended(msgspec.Struct, frozen=True, gc=False):
 
 
 class TimerSet(msgspec.Struct, frozen=True, gc=False):
-    """There is a timer that is due at that time."""
+    """A timer was set, and is due at `at_ms`."""
 
     at_ms: int
     kind: TimerKind = TimerKind.START
 
 
 class MessageSent(msgspec.Struct, frozen=True, gc=False):
-    """There is a message in the outbox."""
+    """A message for another partition was added to the outbox."""
 
 
 class DuplicatesDropped(msgspec.Struct, frozen=True, gc=False):
-    """The partition already had the offsets of these ingested calls."""
+    """Ingested calls were dropped as duplicates: the partition already had their offsets."""
 
     count: int
 
@@ -162,7 +164,7 @@ class BacklogDrained(msgspec.Struct, frozen=True, gc=False):
 
 
 class OperationApplied(msgspec.Struct, frozen=True, gc=False):
-    """The result of an operation."""
+    """The result of a control request, for the caller that holds `ticket`."""
 
     ticket: bytes
     status: ControlStatus

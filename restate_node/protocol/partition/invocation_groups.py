@@ -46,7 +46,7 @@ _TIME_MAX: Final = (1 << 64) - 1
 
 
 class GroupKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the invocations of a group have in common."""
+    """The attributes by which the invocation index groups invocations."""
 
     stage: Stage
     has_failed: bool
@@ -71,7 +71,10 @@ class IndexEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class InvocationGroup(msgspec.Struct, frozen=True, array_like=True):
-    """A group, whose number is in the keys of its rows. Its times are inclusive bounds."""
+    """The size and time bounds of one group of the invocation index.
+
+    `number` is part of the keys of the group's index rows. The time bounds are inclusive.
+    """
 
     number: int
     size: int = 0
@@ -102,7 +105,7 @@ class InvocationGroup(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InvokedGroup(InvocationGroup, frozen=True):
-    """A group that is kept in memory and has no rows."""
+    """An index group of running invocations, which is kept in memory and has no rows."""
 
     entries: Mapping[RawInvocationId, IndexEntry] = {}
 
@@ -151,7 +154,7 @@ class IndexReader(TableReader, Protocol):
 
 
 class IndexedInvocation(NamedTuple):
-    """An invocation at its position in a group. These compare by time."""
+    """An invocation's id and its time in the index. Instances sort by time."""
 
     at_ms: int
     invocation: RawInvocationId
@@ -177,7 +180,7 @@ class SortOrder(NamedTuple):
         return self.bounds(group)[self.newest_first]
 
     def is_beyond(self, at_ms: int, limit_ms: int) -> bool:
-        """Whether the list reaches this time after the limit."""
+        """Whether `at_ms` comes after `limit_ms` in this sort order."""
         return at_ms < limit_ms if self.newest_first else at_ms > limit_ms
 
     def turn(self, indexed: IndexedInvocation) -> int:
@@ -198,7 +201,10 @@ def in_order(
     after: IndexedInvocation | None = None,
     period_of: Callable[[InvocationGroup], TimeRange] = lambda _: ALWAYS,
 ) -> Iterator[IndexedInvocation]:
-    """The invocations of these groups that follow `after`, each group limited to its period."""
+    """Merge the invocations of these groups in sort order, starting after `after`.
+
+    `period_of` limits each group to a time range.
+    """
     waiting = sorted((group for group in groups if group.size), key=order.nearest)
     if not order.newest_first:
         waiting.reverse()
@@ -230,7 +236,10 @@ def _walk(
     period: TimeRange,
     after: IndexedInvocation | None,
 ) -> Iterator[IndexedInvocation]:
-    """Read a group in order. It stops at the group's count, because deleted rows may follow."""
+    """Yield the invocations of one group in sort order.
+
+    It stops after the group's size, to avoid scanning the deleted rows that may follow.
+    """
     prefix = _PREFIXES[order.by_creation] + _GROUP_NUMBER.pack(group.number)
     start, end = prefix + _TIME.pack(period.from_ms), prefix + _TIME.pack(period.before_ms)
     if after is not None:
@@ -270,8 +279,10 @@ def _walk_invoked(
 def one_of_each_key(
     tables: IndexReader, traits: GroupKey, group: InvocationGroup, after: bytes = b""
 ) -> Iterator[RawInvocationId]:
-    """One invocation per key from a group of ended invocations, continuing after `after`. A service
-    without keys gives only one. Scoped ids do not identify their key, so all of them are returned.
+    """Yield one invocation per key from a group of ended invocations, starting after `after`.
+
+    A service without keys yields only one invocation. The ids of scoped invocations do not identify
+    their key, so all of them are yielded.
     """
     if not traits.kind.is_keyed:
         found = in_order(tables, [group], SortOrder(newest_first=False)) if not after else ()

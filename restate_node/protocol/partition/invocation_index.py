@@ -69,7 +69,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class IndexUpdate(msgspec.Struct, frozen=True, gc=False):
-    """The effect of a write on the index: its rows, its groups, and how far it is built."""
+    """A pending update of the invocation index: its rows, its groups, and its build progress."""
 
     mutations: list[Mutation]
     groups: dict[GroupKey, InvocationGroup]
@@ -82,7 +82,7 @@ _group_decoder = msgspec.msgpack.Decoder(tuple[GroupKey, InvocationGroup])
 
 
 class InvocationIndex:
-    """The index of one store: its groups, and up to which invocation it is built."""
+    """The invocation index of one partition store, for lists and counts. It is built in steps."""
 
     def __init__(self, tables: TableReader, applied: Lsn) -> None:
         """Load the index from its rows. Raises CorruptTable."""
@@ -127,7 +127,7 @@ class InvocationIndex:
     def change(
         self, mutations: Iterable[Mutation], before: Callable[[bytes], bytes | None], applied: Lsn
     ) -> IndexUpdate:
-        """The change of the index for these mutations. `before` returns the rows they replace."""
+        """Compute the index update for these mutations. `before` returns the rows they replace."""
         change = IndexUpdate([], {}, {}, self._built)
         for mutation in mutations:
             if mutation.key < self._built:
@@ -161,7 +161,7 @@ class InvocationIndex:
         self._unread = None if is_last else found[-1]
 
     def build(self, tables: TableReader, rows_max: int, applied: Lsn) -> IndexUpdate:
-        """The next step of the build. The first write MUST begin by deleting all index rows."""
+        """Index the next page of invocations. The first write MUST first delete all index rows."""
         start = max(self._built, INVOCATION)
         rows = tables.scan(start, successor(INVOCATION), rows_max=rows_max)
         change = IndexUpdate([], {}, {}, rows[-1][0] + b"\x00" if rows else LAST_KEY)
@@ -181,8 +181,10 @@ class InvocationIndex:
         before: Callable[[bytes], bytes | None],
         after: bytes | None,
     ) -> None:
-        """Add the write of one invocation to `change`. Most writes only lengthen the journal of a
-        running invocation, and these return before any row is decoded.
+        """Add the index changes for the write of one invocation's row to `change`.
+
+        Most writes only lengthen the journal of a running invocation. For these, the method returns
+        early.
         """
         was_in_memory = key in self._invoked
         has_room = was_in_memory or len(self._invoked) + len(change.invoked) < IN_MEMORY_MAX
@@ -222,7 +224,7 @@ class InvocationIndex:
         return bool(self._tables.scan(indexed, indexed + b"\x00", rows_max=1))
 
     def _group(self, change: IndexUpdate, traits: GroupKey) -> InvocationGroup:
-        """The group, with the change so far applied."""
+        """The invocation group with these traits, including the pending updates in `change`."""
         group = change.groups.get(traits) or self._stored.get(traits)
         if group is None:
             number = len(self._stored) + len(change.groups.keys() - self._stored.keys())

@@ -48,7 +48,10 @@ class BoundedReader(TableReader, Protocol):
 
 
 class ObjectIndex:
-    """The index of one store. It names an object by the `owner_prefix` of its state."""
+    """The index of the objects that have state in one partition store.
+
+    It names an object by the `owner_prefix` of its state.
+    """
 
     def __init__(self, tables: BoundedReader, applied: Lsn) -> None:
         self._tables = tables
@@ -80,7 +83,10 @@ class ObjectIndex:
         return rows
 
     def build(self, rows_max: int, applied: Lsn) -> dict[bytes, bytes | None]:
-        """The rows of the next step. The first write MUST begin by deleting all index rows."""
+        """Index the next page of objects, and return the rows to write.
+
+        The first write MUST begin by deleting all index rows.
+        """
         found = self._tables.scan(
             max(self._built, STATE), successor(STATE), rows_max=rows_max, bytes_max=BUILD_BYTES_MAX
         )
@@ -89,9 +95,9 @@ class ObjectIndex:
         return self.change(dict.fromkeys(owners, True), applied)
 
     def find(self, service: str | None, key_prefix: str, first: bytes = b"") -> Iterator[bytes]:
-        """The objects whose keys have this prefix, and a few others.
+        """Yield the objects whose keys begin with `key_prefix`, starting at the object `first`.
 
-        It begins at the object `first`.
+        The result may include a few false positives.
         """
         start = _index_key(first) if first else _OBJECT
         services = self._services(start) if service is None else [_sized(service.encode())]

@@ -1,4 +1,4 @@
-"""The invocations that are invoked at the moment, for lists and counts.
+"""Keeps the running invocations of a partition in memory, for lists and counts.
 
 Most begin at once and end soon. Rows of an index for that time would cost more than they are worth,
 so this is kept in memory, by the partition's `InvocationIndex`.

@@ -30,8 +30,9 @@ class Candidate:
     __slots__ = ("_is_pre_vote", "_state", "_term", "_votes")
 
     def __init__(self, state: RaftState, *, is_pre_vote: bool, transfer: bool = False) -> None:
-        """Vote for this replica and ask all others. Before a real election, the caller enters its
-        term.
+        """Start an election: vote for this replica, and ask all other voters for their votes.
+
+        Unless it is a pre-vote, the caller enters the new Raft term first.
         """
         self._state = state
         self._is_pre_vote = is_pre_vote

@@ -220,8 +220,9 @@ class RaftCore:
                 return self._leader is not None and self._leader.follows(message.sender)
 
     def _enter_later_term(self, message: RaftMessage) -> bool:
-        """Return whether to process the message. Most messages first move this replica to their
-        term.
+        """Handle a message from a later Raft term. Returns whether to process the message.
+
+        Most messages first make this replica a follower in their term.
         """
         match message:
             case PreVote():
@@ -319,8 +320,9 @@ class RaftCore:
     # -- requests
 
     def propose(self, data: bytes) -> Proposal:
-        """Append a command. It is committed if the entry applied at the returned index has the
-        returned term.
+        """Append a command to the Raft log.
+
+        It is committed if the entry applied at the returned index has the returned Raft term.
         """
         if self._leader is None:
             return NotLeader(self._state.leader)

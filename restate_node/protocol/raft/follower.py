@@ -53,10 +53,10 @@ def follow(state: RaftState, message: LeaderMessage) -> None:
 
 
 def _note_commit(state: RaftState, message: AppendEntries | Heartbeat) -> None:
-    """Record the leader's commit index.
+    """Record the highest commit index that the leader has announced.
 
-    If this replica leads later, it sends that index to the former leader in its heartbeats, which
-    reveals if that node's disk was reverted to an older state.
+    If this replica leads later, its heartbeats send that index back to the former leader. That
+    reveals whether the former leader's disk was reverted to an older state.
     """
     storage = message.sender, state.log.voters.created_at_millis.get(message.sender)
     known = state.announced_commits.get(storage, Index(0))

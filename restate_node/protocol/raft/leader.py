@@ -60,7 +60,7 @@ EMPTY_ENTRY_TICKS: Final = 600
 
 
 class Leader:
-    """One leadership, from the won election to the end of the term."""
+    """The Raft leader role of a replica, from the won election to the end of its term."""
 
     __slots__ = (
         "_heartbeat_due",
@@ -185,8 +185,9 @@ class Leader:
         return self._heard_quorum()
 
     def _grow_log(self) -> None:
-        """Append an empty entry now and then. Only a missing entry reveals a reverted disk, and
-        metadata may not change for weeks.
+        """Append an empty entry periodically, so that a reverted disk is noticed.
+
+        Only a missing entry reveals a reverted disk, and the metadata may not change for weeks.
         """
         self._ticks += 1
         if self._ticks % EMPTY_ENTRY_TICKS == 0 and self._progress and self._busy() is None:

@@ -33,7 +33,7 @@ from restate_node.types.raft import (
 
 
 class RaftLog:
-    """The entries after a base, the newest snapshot, and the positions in the log."""
+    """A Raft log in memory: its entries, newest snapshot, and commit and apply positions."""
 
     __slots__ = (
         "_entries",
@@ -137,8 +137,9 @@ class RaftLog:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: Index, term: Term) -> Index:
-        """The highest index at which this log may match another log, whose entry at `index` has
-        `term`. The result is at most `index`.
+        """The highest index, at most `index`, at which this log may match another log.
+
+        The other log's entry at `index` has the Raft term `term`.
         """
         index = min(index, self.last_index)
         while index > self.base_index and (self.term(index) or 0) > term:

@@ -47,7 +47,7 @@ class Progress:
     )
 
     def __init__(self, following: Index, match: int = 0) -> None:
-        """A follower whose log is unknown after `match`. The leader first tries `following`."""
+        """Start probing a follower at the index `following`. Its log is known up to `match`."""
         self.state = ProgressState.PROBE
         self.match = Index(match)
         """The follower has confirmed that its log equals the leader's up to here."""

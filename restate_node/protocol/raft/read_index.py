@@ -26,7 +26,7 @@ class _ReadRound(msgspec.Struct, frozen=True):
 
 
 class ReadQueue:
-    """The linearizable reads of one leadership."""
+    """The linearizable reads that wait for a quorum to confirm this leader, in rounds."""
 
     __slots__ = ("_asked", "_waiting", "count", "number")
 

@@ -45,8 +45,9 @@ class RestoredState:
 
 
 class ProposalId(msgspec.Struct, frozen=True):
-    """The proposal's position in the log. It is committed if the entry committed at this index has
-    this term.
+    """The position of a proposal in the Raft log.
+
+    The proposal is committed if the entry committed at `index` has the Raft term `term`.
     """
 
     index: Index
@@ -60,13 +61,13 @@ class NotLeader(msgspec.Struct, frozen=True):
 
 
 class Busy(msgspec.Struct, frozen=True):
-    """Nothing was written. Retry later."""
+    """The Raft leader cannot take the request now. Nothing was written; retry later."""
 
     reason: str
 
 
 class ProposalRefused(msgspec.Struct, frozen=True):
-    """Nothing was written. A retry will not help."""
+    """The Raft leader has refused the proposal. Nothing was written, and a retry will not help."""
 
     reason: str
 
@@ -75,7 +76,10 @@ Proposal = ProposalId | NotLeader | Busy | ProposalRefused
 
 
 class ReadQueued(msgspec.Struct, frozen=True):
-    """A `ReadState` with the same context follows, unless this node loses leadership before."""
+    """The linearizable read was queued.
+
+    A `ReadState` with the same context follows, unless this node loses leadership first.
+    """
 
 
 class TransferStarted(msgspec.Struct, frozen=True):
@@ -83,7 +87,7 @@ class TransferStarted(msgspec.Struct, frozen=True):
 
 
 class AddVoter(msgspec.Struct, frozen=True):
-    """Make this node a voter, with the storage that was created at this time."""
+    """Add `node` as a voter. `created_at_millis` identifies its storage by its creation time."""
 
     node: PlainNodeId
     created_at_millis: int

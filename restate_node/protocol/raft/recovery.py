@@ -41,7 +41,7 @@ from restate_node.types.raft import (
 
 
 class GroupRecovery(msgspec.Struct, frozen=True):
-    """What must become durable in one batch, after the stored entries."""
+    """The state that recovers a Raft group. Persist it in one batch, after the stored entries."""
 
     voters: Voters
     hard_state: HardState
@@ -51,8 +51,9 @@ class GroupRecovery(msgspec.Struct, frozen=True):
 def voters_after(
     restored: RestoredState, me: PlainNodeId, storage_id: int, now_millis: int
 ) -> Voters:
-    """The voters after a recovery: only this storage. Their mark is later than that of the previous
-    recovery, even if the clock went back.
+    """The voters after a recovery: only this node, with its present storage.
+
+    The recovery's timestamp is later than that of the previous one, even if the clock went back.
     """
     before = stored_voters(restored)
     mark = max(now_millis, before.recovered_at_millis + 1)
@@ -67,7 +68,10 @@ def stored_voters(restored: RestoredState) -> Voters:
 def recover(
     restored: RestoredState, voters: Voters, me: PlainNodeId, commands: Sequence[bytes]
 ) -> GroupRecovery:
-    """Make `voters`, which must contain only `me`, the whole group, and commit the commands."""
+    """Recover a Raft group with `me` as its only voter, and commit the commands.
+
+    `voters` must contain only `me`.
+    """
     assert list(voters.created_at_millis) == [me], "a group is recovered from one voter"
     log = _log(restored)
     assert voters.recovered_at_millis > log.voters.recovered_at_millis, "the mark must increase"

@@ -82,8 +82,10 @@ class RaftState:
 
     @property
     def election_ticks(self) -> int:
-        """The election timeout. It doubles with each failed term after the first, so that it
-        outgrows the time that a slow voter needs for its fsync.
+        """The election timeout in ticks.
+
+        It doubles with each failed Raft term after the first, so that it outgrows the time that a
+        slow voter needs for its fsync.
         """
         return self.options.election_ticks << max(0, self.failed_terms - 1)
 
@@ -105,15 +107,17 @@ class RaftState:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this replica is a voter, or its removal is not known to be committed. In the
-        second case it may have the longest log, so no other node can win (dissertation, 4.2.2).
+        """Whether this replica may start an election.
+
+        A voter may. So may a removed voter whose removal is not known to be committed: it may have
+        the longest log, so that no other node can win (dissertation, 4.2.2).
         """
         committed = self.log.voters_at(self.log.committed).created_at_millis
         return self.is_voter or (committed.get(self.me) == self.storage_id and not self.is_reverted)
 
     @property
     def has_lease(self) -> bool:
-        """Whether a leader was heard so recently that this replica ignores vote requests."""
+        """Whether this replica has heard a leader recently, and therefore ignores vote requests."""
         return self.leader is not None and self.elapsed_ticks < self.options.election_ticks
 
     def reset_election_timer(self) -> None:
@@ -123,7 +127,7 @@ class RaftState:
         self.timeout_ticks = self.rng.randint(base, base + base // 2)
 
     def enter_term(self, term: Term, voted_for: PlainNodeId | None = None) -> None:
-        """Enter a later term, which gives this replica a new vote."""
+        """Enter a later Raft term, in which this replica may vote again."""
         assert term > self.term, f"term {term} does not follow {self.term}"
         if self.log.term(self.log.committed) != self.term:
             self.failed_terms = min(self.failed_terms + 1, FAILED_TERMS_MAX)

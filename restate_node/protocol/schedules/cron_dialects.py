@@ -19,7 +19,7 @@ from restate_node.protocol.schedules.recurrence import NICKNAMES, InvalidSchedul
 
 
 class NormalizedCron(NamedTuple):
-    """What an expression says, in the fields of a schedule."""
+    """A cron expression, translated to a schedule's fields `cron`, `every` and `time_zone`."""
 
     cron: str | None
     every: str | None
@@ -134,7 +134,10 @@ def _field_text(text: str, field: _Field) -> str:
 
 
 def _terms(term: str, field: _Field) -> list[str]:
-    """Spell out a range that wraps around, and write the last weekday of a month by its number."""
+    """Translate one comma-separated item of a cron field to the stored form.
+
+    A range that wraps around is spelled out. A month's last weekday is written by its number.
+    """
     if field is _WEEKDAY and term[-1:] in "Ll" and term[:-1].upper() in field.names:
         return [f"{field.value_of(term[:-1])}L"]
     if (found := _RANGE.fullmatch(term)) is None:

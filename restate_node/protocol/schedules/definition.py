@@ -104,7 +104,7 @@ def next_runs(new: NewSchedule, zones: Zones, now_ms: int) -> list[datetime]:
 
 
 def view_of(record: ScheduleRecord) -> ScheduleView:
-    """What users see of a schedule."""
+    """Convert a stored schedule to the view that the admin API returns."""
     schedule, timing = record.schedule, record.schedule.timing
     upcoming = None if record.is_paused else record.next
     return ScheduleView(
@@ -133,7 +133,7 @@ def view_of(record: ScheduleRecord) -> ScheduleView:
 
 
 def view_of_run(record: ScheduleRecord, run: Run | PreviousRun) -> ScheduleRun:
-    """What users see of a run."""
+    """Convert one run of a schedule to the view that the admin API returns."""
     return ScheduleRun(utc_of(run.at_ms), id_text(id_of(record, run)))
 
 

@@ -48,7 +48,7 @@ class InvalidSchedule(ValueError):
 
 
 class NextFireTimes(NamedTuple):
-    """The moment to run now, if any, and the moment to wait for afterwards."""
+    """The fire time to run now, if any, and the next fire time to wait for."""
 
     run_ms: int | None
     next: FireTime | None
@@ -68,7 +68,7 @@ class Recurrence:
             ) from None
 
     def after(self, unix_ms: int) -> FireTime | None:
-        """The first moment after that time; None if the schedule ends before."""
+        """The first fire time after `unix_ms`; None if the schedule ends before."""
         start_ms, end_ms = self._timing.start_ms, self._timing.end_ms
         at_ms = self._by_rule(unix_ms if start_ms is None else max(unix_ms, start_ms - 1))
         if at_ms >= TIME_MS_MAX or (end_ms is not None and at_ms > end_ms):
@@ -76,8 +76,9 @@ class Recurrence:
         return FireTime(at_ms, at_ms + self._delay_ms(at_ms))
 
     def step(self, moment: FireTime, now_ms: int) -> NextFireTimes:
-        """Decide which moment runs now that `moment` is due, if any, and which moment comes
-        next.
+        """Decide by the catch-up policy which fire time runs now, if any, and which comes next.
+
+        `moment` is the fire time that has become due.
         """
         catch_up, following = self._timing.catch_up, self.after(moment.at_ms)
         if catch_up != "all" and _is_due(following, now_ms):
@@ -125,8 +126,9 @@ def _by_cron(expression: str, zone: tzinfo, after_ms: int) -> int:
 
 
 def _match_after(expression: str, wall: datetime) -> datetime | None:
-    """The next wall time that matches. cronsim gets no zone, because it misses times after some
-    changes of the clock.
+    """The next wall time after `wall` that matches the cron expression.
+
+    cronsim gets no time zone, because it misses times after some changes of the clock.
     """
     from cronsim import CronSim, CronSimError
 

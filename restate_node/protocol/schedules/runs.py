@@ -1,4 +1,4 @@
-"""The invocation of a run. It follows from the schedule and the moment alone.
+"""Builds the invocation for a run of a schedule, from only the schedule and the fire time.
 
     schedule `report`, moment 2027-01-31 06:00 UTC ─▶ idempotency key `report@2027-01-31T06:00:00Z`
 
@@ -23,7 +23,7 @@ CONTENT_TYPE: Final = "application/json"
 
 
 def invocation_of(record: ScheduleRecord, run: Run) -> Invocation:
-    """The invocation of a run, which is the same on all replicas."""
+    """Build the invocation for one run of a schedule. All replicas get the same result."""
     schedule = record.schedule
     moment = utc_of(run.at_ms).isoformat().replace("+00:00", "Z")
     suffix = f"@{moment}" if run.ticket is None else f"@{moment}-{run.ticket:016x}"
@@ -49,10 +49,10 @@ def invocation_of(record: ScheduleRecord, run: Run) -> Invocation:
 
 
 def id_of(record: ScheduleRecord, run: Run | PreviousRun) -> RawInvocationId:
-    """The id of a run's invocation, also if the schedule had another target then."""
+    """The invocation id of a schedule's run, even if the target has changed since the run."""
     return run.invocation if isinstance(run, PreviousRun) else invocation_of(record, run).id
 
 
 def seed_of(invocation: RawInvocationId) -> int:
-    """The random seed of a run."""
+    """The random seed of a scheduled invocation, derived from its id."""
     return xxhash.xxh3_64_intdigest(invocation)

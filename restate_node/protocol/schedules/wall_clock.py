@@ -47,7 +47,10 @@ class WallClock(msgspec.Struct, frozen=True):
         return before_s if before_s <= behind_s else self._change(behind_s, before_s)
 
     def next_of_rhythm(self, after_s: int) -> int | None:
-        """The next moment at which the clock shows a match. A repeated time matches twice."""
+        """The next Unix time after `after_s` at which the wall clock matches the expression.
+
+        If the clock is set back and shows a time twice, that time matches twice.
+        """
         found = [self._first_shown(after_s + 1)]
         before_s, behind_s = self._readings(self._shown(after_s + 1))
         if after_s + 1 < behind_s:  # the clock will be set back, and show earlier matches again
@@ -55,7 +58,7 @@ class WallClock(msgspec.Struct, frozen=True):
         return min((at_s for at_s in found if at_s is not None), default=None)
 
     def _first_shown(self, from_s: int) -> int | None:
-        """The moment of the first match that is not before the wall time of `from_s`."""
+        """The Unix time of the first cron match at or after the wall time of `from_s`."""
         for _ in range(SKIPPED_MAX):
             if (match := self.match_after(self._shown(from_s) - _SECOND)) is None:
                 break
@@ -75,7 +78,7 @@ class WallClock(msgspec.Struct, frozen=True):
         return unix_ms_of(before) // 1000, unix_ms_of(behind) // 1000
 
     def _change(self, first_s: int, last_s: int) -> int:
-        """The first moment with the new offset, between two with different offsets."""
+        """Find the Unix time between `first_s` and `last_s` at which the UTC offset changes."""
         old, moments = self._local(first_s).utcoffset(), range(first_s, last_s)
         return first_s + bisect_left(moments, True, key=lambda s: self._local(s).utcoffset() != old)
 

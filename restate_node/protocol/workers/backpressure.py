@@ -32,26 +32,27 @@ class HandlerLoad(NamedTuple):
 
 
 def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
-    """How many more threads of a pool one handler may use.
+    """How many more threads of a thread pool one handler may use.
 
-    Of the pool's `size` threads, `busy` are in use, `own` of them by this handler, and `handlers`
-    handlers use any. A handler gets its equal share at once, even from a full pool, because the
-    steps of others may take an hour.
+    The pool has `size` threads, of which `busy` are in use. This handler uses `own` threads, and
+    `handlers` is the number of handlers that use any. A handler gets its equal share at once, even
+    from a full pool, because the steps of other handlers may take an hour.
     """
     return max(size - busy, max(1, size // handlers) - own, 0)
 
 
 def starts_allowed(own: int, free: int, without_thread: int) -> int:
-    """How many attempts of a handler may be on their way to their first step, if none of its steps
-    waits for a thread. It has `own` threads, and its last `without_thread` starts have needed none.
+    """How many attempts of a handler may be starting, that is, not yet at their first step.
 
-    The threads of other handlers never stop it: it may need none.
+    This applies while none of the handler's steps waits for a thread. The handler uses `own`
+    threads, and its last `without_thread` starts have needed none. Threads used by other handlers
+    never block it completely, because it may need no thread.
     """
     return 0 if own and not free else max(free, 1) + without_thread
 
 
 def next_limit(limit: int, load: HandlerLoad) -> int:
-    """The limit after one more interval."""
+    """A handler's concurrency limit for the next interval, adapted to its load in the last one."""
     if load.delayed:
         return max(1, min(limit, load.attempts - load.delayed))
     is_half_idle = load.free_threads > load.busy_threads

@@ -95,10 +95,10 @@ def _declared_limits(schema: Schema) -> dict[str, Limits]:
 
 
 def is_fallback(schema: Schema, service: str, *, is_starting: bool) -> bool:
-    """Whether the service's calls may go to its version only because a newer one has no worker now.
+    """Whether the service may be on its present version only because a newer one has no worker.
 
-    The registry has no history of an embedded application. There, the start of a process is a
-    release or a rollback, and any other change may be a fallback.
+    For an embedded application, the registry has no version history. There, the start of a process
+    counts as a release or a rollback, and any other change may be a fallback.
     """
     name, version = names_of(schema.latest_deployment(service))
     if (application := application_named(schema, name)) is None:
@@ -115,8 +115,9 @@ def rule_changes(
     With `holds_back`, limits are only tightened. Returns the updates by task, and the tasks that
     therefore keep stricter limits than they declare.
 
-    A task that no longer has limits keeps a disabled rule, or an old caller would create it again.
-    A task that is gone keeps its rule, since an older version may still run its backlog.
+    If a task no longer has limits, its rule is disabled but kept. Otherwise an old caller would
+    create the rule again. If a task is gone, its rule stays, since an older version may still run
+    its backlog.
     """
     stored = {rule.pattern: rule for rule in book.rules}
     puts, held = dict[str, PutRule](), list[str]()
@@ -140,7 +141,7 @@ def rule_changes(
 def stricter(one: Limits, other: Limits) -> Limits:
     """The stricter of two limits: the lower concurrency and the lower rate.
 
-    Of equal rates, that of `one`.
+    If the rates are equal, the rate of `one` is kept.
     """
     counts = filter(None, (one.concurrency, other.concurrency))
     rates = filter(None, (one.rate, other.rate))

@@ -31,7 +31,7 @@ HANDOVER_ROUND_S: Final = 0.5
 
 
 class MigrationTarget(NamedTuple):
-    """Where the invocations of one service go, and why."""
+    """The deployment to which a drain moves the invocations of one service, and why."""
 
     code: Deployment
     cause: WorkerState
@@ -40,7 +40,7 @@ class MigrationTarget(NamedTuple):
 
 
 class DrainState:
-    """Tracks the passes that drain one version.
+    """Tracks the passes that move invocations off a version without workers.
 
     An invocation is *idle* unless it is ready to run.
     """
@@ -60,9 +60,9 @@ class DrainState:
 
     @property
     def awaits_lease(self) -> bool:
-        """Whether calls are left that a lost worker may release at any moment.
+        """Whether invocations remain whose lease a lost worker may release at any moment.
 
-        If so, the next pass does not back off.
+        If so, the next drain pass does not back off.
         """
         return any(not is_idle for _, is_idle in self._repeated) and any(
             one.cause > WorkerState.DRAINING and not one.pauses for one in self.handovers.values()
@@ -79,19 +79,20 @@ class DrainState:
         return now_s >= self._due_s
 
     def needs_pass(self, runnable: int, now_s: float) -> bool:
-        """Whether a pass is due. An invocation that has woken does not wait for the backoff."""
+        """Whether a drain pass is due. If an invocation has woken, the backoff is skipped."""
         has_woken = self._runnable is None or runnable > self._runnable
         return has_woken or (bool(self._repeated or runnable) and self.is_due(now_s))
 
     def wants(self, service: str, handler: str, *, is_idle: bool) -> bool:
-        """Whether this pass replays an invocation."""
+        """Whether the current drain pass should replay an invocation of this handler."""
         is_open = self._runnable is None or (f"{service}/{handler}", True) in self._repeated
         return not is_idle or (is_open and self.handovers[service].moves_idle)
 
     def must_pause(self, service: str, handler: str, verdict: Verdict, *, is_idle: bool) -> bool:
-        """Whether an invocation with this verdict must be paused.
+        """Whether an invocation with this replay verdict must be paused.
 
-        A worker that dies in a replay looks like explicit recovery, so that needs two passes.
+        A worker that dies during a replay looks like a handler with explicit recovery. So a skipped
+        replay leads to a pause only in the second drain pass.
         """
         if isinstance(verdict, ReplaySkipped):
             is_final = (f"{service}/{handler}", is_idle) in self._repeated
@@ -127,7 +128,10 @@ def is_drained(use: DeploymentUsage) -> bool:
 
 
 def why_stranded(old: Deployment, code: Deployment, verdict: Mismatch | ReplaySkipped) -> str:
-    """The failure of the invocation, which its hook gets."""
+    """The failure message for an invocation that has no worker and cannot move to `code`.
+
+    The invocation's failure hook gets this message.
+    """
     is_certain = isinstance(verdict, Mismatch) and verdict.cause.is_certain
     result = "does not fit" if is_certain else "is not proven to fit"
     reason = verdict.reason if isinstance(verdict, ReplaySkipped) else str(verdict)

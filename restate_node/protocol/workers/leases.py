@@ -46,7 +46,7 @@ class LeaseTable:
                 self.leases.setdefault(invocation, []).append(holder)
 
     def living(self, process: str) -> LeaseHolder | None:
-        """The process, unless it has left, or has lost its leases."""
+        """The lease holder for this worker process. None if it has left, or has lost its leases."""
         holder = self.holders.get(process)
         return None if holder is None or holder.state in GONE else holder
 
@@ -73,8 +73,10 @@ class LeaseTable:
         return any(one.invocations is None and one.uri in uris for one in self._crashed())
 
     def has_crashed_holder(self, invocation: str, process: str) -> bool:
-        """Whether a worker has crashed with a lease on the invocation. `process` is the worker of
-        its last attempt, whose report may lack the lease.
+        """Whether a worker has crashed with a lease on the invocation.
+
+        `process` is the worker of the invocation's last attempt. Its crash counts even if its
+        report lacks the lease.
         """
         return any(
             one.process == process or invocation in (one.invocations or ())

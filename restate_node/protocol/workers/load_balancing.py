@@ -35,7 +35,7 @@ class CandidateNode(Protocol):
 
     @property
     def running(self) -> int:
-        """The attempts that this leader's node has there."""
+        """The number of attempts that this leader's node is running on the candidate node."""
         ...
 
 
@@ -43,7 +43,10 @@ Candidate = TypeVar("Candidate", bound=CandidateNode)
 
 
 def next_source(sources: Iterable[Candidate], waiting: int) -> Candidate | None:
-    """Where to claim one more slot for this many attempts. None if there are enough claims."""
+    """The node at which to claim one more worker slot for the `waiting` attempts.
+
+    None if there are enough claims.
+    """
     with_room: list[Candidate] = []
     short, uncovered = None, waiting
     for source in sources:

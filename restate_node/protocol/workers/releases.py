@@ -63,7 +63,7 @@ PROGRAMS_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class WorkerRegistration:
-    """A worker that wants to serve."""
+    """A worker's request to serve one version of an application."""
 
     application: str
     version: str
@@ -160,8 +160,9 @@ def application_named(schema: Schema, name: str | None) -> Application | None:
 def admit(
     schema: Schema, found: Deployment, registration: WorkerRegistration, *, served: Set[str]
 ) -> Decision:
-    """Register what a worker serves. Only a new version becomes current. `served` has the services
-    of the other connected workers of this version.
+    """Register the services that a worker serves. Only a new version becomes current.
+
+    `served` has the services of the other connected workers of this version.
     """
     application = application_named(schema, registration.application)
     known = application and application.versions.get(registration.version)
@@ -222,7 +223,10 @@ def replace_code(schema: Schema, found: Deployment, version: str) -> Decision:
 
 
 def route(schema: Schema, application: Application, service: str, version: str) -> Decision:
-    """Send the new calls of a service to a registered version. With `ANY`, make that current."""
+    """Route a service's new calls to a registered version.
+
+    With the service `ANY`, the version becomes the application's current one.
+    """
     known = application.versions[version]
     if service == ANY:
         return _promoted(schema, application, known, application.history.promoted(version))
@@ -232,8 +236,9 @@ def route(schema: Schema, application: Application, service: str, version: str) 
 def use(schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]) -> Decision:
     """Make the version that an operator has chosen the current one.
 
-    `served` maps each address to the services that have workers there. A service that has a worker
-    in its present version, but none in the chosen version, moves only when it gets a worker there.
+    `served` maps each address to the services that have workers there. A service may have a worker
+    in its present version, but none in the chosen one. It then moves only when it gets a worker in
+    the chosen version.
     """
     application = application_named(schema, name)
     if application is None or version not in application.versions:
@@ -259,7 +264,7 @@ def use(schema: Schema, name: str, version: str, served: Mapping[str, Set[str]])
 
 
 def pin(schema: Schema, name: str, version: str | None) -> Decision:
-    """Keep all new calls on this version. None ends that."""
+    """Pin an application's new calls to this version. None removes the pin."""
     application = application_named(schema, name)
     if application is None or version not in (None, *application.versions):
         return _not_registered(name if version is None else uri_of(name, version))
@@ -269,8 +274,9 @@ def pin(schema: Schema, name: str, version: str | None) -> Decision:
 
 
 def rollout_targets(version: Deployment) -> dict[str, int]:
-    """The services that are still being rolled out, and how many workers each had at the release.
-    Only their calls overflow.
+    """The services still being rolled out, each with its number of workers at the release.
+
+    Only calls of these services may overflow to the previous version.
     """
     with suppress(KeyError, ValueError, TypeError, AttributeError):
         return {name: int(n) for name, n in json.loads(version.metadata[ROLLOUT_KEY]).items()}
@@ -297,7 +303,7 @@ def has_same_source(old: Deployment, new: Deployment) -> bool:
 
 
 def served_elsewhere(schema: Schema, version: Deployment) -> dict[str, str]:
-    """The version's services whose new calls go to another deployment, each with that one's id."""
+    """Map each service of the version whose new calls go elsewhere to that deployment's id."""
     homes = ((name, schema.latest_deployment(name)) for name in sorted(version.services))
     return {name: home.id for name, home in homes if home is not None and home.id != version.id}
 
@@ -391,9 +397,9 @@ def _updated(
 ) -> Decision:
     """Add a worker's services to a known version.
 
-    The workers of a version may serve different services, but not one service with different
-    handlers. If a service changes while it has no worker, the code has changed, so the invocations
-    of all services without a worker need a replay check.
+    The workers of a version may serve different services, but must agree on the handlers of each.
+    If a service changes while it has no worker, the code has changed. The invocations of all
+    services without a worker then need a replay check.
     """
     known = application.versions[registration.version]
     facts: dict[str, str] = {}
@@ -429,8 +435,8 @@ def _stored(
 ) -> Decision:
     """Store the deployment with new revisions of these services.
 
-    If it `is_current`, they rank above the latest revisions and get the new calls; otherwise they
-    rank below.
+    With `is_current`, the new revisions rank above the latest ones, and get the new calls.
+    Otherwise they rank below.
     """
     refusal = schema_registration.objection(schema, replace(deployment, services=services))
     if refusal is not None:

@@ -42,10 +42,10 @@ class Rollout:
         return {name: status.since_s for name, status in statuses if status.is_connected}
 
     def next_route(self) -> tuple[str, str] | None:
-        """A service whose new calls should go to another version, and that version; or None.
+        """The next routing change: a service, and the version that should get its new calls.
 
-        The service `ANY` means that the version should become current. An older version does so
-        only if it serves a service of the current one.
+        None if nothing should change. The service `ANY` means that the version should become
+        current. An older version becomes current only if it serves a service of the current one.
         """
         application, current = self.application, self.application.current
         services = application.versions[current].services.keys()
@@ -65,16 +65,14 @@ class Rollout:
     def awaits_workers(self, service: str) -> bool:
         """Whether only a web server's master process has connected, and none of its workers yet.
 
-        A fallback to another version is then no rollback.
+        Calls that go to another version meanwhile do not count as a rollback.
         """
         application = self.application
         home = application.versions[application.homes.get(service, application.current)]
         return self._status(home, service).state is WorkerState.REGISTERED
 
     def overflow(self, service: str, handler: str) -> Deployment | None:
-        """The previous version, if it may take a call for which the service's own version has no
-        room.
-        """
+        """The previous version, if it may take a call when the service's own version is full."""
         history, versions = self.application.history, self.application.versions
         if history.is_pinned or (home := self.application.homes.get(service)) is None:
             return None
@@ -92,7 +90,7 @@ class Rollout:
         return versions[previous] if is_same and new.kind in _WITHOUT_EARLIER_STATE else None
 
     def handovers(self, version: str) -> dict[str, MigrationTarget]:
-        """Where the invocations of the version go, for each service that has no worker there."""
+        """The migration target of the version's invocations, for each service without a worker."""
         found = ((name, self.handover(version, name)) for name in self.application.services)
         return {service: handover for service, handover in found if handover is not None}
 
@@ -105,9 +103,10 @@ class Rollout:
         return self._is_overdue(self._status(application.versions[version], ANY), current)
 
     def handover(self, version: str, service: str) -> MigrationTarget | None:
-        """Where the version's invocations of a service go.
+        """The version to which this version's invocations of a service should move, or None.
 
-        A dropped service goes to the current version, where none of its invocations fits.
+        For a dropped service, the target is the current version, where none of its invocations
+        fits.
         """
         application = self.application
         if version not in application.versions or self.move_after_s is None:

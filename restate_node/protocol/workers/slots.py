@@ -26,7 +26,7 @@ _Need_contra = TypeVar("_Need_contra", contravariant=True)
 
 
 class WorkerLoad(Protocol[_Need_contra]):
-    """What the slot queue needs to know of a worker."""
+    """The interface through which the slot queue sees a worker's load and capacity."""
 
     services: frozenset[str]
     taken: int
@@ -35,7 +35,7 @@ class WorkerLoad(Protocol[_Need_contra]):
     def has_room(self) -> bool: ...
 
     def accepts(self, need: _Need_contra, /) -> bool:
-        """Whether the worker would give a free slot to such a claim."""
+        """Whether the worker would give a free concurrency slot to a claim with this need."""
         ...
 
     def occupy(self, need: _Need_contra, /) -> None: ...
@@ -61,7 +61,7 @@ class SlotQueue(Generic[Member, Claim, Need]):
         self.claims: dict[Claim, Need] = {}
 
     def take(self, need: Need) -> Member | None:
-        """Take a slot, if there is one."""
+        """Take a free concurrency slot for `need`. Returns the slot's worker, or None."""
         free = (worker for worker in self.workers if worker.has_room and worker.accepts(need))
         if len(self.workers) == 1:
             best = next(free, None)

@@ -93,7 +93,11 @@ class VersionHistory:
         return version in self.order and than in self.order[self.order.index(version) + 1 :]
 
     def is_retired(self, version: str, since: int, policy: VersionPolicy) -> bool:
-        """Whether a process that began at the epoch `since` never gets attempts again."""
+        """Whether a worker process of this version must never get attempts again.
+
+        That is the case if a newer version was promoted after `since`, the epoch at which the
+        process began, unless the policy keeps old code.
+        """
         later = (name for name, epoch in self.promotions.items() if epoch > since)
         return not policy.keeps_old_code and any(self.is_older(version, one) for one in later)
 
@@ -123,7 +127,7 @@ class VersionHistory:
 
 @dataclass(frozen=True, slots=True)
 class VersionStatus:
-    """The workers of one `Key`."""
+    """The connection state and crash count of the workers for one `Key`."""
 
     state: WorkerState
     since_s: float
@@ -179,8 +183,8 @@ class Availability:
     def observe(self, keys: Iterable[Key], reports: Reports, now_s: float) -> None:
         """Update the statuses from the registered keys and the reports of the living nodes.
 
-        A departure of workers counts once, and only if this observer has seen them connected,
-        because a report may describe a departure from long ago.
+        A report may describe workers that left long ago. So a departure counts only once, and only
+        if this observer has seen the workers connected.
         """
         former = self._present
         self._present = {at for at, state in reports.items() if state <= WorkerState.DRAINING}
@@ -196,9 +200,9 @@ class Availability:
             self.statuses[key] = status.then(states.get(key, status.state), now_s)
 
     def reconnected(self, version: str) -> None:
-        """Record that a process has outlived its connection, as behind a proxy that reloads.
+        """Reset a version's crash count, because its process has only lost its connection.
 
-        That is no crash loop.
+        That happens behind a proxy that reloads, for example, and is no crash loop.
         """
         for key, status in self.statuses.items():
             if key[0] == version and status.is_connected:
@@ -217,7 +221,10 @@ def choose(
     policy: VersionPolicy,
     now_s: float,
 ) -> str:
-    """The version for the new calls that now go to `present`. `statuses` has the candidates."""
+    """Choose the version that should get the new calls, which now go to `present`.
+
+    `statuses` has the candidate versions.
+    """
     if history.is_pinned and history.current in statuses:
         return history.current
     connected = [name for name in history.order if name in statuses and statuses[name].is_connected]
@@ -235,15 +242,16 @@ def choose(
 
 
 def agree(digests: Mapping[str, str], others: Mapping[str, str]) -> bool:
-    """Whether the files or services that two programs share are the same."""
+    """Whether two programs have equal digests for all files or services that they share."""
     return all(others.get(name, digest) == digest for name, digest in digests.items())
 
 
 def unreleased(old: Sequence[Program], new: Sequence[Program]) -> list[Program]:
     """The old programs that no new program replaces.
 
-    Their workers are only absent, so their services stay. A program is replaced if a changed one
-    shares a service with it; the services that the changed one lacks are then dropped.
+    A program is the set of services that one kind of worker serves. If it is not replaced, its
+    workers are only absent, so its services stay. It is replaced if a changed program shares a
+    service with it. Any services that the changed program lacks are then dropped.
     """
     changed = [program for program in new if program not in old]
     return [one for one in old if one not in new and all(map(one.isdisjoint, changed))]

@@ -11,7 +11,7 @@ from restate_node.types.wal import AnnounceLeader
 
 
 def announce_leader(context: ApplyContext, command: AnnounceLeader) -> None:
-    """Store the leader."""
+    """Store the partition's newly announced leader."""
     leader = tables.LeaderRecord(
         command.epoch, command.node, command.metadata_version, command.current, command.next
     )

@@ -42,7 +42,7 @@ def call(
     meaning: Call,
     callee: Callee | None,
 ) -> list[Entry]:
-    """Send the call. The completion with its id follows at once."""
+    """Send a handler's call to the callee's partition. Returns the completion with its id."""
     assert callee is not None, "a leader looks up whom a handler calls"
     made = Invocation(
         callee.invocation,

@@ -37,7 +37,7 @@ def perform(
     entry: Entry,
     callee: Callee | None,
 ) -> Performed:
-    """Execute the entry. Returns the new record, and the completions that are available."""
+    """Execute a journal command. Returns the updated record, and any immediate completions."""
     meaning = context.codec.meaning(entry)
     match meaning:
         case does.NoOp():

@@ -13,7 +13,10 @@ from restate_node.types.wal import ChangeRules, PauseQueue
 
 
 def change_rules(context: ApplyContext, command: ChangeRules) -> None:
-    """Store the rules. A lower limit holds from this record on, and interrupts no invocation."""
+    """Store changed flow control rules.
+
+    A lower limit holds from this record on, but interrupts no running invocation.
+    """
     context.put(*(write_rule(pattern, limits) for pattern, limits in command.changes))
     context.flow.rules_changed(command.version, has_changes=bool(command.changes))
 
@@ -24,7 +27,10 @@ def pause_queue(context: ApplyContext, command: PauseQueue) -> None:
 
 
 def retry(context: ApplyContext, timer: Timer) -> None:
-    """Put the invocation in line again, unless an operator has ended its pause before."""
+    """Put an invocation back in its queue when its retry delay is over.
+
+    Nothing happens if an operator has ended the delay earlier.
+    """
     ticket = read_ticket(context.rows, timer.invocation)
     if ticket is not None and (ticket.phase, ticket.due_ms) == (Phase.BACKING_OFF, timer.at_ms):
         context.flow.move(timer.invocation, Phase.IN_LINE)

@@ -81,7 +81,7 @@ _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
 def operate(context: ApplyContext, command: ApplyControl) -> None:
-    """Execute or refuse the operation, and send the result to the caller."""
+    """Execute or refuse an operator's request, such as a kill, and send the caller the result."""
     _execute(context, command)
 
 
@@ -109,10 +109,10 @@ def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
 def _repetition(
     context: ApplyContext, command: ApplyBatchControl, record: InvocationRecord
 ) -> ControlStatus | None:
-    """The status of a batch operation that need not be executed, or None if it must be.
+    """The status of a batch operation that is redundant, or None if it must be executed.
 
-    DONE means that this batch has already changed the invocation, and ALREADY that something else
-    has.
+    DONE means that this batch has already changed the invocation. ALREADY means that another
+    request has changed it.
     """
     is_own = isinstance(record, ExtendedRecord) and record.batch == command.batch
     match command.request.control:
@@ -152,7 +152,7 @@ def terminated(context: ApplyContext, command: Terminate) -> None:
 
 
 def end_cancelled_job(context: ApplyContext, command: EndCancelledJob) -> None:
-    """End the job as cancelled, unless another run has begun since the leader decided that."""
+    """End a job as cancelled, unless it was run again after the leader made this decision."""
     record = read_invocation(context.rows, command.invocation)
     if record is not None and (record.run, record.random_seed) == (
         command.run,
@@ -164,8 +164,9 @@ def end_cancelled_job(context: ApplyContext, command: EndCancelledJob) -> None:
 def terminate(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> None:
-    """End the invocation at once, and kill the calls that it waits for. If it has not begun, it is
-    deleted, too, so that the same key can be used again.
+    """End the invocation at once, and kill the calls that it waits for.
+
+    An invocation that has not begun is also deleted, so that its key can be used again.
     """
     if not record.has_begun:
         record = record.with_(retention=Retention(0, 0))
@@ -180,8 +181,10 @@ def terminate(
 def cancel(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, signal: Entry
 ) -> ControlStatus:
-    """Cancel an invocation. If it has begun, it gets a signal and may undo its work; a paused one
-    runs again for that. If it has not begun, it ends at once.
+    """Cancel an invocation.
+
+    If it has not begun, it ends at once. Otherwise it gets a cancellation signal and may undo its
+    work. A paused invocation is resumed for that.
     """
     if not record.has_begun:
         terminate(context, invocation, record, CANCELLED)
@@ -253,10 +256,10 @@ def _pause(
 def _resume(
     context: ApplyContext, command: ApplyControl, record: InvocationRecord
 ) -> ControlStatus:
-    """Resume an invocation.
+    """Resume an invocation, optionally on another deployment.
 
-    The deployment can change only while no attempt runs, because a running attempt continues where
-    it is.
+    The deployment can change only while no attempt runs, because a running attempt stays on its
+    deployment.
     """
     invocation, elsewhere = command.invocation, command.deployment
     if elsewhere is not None:

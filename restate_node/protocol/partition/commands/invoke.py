@@ -118,7 +118,10 @@ def _write_journal(
 
 
 def _join(context: ApplyContext, call: Invocation, record: InvocationRecord) -> None:
-    """Answer a repeated submission, or another one with the same key."""
+    """Attach a duplicate call to the existing invocation with its id, and answer the caller.
+
+    The duplicate is a retried submission, or another call with the same key.
+    """
     is_new = call.random_seed == record.random_seed
     context.effects.append(
         InvocationAccepted(call.id, call.random_seed, is_new, record.start_at_ms)

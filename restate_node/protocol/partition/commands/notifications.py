@@ -59,7 +59,7 @@ def take_signal(context: ApplyContext, command: Notify) -> None:
 
 
 def take_signal_in_pieces(context: ApplyContext, command: NotifyInPieces) -> None:
-    """Deliver a signal if its value is complete."""
+    """Deliver a signal with a large value, if all pieces of that value are stored."""
     status = ControlStatus.NOT_FOUND
     if has_pieces(context, command.notify.signal.payload, command.pieces):
         status = ControlStatus.DONE
@@ -81,7 +81,7 @@ def take_response(context: ApplyContext, command: Respond) -> None:
 
 
 def attach_to(context: ApplyContext, command: AttachTo) -> None:
-    """Send the outcome now, or when the invocation ends."""
+    """Send an invocation's outcome to the attaching invocation, now or when it ends."""
     record = find_invocation(context.rows, command.invocation)
     if command.wait and record is not None and record.stage is not Stage.COMPLETED:
         waiter = Waiter(command.waiter, command.completion, waiter_seed=command.waiter_seed)
@@ -147,7 +147,8 @@ def truncate_outbox(context: ApplyContext, command: TruncateOutbox) -> None:
 def _start(context: ApplyContext, timer: Timer) -> None:
     """Start a delayed invocation.
 
-    The timer of a former one with the same id is ignored: it may fire too early.
+    An earlier invocation with the same id may have left a timer that fires too soon. Such a timer
+    is ignored.
     """
     record = read_invocation(context.rows, timer.invocation)
     if record is None or record.stage is not Stage.SCHEDULED:
@@ -157,9 +158,9 @@ def _start(context: ApplyContext, timer: Timer) -> None:
 
 
 def _forget(context: ApplyContext, timer: Timer) -> None:
-    """Delete an invocation whose retention is over.
+    """Delete an invocation, or only its journal, when the retention is over.
 
-    The timer of a former one with the same id is ignored.
+    A timer left by an earlier invocation with the same id is ignored.
     """
     record = read_invocation(context.rows, timer.invocation)
     if record is None or record.stage is not Stage.COMPLETED or record.completed_at_ms is None:

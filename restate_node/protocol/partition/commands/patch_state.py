@@ -21,13 +21,13 @@ from restate_node.types.wal import EnqueueStatePatch, PatchState
 
 
 def patch_state(context: ApplyContext, command: PatchState) -> None:
-    """Replace the state now."""
+    """Replace an object's state now, even if a handler is using it."""
     owner = StateOwner(context.partition_key, command.service, command.key)
     replace_state(context, owner, command.new_state, command.expected_version)
 
 
 def patch_state_in_turn(context: ApplyContext, command: EnqueueStatePatch) -> None:
-    """Replace the state now if the key is free. Otherwise queue the patch."""
+    """Replace an object's state now if it is not locked. Otherwise queue the patch in its inbox."""
     owner = StateOwner(context.partition_key, command.service, command.key, command.scope)
     if read_lock(context.rows, owner) is None:
         replace_state(context, owner, command.new_state, command.expected_version)

@@ -69,7 +69,7 @@ from restate_node.types.wal import (
 
 
 def progress(context: ApplyContext, command: AttemptProgress) -> None:
-    """Apply a report, unless it is of a former run."""
+    """Apply an attempt's progress report, unless it belongs to an earlier run of the invocation."""
     invocation = command.invocation
     record = read_invocation(context.rows, invocation)
     if record is None or record.stage is not Stage.INVOKED or record.run != command.run:
@@ -150,7 +150,10 @@ def _keep_events(
 def _end(
     context: ApplyContext, report: AttemptProgress, record: InvocationRecord, end: RunEnd
 ) -> None:
-    """End the run. `record` is still current: messages to the same partition are applied later."""
+    """End the invocation's run: complete, pause or suspend the invocation, or back off.
+
+    `record` is still current, because messages to the same partition are applied later.
+    """
     invocation = report.invocation
     match end:
         case Completed():

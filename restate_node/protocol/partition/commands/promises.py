@@ -54,7 +54,7 @@ def peek_promise(
     record: InvocationRecord,
     meaning: PeekPromise,
 ) -> list[Entry]:
-    """Return the outcome, or an empty result, at once."""
+    """Return a promise's outcome without waiting, or an empty result if it is still open."""
     promise = read_promise(context.rows, owner_of(invocation, record), meaning.name)
     kind = MessageType.PEEK_PROMISE_COMPLETION
     return [context.codec.completion(kind, meaning.completion, promise.outcome)]

@@ -1,5 +1,6 @@
-"""Moves an invocation to another deployment, whose code has replayed its journal. Or pauses one
-that cannot move, and whose deployment has no worker.
+"""Moves an invocation to another deployment, whose code has replayed its journal.
+
+An invocation that cannot move is paused instead, if its deployment has no worker.
 
 Invariant: a deployment gets only a journal that it was checked against, and then extends it alone.
 So the journal must still have the checked length, and a run on the former deployment ends here.
@@ -36,12 +37,12 @@ from restate_node.types.wal import (
 
 
 def repin(context: ApplyContext, command: Repin) -> None:
-    """Change the pin or refuse, and send the result to the caller."""
+    """Pin an invocation to another deployment or refuse, and send the result to the caller."""
     context.effects.append(OperationApplied(command.ticket, _repin(context, command.change), None))
 
 
 def is_as_checked(record: InvocationRecord, change: RepinTarget) -> bool:
-    """Whether the journal is still the one that was checked.
+    """Whether the invocation's journal is unchanged since its replay check.
 
     The number of entries is enough to tell, because journals only grow. The random seed
     distinguishes a later invocation with the same id.
@@ -68,7 +69,10 @@ def _repin(context: ApplyContext, change: RepinTarget) -> ControlStatus:
 
 
 def strand(context: ApplyContext, command: PauseStranded) -> None:
-    """Pause and announce the invocation or refuse, and send the result to the caller."""
+    """Pause an invocation whose deployment has no worker, and announce the incident.
+
+    The request may be refused. In both cases, the caller gets the result.
+    """
     context.effects.append(OperationApplied(command.ticket, _strand(context, command), None))
 
 

@@ -52,7 +52,7 @@ _ID_REUSED: Final = Failure(
 def restart(
     context: ApplyContext, command: ApplyControl, record: InvocationRecord
 ) -> ControlStatus:
-    """Make the same call again, with a new id in the same partition. `record` has ended."""
+    """Restart an ended invocation as a new one, with a new id in the same partition."""
     new = command.new_invocation
     if new is None or not _may_restart(command.invocation, record, new):
         return ControlStatus.UNSUPPORTED
@@ -69,7 +69,7 @@ def restart(
 def kept_journal(
     context: ApplyContext, command: ApplyControl, record: InvocationRecord
 ) -> list[JournalRow] | ControlStatus:
-    """The entries with which the new invocation begins, or why the restart is refused."""
+    """The journal entries with which a restarted invocation begins, or why it is refused."""
     rows, codec, invocation = context.rows, context.codec, command.invocation
     if command.copy_entries and command.deployment is None and record.entries and record.pinned:
         return ControlStatus.NOT_COMPLETED  # It had not ended when the API chose the deployment.
@@ -88,7 +88,10 @@ def kept_journal(
 def begin_again(
     context: ApplyContext, call: Invocation, kept: list[JournalRow], pinned: PinnedDeployment | None
 ) -> None:
-    """Create the new invocation, which waits for the timers, promises and calls that were open."""
+    """Create the invocation that a restart begins, with the kept journal.
+
+    It waits again for the timers, promises and calls that were still open.
+    """
     begin(context, call, kept, pinned)
     codec, record = context.codec, read_invocation(context.rows, call.id)
     assert record is not None and call.restarted_from is not None, "a restart has created it"
@@ -124,7 +127,10 @@ def _may_restart(
 def call_again(
     context: ApplyContext, command: ApplyControl, record: InvocationRecord, new: RawInvocationId
 ) -> Invocation:
-    """The call of the new invocation. Its argument and headers are in the kept journal."""
+    """Build the call for a restarted invocation.
+
+    Its argument and headers are in the kept journal.
+    """
     seed = record.random_seed if command.copy_entries else int.from_bytes(new[-8:], "big")
     return Invocation(
         new,
@@ -140,9 +146,9 @@ def call_again(
 
 
 def pin_of(command: ApplyControl, record: InvocationRecord) -> PinnedDeployment | None:
-    """The deployment of the restarted invocation.
+    """The deployment to which the restarted invocation is pinned, or None.
 
-    Only one with the same protocol version can read the journal.
+    Only a deployment with the same protocol version can read the kept journal.
     """
     version = command.protocol_version
     if command.copy_entries and record.pinned is not None:

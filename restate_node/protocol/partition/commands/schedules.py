@@ -64,7 +64,10 @@ def change_schedule(context: ApplyContext, command: wal.ChangeSchedule) -> None:
 
 
 def advance_schedule(context: ApplyContext, command: wal.AdvanceSchedule) -> None:
-    """Take the step that the leader has decided, unless its timer is gone."""
+    """Advance a schedule to its next fire time, and start, queue or skip the run that is due.
+
+    The leader has computed this step. It is ignored if the schedule's timer is gone.
+    """
     timer = read_timer(context.rows, command.timer)
     if timer is None:
         return
@@ -164,7 +167,8 @@ def _run_now(context: ApplyContext, record: ScheduleRecord, run: Run) -> _Change
 def _update(context: ApplyContext, before: ScheduleRecord, change: Update) -> _Changed:
     """Replace a schedule's definition.
 
-    The new timer number voids a step that the leader has computed for the old one.
+    The schedule gets a new timer number. That invalidates any step that the leader has computed
+    from the old definition.
     """
     schedule, pending, first = change.schedule, before.next, change.first
     keeps_moments = schedule.timing.has_moments_of(before.schedule.timing)
@@ -185,7 +189,7 @@ def _update(context: ApplyContext, before: ScheduleRecord, change: Update) -> _C
 
 
 def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
-    """Store the invocation id in each run of the schedule that has started."""
+    """Record the invocation id in each started run of the schedule, before its target changes."""
 
     def known(run: Run | PreviousRun) -> Run | PreviousRun:
         return (
@@ -200,7 +204,7 @@ def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
 
 
 def _offer(context: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
-    """Start, queue or skip a run."""
+    """Start, queue or skip a due run of the schedule, according to its overlap policy."""
     overlap, running = record.schedule.overlap, record.running
     if running is None or overlap == "allow":
         return _start(context, record, run)
@@ -236,7 +240,7 @@ def _start(context: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleR
 def _store(
     context: ApplyContext, name: str, before: ScheduleRecord | None, record: ScheduleRecord | None
 ) -> None:
-    """Write the schedule, and the timer that follows from it."""
+    """Write or delete the schedule, and update the timer for its next fire time."""
     old, new = _timer_of(before), _timer_of(record)
     if old is not None and old != new:
         context.put(without_timer(old.key))

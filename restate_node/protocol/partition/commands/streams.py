@@ -14,7 +14,7 @@ from restate_node.types.wal import AmendStream, DiscardUncommitted, WriteStream
 
 
 def write_stream(context: ApplyContext, command: WriteStream) -> None:
-    """Add chunks, unless they are of a former run."""
+    """Append chunks to a stream, unless they come from an earlier run of the invocation."""
     invocation, write = command.invocation, command.write
     if not _is_current(context, command):
         return
@@ -25,7 +25,7 @@ def write_stream(context: ApplyContext, command: WriteStream) -> None:
 
 
 def amend_stream(context: ApplyContext, command: AmendStream) -> None:
-    """Apply an amendment, unless it is of a former run."""
+    """Apply an amendment to a stream, unless it comes from an earlier run of the invocation."""
     if not _is_current(context, command):
         return
     invocation = command.invocation

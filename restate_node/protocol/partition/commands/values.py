@@ -32,7 +32,7 @@ from restate_node.types.wal import Dedup, StorePiece
 
 
 def keep_piece(context: ApplyContext, command: StorePiece) -> None:
-    """Keep a piece, unless the record that refers to it will be dropped."""
+    """Store a piece of a large value, unless the record that refers to it will be dropped."""
     piece = command.piece
     match command.sender:
         case None:
@@ -61,7 +61,7 @@ def has_pieces(context: ApplyContext, data: bytes, pieces: int) -> bool:
 
 
 def forget_value(context: ApplyContext, timer: Timer) -> None:
-    """Delete a value that has had no holder for long enough."""
+    """Delete a large value that no row has referred to for long enough."""
     reference = Reference(timer.invocation)
     record = read_value(context.rows, reference)
     assert record is not None and not record.holders, "only a value without holders has a timer"
@@ -70,7 +70,7 @@ def forget_value(context: ApplyContext, timer: Timer) -> None:
 
 
 def _add(context: ApplyContext, piece: Piece) -> bool:
-    """Add the piece if it is the next one. Returns whether its value exists."""
+    """Store a piece of a large value if it is next in order. Returns whether the value exists."""
     record = read_value(context.rows, piece.reference)
     if record is None and piece.number == 0:
         record = new_value(context.now_ms)

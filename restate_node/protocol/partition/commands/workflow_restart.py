@@ -99,8 +99,8 @@ def _kept_promises(
 ) -> Iterator[KeptPromise]:
     """The promises that a restarted workflow keeps.
 
-    These were complete at the entry from which it restarts, or a kept entry refers to their
-    outcome.
+    A completed promise is kept if it was already complete at the journal entry where the restart
+    begins, or if a kept entry refers to its outcome.
     """
     meanings = (context.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
     used = {one.name for one in meanings if isinstance(one, GetPromise | CompletePromise)}
@@ -117,7 +117,10 @@ def keep_part(context: ApplyContext, message: TransferWorkflowPart) -> None:
 
 
 def continue_workflow(context: ApplyContext, message: ContinueWorkflow) -> None:
-    """Begin the workflow unless its key is taken, and answer the partition of the former key."""
+    """Begin a restarted workflow under its new key, unless that key is taken.
+
+    In both cases, the partition of the former key gets an answer.
+    """
     request, call = message.request, message.invocation
     prefix = parts_prefix(request.invocation, call.id)
     holder = read_invocation(context.rows, call.id)
@@ -135,7 +138,7 @@ def continue_workflow(context: ApplyContext, message: ContinueWorkflow) -> None:
 
 
 def _restore(context: ApplyContext, call: Invocation, parts: list[KeptPart]) -> list[JournalRow]:
-    """Write state and promises under the new key. Returns the journal."""
+    """Write a restarted workflow's state and promises under its new key. Returns its journal."""
     target = call.target
     owner = StateOwner(partition_key_of_id(call.id), target.service, target.key, target.scope)
     journal: list[JournalRow] = []
@@ -154,8 +157,8 @@ def _restore(context: ApplyContext, call: Invocation, parts: list[KeptPart]) -> 
 def workflow_continued(context: ApplyContext, answer: WorkflowContinued) -> None:
     """Tell the operator the result of a workflow's restart.
 
-    A request that was sent twice finds the key taken by its own first copy, and still counts as
-    done.
+    If the request was sent twice, the second copy finds the new key taken by the first. It still
+    counts as done.
     """
     request, new = answer.request, answer.new_invocation
     if new is not None:

@@ -30,7 +30,7 @@ _decoder = msgspec.msgpack.Decoder(Limits)
 
 
 class RuleMatch(NamedTuple):
-    """The rule that applies to a counter. Without one, the counter is unlimited."""
+    """The flow control rule that applies to a counter. Without a pattern, there is no limit."""
 
     pattern: str | None = None
     limits: Limits = Limits()
@@ -45,7 +45,7 @@ def find_rule(tables: TableReader, path: Sequence[str]) -> RuleMatch:
 
 
 def all_rules(tables: TableReader) -> Iterator[tuple[str, Limits]]:
-    """Patterns with their limits."""
+    """All flow control rules of the partition, as pairs of pattern and limits."""
     return ((key[KIND_BYTES:].decode(), _decode(raw)) for key, raw in rows_of(tables, RULE))
 
 

@@ -63,7 +63,7 @@ _TIMER_NUMBERS: Final = 1 << 32
 
 
 def queue_of(invocation: RawInvocationId, target: Target, limit_key: str | None) -> Queue:
-    """An empty row for the queue of an invocation with a scope."""
+    """Build the empty flow control queue to which an invocation with a scope belongs."""
     assert target.scope, "only invocations in a scope have a queue"
     path = (target.scope, *levels_of(limit_key))
     object_key = target.key if target.kind.is_exclusive else None
@@ -73,9 +73,9 @@ def queue_of(invocation: RawInvocationId, target: Target, limit_key: str | None)
 
 
 class Scheduler:
-    """Admits waiting invocations while one record is applied.
+    """The flow control scheduler, which admits waiting invocations while one record is applied.
 
-    `admit` ends its work, and writes the rows.
+    Call `admit` last: it writes the rows.
     """
 
     def __init__(self, rows: Transaction, now_ms: int, effects: list[Effect]) -> None:
@@ -90,13 +90,16 @@ class Scheduler:
     # ------------------------------------------------------------ events
 
     def add(self, invocation: RawInvocationId, empty: Queue) -> None:
-        """Give a new invocation a ticket. The caller MUST `move` it next."""
+        """Give a new invocation a ticket, its entry in the queue.
+
+        The caller MUST `move` it next.
+        """
         empty.created_at_ms = self._now_ms
         self._tree.ensure(empty).enqueued_at_ms = self._now_ms
         self._tree.ensure(QueueEntry(TICKET + invocation)).queue = empty.key
 
     def ticket(self, invocation: RawInvocationId) -> QueueEntry:
-        """The ticket of an invocation that was added."""
+        """The ticket (queue entry) of an invocation that was added."""
         return self._tree.get(QueueEntry, TICKET + invocation)
 
     def move(
@@ -126,7 +129,7 @@ class Scheduler:
             self._update_queue(queue)
 
     def rules_changed(self, version: int | None, *, has_changes: bool) -> None:
-        """Review all counters from now on, because some may have room again."""
+        """Record a change of the rules, and start a review of all counters: some may have room."""
         if version is not None:
             self._root.rules_version = version
             self._effects.append(RulesApplied(version))
@@ -134,7 +137,7 @@ class Scheduler:
             self._root.review_from = COUNTER
 
     def timer_fired(self, timer: Timer) -> None:
-        """Continue with a counter that has a token again, or with the work that was left."""
+        """Handle a flow control timer: a rate limit has a token again, or deferred work is due."""
         self._is_timer = True
         if timer.invocation != ROOT_ID:
             counter = self._tree.get(Counter, COUNTER + timer.invocation)
@@ -146,7 +149,10 @@ class Scheduler:
             self._review(self._root.review_from)
 
     def admit(self) -> list[RawInvocationId]:
-        """Give out free slots. The caller MUST start the invocations that got them."""
+        """Give free concurrency slots to waiting invocations, and write the changed rows.
+
+        Returns the invocations that got slots. The caller MUST start them.
+        """
         root, admitted = self._root, list[RawInvocationId]()
         for _ in range(STEPS_MAX):
             if root.first is None:
@@ -167,11 +173,10 @@ class Scheduler:
     # ------------------------------------------------------------ lines
 
     def _join(self, queue: Queue, ticket: QueueEntry, *, has_returned: bool) -> None:
-        """Put an invocation's ticket in the line of its queue.
+        """Put an invocation's ticket in the waiting line of its queue.
 
-        An invocation that has run before and now returns is older than those that have not begun,
-        so it goes before them. Otherwise all calls of a long queue would begin before the first one
-        ends.
+        An invocation that has run before is older than those that have not begun, so it goes ahead
+        of them. Otherwise all calls of a long queue would begin before the first one ends.
         """
         self._tree.insert(queue, ticket, after=queue.last_returned if has_returned else queue.last)
         ticket.has_returned = has_returned
@@ -214,7 +219,10 @@ class Scheduler:
                 self._tree.set_in_line(parent, row, True)
 
     def _update_queue(self, queue: Queue, slots: int = 0) -> None:
-        """Put a queue in line or take it out, and count the slots that it has taken or freed."""
+        """Add a queue to its counter's waiting line or remove it, and update the counters.
+
+        `slots` is the number of concurrency slots that the queue has taken, or negative if freed.
+        """
         is_waiting = queue.first is not None and not queue.is_paused
         if is_waiting == queue.is_in_line and not slots:
             return
@@ -226,7 +234,10 @@ class Scheduler:
         self._update(counters)
 
     def _update(self, counters: list[Counter]) -> None:
-        """Put the counters of a path in line or take them out, from the bottom up."""
+        """Update the counters of a path from the bottom up.
+
+        A counter is in its parent's waiting line only if an invocation below it can start.
+        """
         parents = (self._root, *counters[:-1])
         for parent, counter in zip(reversed(parents), reversed(counters), strict=True):
             if self._is_timer:
@@ -292,7 +303,7 @@ class Scheduler:
 
 
 def _tally(queue: Queue, ticket: QueueEntry, phase: Phase | None, now_ms: int) -> None:
-    """Count that a ticket leaves its phase for another."""
+    """Update the statistics of a ticket and its queue for the ticket's move to `phase`."""
     if ticket.phase is not None:
         spent_ms = max(0, now_ms - ticket.tallies[ticket.phase].entered_at_ms)
         for tally in (queue.tallies[ticket.phase], ticket.tallies[ticket.phase]):

@@ -44,8 +44,10 @@ class TokenBucket(msgspec.Struct, frozen=True, array_like=True):
         return _bucket(self.rate, from_ns + _interval_ns(self.rate))
 
     def refund(self, now_ms: int) -> TokenBucket:
-        """The bucket with one token more. Unchanged if its last token was taken in advance and is
-        not due yet: the next taker would get a token for the same moment.
+        """The bucket with one token returned.
+
+        If the last token was taken in advance and is not due yet, the bucket is unchanged.
+        Otherwise the next taker would get a token for the same moment.
         """
         refunded = TokenBucket(self.rate, max(0, self.full_at_ns - _interval_ns(self.rate)))
         return refunded if refunded.token_at_ms <= now_ms else self
@@ -53,7 +55,7 @@ class TokenBucket(msgspec.Struct, frozen=True, array_like=True):
     def with_rate(self, rate: Rate, now_ms: int) -> TokenBucket:
         """The bucket after a change of its rate.
 
-        As many tokens are missing as before, up to its size.
+        It lacks as many tokens as before, but at most its new burst size.
         """
         if rate == self.rate:
             return self

@@ -43,7 +43,7 @@ _TIME_MAX: Final = (1 << 63) - 1
 
 
 class PhaseStatistics(msgspec.Struct, array_like=True, gc=False):
-    """Statistics of one phase, for SQL."""
+    """How many invocations have entered and left one queue phase, and for how long. For SQL."""
 
     entered: int = 0
     left: int = 0
@@ -61,7 +61,10 @@ class PhaseStatistics(msgspec.Struct, array_like=True, gc=False):
 
 
 class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """The links of a row: to its neighbours in the line of its parent, and to its own line."""
+    """A row of the flow control tree, whose waiting children form a doubly linked *line*.
+
+    The row links to its neighbours in its parent's line, and to both ends of its own line.
+    """
 
     key: bytes
     is_in_line: bool = False
@@ -76,12 +79,12 @@ class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
     @property
     def is_needed(self) -> bool:
-        """A row that is not needed is deleted."""
+        """Whether the row must stay stored. Otherwise it is deleted."""
         return True
 
 
 class Root(TreeNode):
-    """The root of the tree. Its line has the scopes in which an invocation can start."""
+    """The root of the flow control tree. Its line has the scopes that can start an invocation."""
 
     rules_version: int = 0
     review_from: bytes | None = None
@@ -92,7 +95,7 @@ class Root(TreeNode):
 
 
 class Counter(TreeNode):
-    """The use of a scope, or of one level of a limit key."""
+    """The concurrency and rate limit state of a scope, or of one level of a limit key."""
 
     path: tuple[str, ...] = ()
     running: int = 0
@@ -108,12 +111,15 @@ class Counter(TreeNode):
         return bool(self.running or self.waiting_queues or self.bucket)
 
     def is_full(self, limits: Limits) -> bool:
-        """Whether it has no free slot."""
+        """Whether the counter has reached its concurrency limit."""
         return limits.concurrency is not None and self.running >= limits.concurrency
 
 
 class Queue(TreeNode):
-    """The invocations of one scope, limit key and service; for exclusive handlers, of one key."""
+    """A flow control queue: the invocations with the same scope, limit key and service.
+
+    For exclusive handlers, each object key has its own queue.
+    """
 
     path: tuple[str, ...] = ()
     service: str = ""
@@ -139,7 +145,7 @@ class Queue(TreeNode):
 
 
 class QueueEntry(TreeNode):
-    """An invocation in its queue, until it is hidden or deleted."""
+    """An invocation's ticket in its queue. It exists until the invocation is hidden or deleted."""
 
     queue: bytes = b""
     phase: Phase | None = None
@@ -174,7 +180,10 @@ _DECODERS: Final = {
 
 
 class QueueTree:
-    """A unit of work: reads each row once, lets the caller change it, and lists what changed."""
+    """A write-back cache of the flow control rows.
+
+    It reads each row once, lets the caller change it, and lists what changed.
+    """
 
     def __init__(self, tables: TableReader) -> None:
         self._tables = tables
@@ -209,13 +218,16 @@ class QueueTree:
         return row
 
     def counters(self, below: Counter | Queue) -> list[Counter]:
-        """The counters on the path of a row, from its scope down."""
+        """The counters from the scope down to the level of `below`. Missing ones are created."""
         partition_key = int.from_bytes(below.id[:8], "big")
         paths = [below.path[: depth + 1] for depth in range(len(below.path))]
         return [self.ensure(Counter(COUNTER + row_id(partition_key, *p), path=p)) for p in paths]
 
     def set_in_line(self, parent: TreeNode, row: TreeNode, is_in_line: bool) -> None:
-        """Join the line of the parent at its end, or leave it. A row in line keeps its place."""
+        """Append `row` to its parent's waiting line, or remove it from that line.
+
+        A row that is already in the line keeps its place.
+        """
         if is_in_line and not row.is_in_line:
             self.insert(parent, row, after=parent.last)
         elif row.is_in_line and not is_in_line:
@@ -223,7 +235,7 @@ class QueueTree:
             row.is_in_line, row.before, row.behind = False, None, None
 
     def insert(self, parent: TreeNode, row: TreeNode, after: bytes | None) -> None:
-        """Join the line of the parent behind a row, or as the first."""
+        """Insert `row` into its parent's waiting line behind `after`, or first if that is None."""
         behind = self.following(parent, after)
         self._link(parent, after, row.key)
         self._link(parent, row.key, behind)
@@ -269,13 +281,13 @@ def read_rules_version(tables: TableReader) -> int:
 
 
 def due_key(ticket: QueueEntry, due_ms: int) -> bytes:
-    """The row that lists a ticket by its time."""
+    """The key of the index row that orders a queue's tickets by their due time."""
     time = min(max(due_ms, 0), _TIME_MAX).to_bytes(8, "big")
     return DUE + ticket.queue[KIND_BYTES:] + time + ticket.id
 
 
 def first_due(tables: TableReader, queue: Queue) -> RawInvocationId | None:
-    """The invocation of the queue whose time comes first."""
+    """The queue's delayed or backing-off invocation that is due first, or None."""
     for key, _ in tables.scan(DUE + queue.id, successor(DUE + queue.id), rows_max=1):
         return RawInvocationId(key[-RAW_ID_BYTES:])
     return None

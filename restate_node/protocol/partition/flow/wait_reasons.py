@@ -16,7 +16,7 @@ from restate_node.types.execution.rules import queue_id_text
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
-    """A counter without a free slot or without a token, and its rule."""
+    """A counter that has reached its concurrency or rate limit, and its rule."""
 
     counter: Counter
     rule: RuleMatch
@@ -33,7 +33,7 @@ class Bottleneck(msgspec.Struct, frozen=True):
 
 
 def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
-    """The highest level whose limit blocks the queue."""
+    """The highest counter whose concurrency or rate limit blocks the queue, or None."""
     for counter in QueueTree(tables).counters(queue):
         rule = find_rule(tables, counter.path)
         if counter.is_full(rule.limits) or (counter.is_throttled and rule.limits.rate):
@@ -44,7 +44,10 @@ def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
 def waits_for(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> str | None:
-    """The words that follow "waits for". None if the invocation runs or has ended."""
+    """Describe what an invocation waits for, as the words after "waits for".
+
+    None if the invocation runs or has ended.
+    """
     match record.stage:
         case Stage.SCHEDULED:
             return "its start time"

@@ -1,4 +1,4 @@
-"""Announces that a run has paused or failed its invocation.
+"""Announces an incident: an invocation has failed, or was paused after failed attempts.
 
     last report of a run ─▶ Incident ─┬▶ effect: the leader logs and counts it
                                       └▶ event for the hook: a call, in the same transaction
@@ -85,9 +85,9 @@ class _Cause(NamedTuple):
 
 
 def announce(context: ApplyContext, report: AttemptProgress, record: InvocationRecord) -> None:
-    """Announce that a report pauses or fails the invocation.
+    """Announce the incident when a progress report pauses or fails the invocation.
 
-    `record` has its entries and events.
+    `record` already includes the report's entries and events.
     """
     invocation, is_paused = report.invocation, isinstance(report.end, Paused)
     if isinstance(report.end, Paused | Failed):
@@ -106,7 +106,7 @@ def announce(context: ApplyContext, report: AttemptProgress, record: InvocationR
 
 
 def announce_timeout(context: ApplyContext, command: AnnounceTimeout) -> None:
-    """Call the hook for the last failed attempt. The invocation goes on."""
+    """Tell the failure hook that an attempt has timed out. The invocation continues."""
     invocation = command.invocation
     record = read_invocation(context.rows, invocation)
     if record is not None and record.run == command.run and is_for_hook(record):
@@ -116,7 +116,10 @@ def announce_timeout(context: ApplyContext, command: AnnounceTimeout) -> None:
 
 
 def take_passed_event(context: ApplyContext, command: PropagateEvent) -> None:
-    """Keep the event until the caller ends. If it has ended already, send the event now."""
+    """Store a failed callee's hook event until its caller ends.
+
+    If the caller has ended already, the event is sent now.
+    """
     record = read_invocation(context.rows, command.caller)
     if (
         record is None
@@ -129,9 +132,9 @@ def take_passed_event(context: ApplyContext, command: PropagateEvent) -> None:
 
 
 def is_for_hook(record: InvocationRecord) -> bool:
-    """Whether the invocation may cause an event for a hook.
+    """Whether the invocation may cause an event for a failure hook.
 
-    Not if a hook has caused the call, which could go on forever.
+    An invocation that a hook has caused may not, because the events could loop forever.
     """
     return record.origin is not Origin.HOOK
 
@@ -156,9 +159,10 @@ def _incident(
 def _event_for(
     context: ApplyContext, report: AttemptProgress, record: InvocationRecord, incident: Incident
 ) -> Invocation | None:
-    """The event to send to the invocation's own hook.
+    """The hook event to send for this incident, or None.
 
-    If it has no hook and has failed, return the event that a failed callee has passed up to it.
+    Normally it goes to the invocation's own hook. If the invocation has failed and has no hook, it
+    is the event that a failed callee has passed up.
     """
     hook = report.hook if isinstance(report, AttemptProgressWithHook) else None
     if hook is None or not is_for_hook(record):
@@ -216,9 +220,10 @@ def _of_attempts(
     record: InvocationRecord,
     end: Paused | Failed | None,
 ) -> _Cause:
-    """The last failed attempt, as the cause of an incident.
+    """Describe the last failed attempt as the cause of an incident.
 
-    That attempt's event is the invocation's last event, or the last before the event of the pause.
+    It is read from the invocation's last journal event. After a pause, it is read from the event
+    before the pause.
     """
     if isinstance(end, Paused):
         record = record.with_(events=max(0, record.events - 1))
@@ -235,7 +240,10 @@ def _of_attempts(
 def _of_handler(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> _Cause | None:
-    """The handler's terminal error. None if that is its answer to a cancellation."""
+    """Describe the handler's terminal error as the cause of an incident.
+
+    None if the error is the handler's response to a cancellation.
+    """
     failure = record.outcome
     assert isinstance(failure, Failure), "a handler that succeeds causes no incident"
     cancellation = read_notification(context.rows, invocation, SignalIndex(CANCEL_SIGNAL))

@@ -39,7 +39,10 @@ def last_event(
 def paused_by_hand(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, now_ms: int
 ) -> EventRecord:
-    """The event for an operator's pause, with the last failure if no progress followed it."""
+    """The journal event for an operator's pause.
+
+    It includes the last failure, unless the handler has made progress since.
+    """
     last = last_event(tables, invocation, record)
     content: dict[str, Any] = {KIND: PAUSED}
     after_index = record.entries - 1
@@ -71,7 +74,7 @@ def paused_as_stranded(
 def failure_of_pause(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> dict[str, Any] | None:
-    """The failure in the event of the pause. None if nothing had failed."""
+    """The failure that is recorded in a paused invocation's pause event, or None."""
     last = last_event(tables, invocation, record)
     if last is None or last.kind != PAUSED:
         return None
@@ -83,7 +86,7 @@ def failure_of_pause(
 def counts_before_pause(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> FailureCounts | None:
-    """The counts of the failure that precedes the event of the pause."""
+    """The failure counts of a paused invocation, from the event before its pause."""
     return failure_counts(tables, invocation, record.with_(events=max(0, record.events - 1)))
 
 
@@ -103,7 +106,7 @@ def _is_overcome(counts: FailureCounts | None) -> bool:
 def last_transient_error(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> dict[str, Any] | None:
-    """The content of the last event, if that is a failed attempt."""
+    """The content of the invocation's last journal event, if it records a failed attempt."""
     last = last_event(tables, invocation, record)
     return _content(invocation, last) if last and last.kind == TRANSIENT_ERROR else None
 
@@ -111,7 +114,7 @@ def last_transient_error(
 def write_retry_time(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, at_ms: int | None
 ) -> tuple[Mutation, ...]:
-    """Store with the last failure when its retry is due. None makes the retry due now."""
+    """Store the due time of the retry in the last failure's event. None makes it due now."""
     last = last_event(tables, invocation, record)
     if last is None or last.kind != TRANSIENT_ERROR:
         return ()
@@ -125,10 +128,11 @@ def write_retry_time(
 def wait_before_stranding(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, now_ms: int
 ) -> CountedEvent | None:
-    """The failed attempt whose retry delay was running when the invocation was paused for lack of
-    a worker. None if there is no such attempt, or its retry is due by `now_ms`.
+    """The failed attempt whose retry was pending when the invocation was paused as stranded.
 
-    Skips the last two events, which come from `paused_as_stranded`.
+    Stranded means that no worker can run it. The result is None if there is no such attempt, or its
+    retry is due by `now_ms`. The last two events are skipped, because they come from
+    `paused_as_stranded`.
     """
     event = last_event(tables, invocation, record.with_(events=max(0, record.events - 2)))
     if event is None or event.kind != TRANSIENT_ERROR:
@@ -139,7 +143,7 @@ def wait_before_stranding(
 def failure_counts(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> FailureCounts | None:
-    """The counts of the last event, if that is a failed attempt and has them."""
+    """The failure counts in the invocation's last journal event, or None if it has none."""
     last = last_event(tables, invocation, record)
     return None if last is None else last.counts
 

@@ -61,7 +61,10 @@ def kept_entries(
     record: InvocationRecord,
     last_entry: int,
 ) -> list[JournalRow] | ControlStatus:
-    """The entries up to `last_entry` and their completions, or why there are none."""
+    """The journal entries that a restart keeps, or the status that refuses the restart.
+
+    These are the entries up to `last_entry`, and their completions.
+    """
     rest = journal_of(rows, invocation)
     kept = list(islice(rest, max(0, min(last_entry, record.entries)) + 1))
     if not kept:
@@ -107,7 +110,7 @@ def _completion_id(codec: JournalCodec, entry: Entry) -> int | None:
 
 @dataclass(slots=True)
 class ObservedState:
-    """What a handler knows of the state of its object. The value None means that there is none."""
+    """The object state that a handler has read or written. None stands for an absent key."""
 
     values: dict[str, bytes | None] = field(default_factory=dict[str, bytes | None])
     names: set[str] | None = None
@@ -127,7 +130,10 @@ class ObservedState:
 def seen_state(
     codec: JournalCodec, record: InvocationRecord, kept: list[JournalRow]
 ) -> ObservedState:
-    """What the kept entries have read and written. Empty unless the handler writes to an object."""
+    """The object state that the kept journal entries have read and written.
+
+    Empty unless the handler is exclusive.
+    """
     seen = ObservedState()
     if not record.target.kind.is_exclusive:
         return seen
@@ -159,8 +165,10 @@ def seen_state(
 def state_objection(
     rows: TableReader, owner: StateOwner, seen: ObservedState
 ) -> ControlStatus | None:
-    """Check that the object is free, and still has the state that the kept journal entries have
-    `seen`. Returns the status that refuses the restart, or None.
+    """Check that a restart may reuse the object state that its kept journal entries have `seen`.
+
+    The object must be unlocked, and its state unchanged. Returns the status that refuses the
+    restart, or None.
     """
     if not seen:
         return None
@@ -251,9 +259,9 @@ def _names(codec: JournalCodec, command: Entry) -> list[str]:
 def _later_steps(
     codec: JournalCodec, commands: Iterator[JournalRow], last_entry: int
 ) -> tuple[str, ...]:
-    """The names of the steps with side effects that follow the one at which the restart begins.
+    """The names of the steps with side effects that come after the step where a restart begins.
 
-    They matter because a handler that caught the failure may have used them to undo the kept steps.
+    A handler that caught the failure may have used these steps to undo the kept ones.
     """
     dropped = (row.entry for row in commands if row.index > last_entry)
     later = (entry for entry in islice(dropped, 1, None) if entry.kind in _WITH_EFFECTS)

@@ -103,7 +103,10 @@ def move(
     due_ms: int | None = None,
     **changes: object,
 ) -> InvocationRecord:
-    """Write the record in its next stage. In a scope, also move it to that phase of its queue."""
+    """Move the invocation to `stage`, and write its record.
+
+    An invocation in a scope also moves to `phase` in its flow control queue.
+    """
     assert stage in STAGES[record.stage].successors, f"{stage.name} after {record.stage.name}"
     assert phase in STAGES[stage].phases, f"{phase.name} while {stage.name}"
     if record.target.scope and phase is not Phase.RUNNING:  # only the scheduler gives out slots
@@ -145,7 +148,10 @@ def enqueue(context: ApplyContext, invocation: RawInvocationId, record: Invocati
 def run(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
-    """Run the invocation, for the first time or again. In a scope, it first waits for slots."""
+    """Run the invocation, for the first time or again.
+
+    An invocation in a scope first waits for its concurrency slots.
+    """
     if not record.target.scope or record.stage is Stage.INVOKED:
         return _start(context, invocation, record)
     if record.has_begun:
@@ -156,7 +162,10 @@ def run(
 
 
 def start_admitted(context: ApplyContext) -> None:
-    """Start the invocations that get slots. This is the last step of a record."""
+    """Start the invocations that flow control admits.
+
+    This is the last step of applying a record.
+    """
     for invocation in context.flow.admit():
         record = read_invocation(context.rows, invocation)
         assert record is not None, "an invocation that waits in a queue exists"
@@ -184,7 +193,10 @@ def _start(
 def stop(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
 ) -> InvocationRecord:
-    """Let the leader stop the run. Reports that are not in the log yet will be dropped."""
+    """Move the invocation to `stage`, and tell the leader to stop running it.
+
+    Progress reports that are not in the log yet will be dropped.
+    """
     [phase] = STAGES[stage].phases
     return _stop(context, invocation, record, stage, phase)
 
@@ -195,7 +207,7 @@ def back_off(
     record: InvocationRecord,
     backoff: BackingOff,
 ) -> None:
-    """Free the slots of an invocation in a scope until its next attempt is due."""
+    """Free the concurrency slots of an invocation in a scope until its retry is due."""
     _stop(context, invocation, record, Stage.READY, Phase.BACKING_OFF, backoff.until_ms)
     ticket = context.flow.ticket(invocation)
     ticket.backoff, ticket.commands = backoff, record.commands
@@ -219,7 +231,7 @@ def _stop(
 
 
 def _last_wait(context: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
-    """The await point to store as the invocation's last wait, if the cluster's format allows that.
+    """The await point to store as the invocation's last wait, if the partition's format allows.
 
     A replay check against other code needs it if the invocation's own code no longer answers.
     """
@@ -253,8 +265,9 @@ def notify(
 def add_notification(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
 ) -> tuple[InvocationRecord, bool]:
-    """Add it to the journal. A second copy is ignored, unless the notification is repeatable. The
-    caller writes the record.
+    """Append a notification to the journal. Returns the record, and whether it was added.
+
+    A duplicate is ignored, unless the notification is repeatable. The caller writes the record.
     """
     identity = context.codec.notification_id(entry)
     has_any = record.entries > record.commands
@@ -357,7 +370,7 @@ def _keep(
 def _pass_on(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
 ) -> None:
-    """Leave the inbox, or pass the key on to the next invocation in it."""
+    """Remove the invocation from its object's inbox, or pass its lock to the next one waiting."""
     if record.inbox_number is not None and record.stage is Stage.INBOXED:
         context.put(write_inbox(owner, record.inbox_number, None))
     if read_lock(context.rows, owner) != invocation:
@@ -371,7 +384,10 @@ def _pass_on(
 
 
 def _take_next(context: ApplyContext, owner: StateOwner) -> RawInvocationId | None:
-    """The first invocation in the inbox; state patches before it take effect now."""
+    """Remove and return the first invocation in an object's inbox.
+
+    State patches that wait before it are applied now.
+    """
     waiting = first_waiting(context.rows, owner)
     while waiting is not None:
         if waiting.invocation is not None:
@@ -385,7 +401,7 @@ def _take_next(context: ApplyContext, owner: StateOwner) -> RawInvocationId | No
 
 
 def tell(context: ApplyContext, caller: Caller | None, outcome: Outcome) -> None:
-    """Complete the Call of a waiting caller."""
+    """Send an invocation's outcome to its caller, if the caller waits for it."""
     if caller is not None and caller.completion is not None:
         kind = MessageType.CALL_COMPLETION
         respond(context, caller.invocation, caller.completion, kind, outcome, caller.waiter_seed)
@@ -406,8 +422,9 @@ def respond(
 
 
 def expire(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
-    """Delete an invocation whose retention is over. While an ingress may still repeat its request,
-    the record stays, hidden.
+    """Delete an invocation whose retention is over.
+
+    While an ingress may still retry its request, the record stays, but is hidden.
     """
     until_ms = (record.completed_at_ms or 0) + ANSWER_KEPT_MS
     may_be_asked = record.origin is Origin.INGRESS and context.now_ms < until_ms
@@ -421,10 +438,10 @@ def expire(context: ApplyContext, invocation: RawInvocationId, record: Invocatio
 
 
 def forget(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
-    """Delete the invocation.
+    """Delete the invocation. For a workflow, also delete its state and promises.
 
-    For a workflow, this also deletes state and promises. A hidden record is the exception: they
-    were deleted when it ended, and a newer run may own the present ones.
+    A hidden record is the exception. Its workflow's state and promises were already deleted, and
+    any present ones may belong to a newer run.
     """
     context.put(write_invocation(invocation, None))
     delete_journal(context, invocation, record)
@@ -444,7 +461,10 @@ def _free_key(context: ApplyContext, invocation: RawInvocationId, record: Invoca
 def delete_journal(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
-    """Delete entries, notifications and events. The counts in the record save most scans."""
+    """Delete an invocation's journal entries, notifications and events.
+
+    The counts in the record avoid most scans.
+    """
     if record.entries <= SINGLE_DELETIONS_MAX:
         context.put(*without_entries(invocation, record.entries))
     else:

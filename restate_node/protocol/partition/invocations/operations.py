@@ -55,7 +55,7 @@ def paused_by(record: InvocationRecord) -> str | None:
 def note_operation(
     context: ApplyContext, invocation: RawInvocationId, control: ControlAction, by: str
 ) -> None:
-    """Add an operation that has just been applied, unless it has deleted the invocation."""
+    """Add an operator's action to the invocation's audit trail, if the invocation still exists."""
     record = read_invocation(context.rows, invocation)
     if record is not None and control in NOTED:
         operations = (*operations_of(record), Operation(control, by, context.now_ms))
@@ -73,15 +73,15 @@ def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
 def is_restarted(record: InvocationRecord) -> bool:
     """Whether the invocation was restarted.
 
-    Before format 4, a restart only added an operation to both the former invocation and the new
-    one. So one such operation does not count for an invocation that a restart has created.
+    Before format 4, a restart left only an audit entry, in both the former and the new invocation.
+    So if this invocation was itself created by a restart, one such entry does not count.
     """
     notes = sum(one.control is ControlAction.RESTART_AS_NEW for one in operations_of(record))
     return restarted_as(record) is not None or notes > (record.restarted_from is not None)
 
 
 def result_of(context: ApplyContext, request: Restart) -> RawInvocationId | None:
-    """The invocation that this very request has created, if it was applied before."""
+    """The invocation that this restart request has already created, if the request is a retry."""
     record = read_invocation(context.rows, request.invocation)
     if isinstance(record, RestartedRecord) and record.restart_request == request.new_invocation:
         return record.restarted_as

@@ -58,7 +58,7 @@ class Phase(IntEnum):
 
 
 class StageSpec(msgspec.Struct, frozen=True):
-    """One row of `STAGES`."""
+    """The properties of one invocation stage: its names in SQL, queue phases and successors."""
 
     text: str
     """The status in sys_invocation_status."""

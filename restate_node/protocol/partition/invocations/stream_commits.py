@@ -46,7 +46,7 @@ KEPT_TEXT_BYTES_MAX: Final = 256 * 1024
 
 
 def add(context: ApplyContext, invocation: RawInvocationId, write: StreamWrite) -> None:
-    """Add a write to the draft of its writer."""
+    """Append the chunks of a stream write to its writer's uncommitted text (the draft)."""
     head, key = table.read_head(context.rows, invocation), table.draft_key(invocation, write.writer)
     draft = table.read_passage(context.rows, key) or Passage(
         write.part, write.step, head.length, step_number=write.step_number
@@ -90,7 +90,7 @@ def keep_uncommitted_drafts(context: ApplyContext, invocation: RawInvocationId, 
 
 
 def has_commit(rows: TableReader, invocation: RawInvocationId, indexes: range) -> bool:
-    """Whether one of these entries of the journal changes the state."""
+    """Whether one of these journal entries sets state, which commits a session's stream text."""
     entries = (read_entry(rows, invocation, index) for index in indexes)
     return any(one is not None and one.kind == MessageType.SET_STATE_COMMAND for one in entries)
 
@@ -119,7 +119,7 @@ def mark_incomplete(context: ApplyContext, invocation: RawInvocationId) -> None:
 
 
 def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) -> int:
-    """How many steps begin within this many entries of the journal."""
+    """The number of steps that begin within the first `entries` entries of the journal."""
     head = table.read_head(rows, invocation)
     later = sum(1 for _ in _steps(rows, invocation, range(head.entries, entries)))
     excess = sum(1 for _ in _steps(rows, invocation, range(entries, head.entries)))
@@ -181,9 +181,9 @@ def take_back(
 def end_stream(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> bool:
-    """Settle the stream of an invocation that ends.
+    """Finalize the stream of an invocation that ends. Returns whether it has a stream.
 
-    The text of its last attempt counts if it has an output. Returns False without a stream.
+    The uncommitted text of the last attempt is kept only if the invocation has an output.
     """
     if record.outcome is None:
         take_back(context, invocation, table.drafts(context.rows, invocation))
@@ -213,7 +213,7 @@ def kept_text(
 def restore_text(
     context: ApplyContext, invocation: RawInvocationId, text: Iterable[KeptText]
 ) -> None:
-    """Give `kept_text` to an invocation that has just begun."""
+    """Write the stream rows from `kept_text` for an invocation that a restart has just created."""
     for portion in text:
         _mark(context, invocation)
         context.put(*(Mutation(STREAM + invocation + key, row) for key, row in portion.rows))
@@ -224,8 +224,8 @@ def _kept_rows(
 ) -> Iterator[Mutation]:
     """Copy the stream rows whose steps have their results in the kept journal.
 
-    A passage belongs to the result that has committed it. If it has no step number, it may belong
-    to a later result, so any later result keeps it.
+    A passage (one writer's text) is kept if the result that committed it is kept. A passage without
+    a step number may belong to a later result, so any later result also keeps it.
     """
     results = [
         (row.index, new_index)

@@ -34,7 +34,10 @@ _CANCELLATION: Final = SignalIndex(CANCEL_SIGNAL)
 def stop_of(
     rows: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> TerminationKind | None:
-    """What has stopped the invocation, or is stopping it. None if it has succeeded nevertheless."""
+    """Whether the invocation was killed or cancelled, or is being cancelled.
+
+    None if neither applies, or if it has succeeded nevertheless.
+    """
     if record.stage is not Stage.COMPLETED:
         return _of_signals(rows, invocation, record)
     if not isinstance(record.outcome, Failure):
@@ -61,7 +64,7 @@ def ended_by(
     record: InvocationRecord,
     stop: TerminationKind,
 ) -> InvocationRecord:
-    """The record of an invocation that the partition is about to end by force."""
+    """Note in the invocation's record that it is killed or cancelled, if the format allows."""
     if not context.has(Feature.STOPS):
         return record
     return marked(context.rows, invocation, record).with_(stop=stop)
@@ -72,8 +75,8 @@ def with_final_stop(
 ) -> InvocationRecord:
     """Note in the record of a failing invocation whether a cancellation has caused the failure.
 
-    A failure with code 409 but without a cancellation is recorded as such, so that nobody mistakes
-    it for a cancellation.
+    If the code is 409 but there was no cancellation, the record says so explicitly. Otherwise the
+    failure could be mistaken for a cancellation.
     """
     if not context.has(Feature.STOPS):
         return record
@@ -96,9 +99,9 @@ def _of_signals(
 def _of_unmarked(
     rows: TableReader, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> TerminationKind | None:
-    """What has stopped an invocation whose record may be older than format 5.
+    """Infer whether an invocation was killed or cancelled, for a record older than format 5.
 
-    Its journal decides; the text of the failure only if the journal is gone.
+    The journal decides. The text of the failure is used only if the journal is gone.
     """
     if record.entries:
         last = read_entry(rows, invocation, record.entries - 1) if failure == KILLED else None

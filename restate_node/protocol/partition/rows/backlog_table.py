@@ -32,7 +32,7 @@ Row = TypeVar("Row")
 
 
 class Backlog(msgspec.Struct, frozen=True, array_like=True):
-    """The chunks `[first, end)` of a producer."""
+    """A producer's queue of ingested calls that have not started: the chunks `[first, end)`."""
 
     first: int = 0
     end: int = 0
@@ -59,7 +59,7 @@ def next_producer(tables: TableReader, after: bytes) -> bytes | None:
 
 
 def push(tables: TableReader, producer: bytes, calls: Sequence[Invocation]) -> list[Mutation]:
-    """Append a chunk."""
+    """Append these calls to a producer's backlog, as one chunk."""
     old, chunk = read_backlog(tables, producer), msgspec.msgpack.encode(calls)
     new = Backlog(old.first, old.end + 1, old.calls + len(calls), old.size_bytes + len(chunk))
     return [Mutation(_chunk_key(producer, old.end), chunk), _write(producer, new)]

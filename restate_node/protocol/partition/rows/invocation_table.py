@@ -112,8 +112,9 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
         return self.stage not in (Stage.SCHEDULED, Stage.INBOXED)
 
     def stands_for(self, random_seed: int) -> bool:
-        """Whether a submission with the same id and this seed refers to this invocation, and not to
-        a new call.
+        """Whether a submitted call with the same id and this seed is a duplicate of this one.
+
+        If not, the call creates a new invocation.
         """
         return random_seed == self.random_seed or not self.is_hidden
 
@@ -126,7 +127,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What an operator has done to an invocation."""
+    """An audit entry: which action an operator has applied to an invocation, and when."""
 
     control: ControlAction
     by: str
@@ -134,7 +135,10 @@ class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class AuditedRecord(InvocationRecord, frozen=True):
-    """A record with operations (format 3). It has its own class, so other rows stay as they are."""
+    """An invocation record with an audit trail of operators' actions (format 3).
+
+    It has its own class, so that other rows stay as they are.
+    """
 
     operations: tuple[Operation, ...] = ()
 
@@ -149,8 +153,10 @@ class RestartedRecord(AuditedRecord, frozen=True):
 
 
 class ExtendedRecord(RestartedRecord, frozen=True):
-    """An invocation that was stopped, has ended with 409, was in a batch, or has a stream. Since
-    format 5.
+    """An invocation record with the further fields of format 5.
+
+    It is used if the invocation was killed or cancelled, has ended with 409, was in a batch, or has
+    a stream.
     """
 
     stop: TerminationKind | None = None

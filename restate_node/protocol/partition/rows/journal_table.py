@@ -43,7 +43,7 @@ _PASSED_EVENT: Final = b"\x03"
 
 
 class JournalRow(msgspec.Struct, frozen=True, gc=False):
-    """An entry, its index, and when it was added."""
+    """A journal entry, with its index and the time when it was added."""
 
     index: int
     entry: Entry
@@ -51,7 +51,7 @@ class JournalRow(msgspec.Struct, frozen=True, gc=False):
 
 
 class EventRecord(msgspec.Struct, frozen=True, array_like=True):
-    """An event that happened after the entry with that index. Its content is JSON."""
+    """A journal event that happened after the entry `after_index`. Its content is JSON."""
 
     after_index: int
     at_ms: int
@@ -73,7 +73,7 @@ _event_decoder = msgspec.msgpack.Decoder(CountedEvent)
 
 
 def write_entry(invocation: RawInvocationId, index: int, entry: Entry, at_ms: int) -> Mutation:
-    """Put an entry at its index."""
+    """Write a journal entry at its index."""
     return Mutation(_entry_key(invocation, index), _HEAD.pack(entry.kind, at_ms) + entry.payload)
 
 
@@ -100,8 +100,10 @@ def journal_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[Jou
 def read_journal(
     tables: TableReader, invocation: RawInvocationId, length: int, start: int = 0
 ) -> list[Entry]:
-    """The entries `[start, length)`. Most journals are short, and a scan costs as much as
-    several rows that are read one by one.
+    """Read the journal entries `[start, length)`.
+
+    A few entries are read one by one, because a scan costs as much as several such reads, and most
+    journals are short.
     """
     if length - start <= POINT_READS_MAX:
         found = (read_entry(tables, invocation, index) for index in range(start, length))
@@ -135,8 +137,9 @@ def has_cancel_signal(tables: TableReader, invocation: RawInvocationId) -> bool:
 
 
 def write_passed_event(invocation: RawInvocationId, event: Invocation) -> Mutation:
-    """Keep the hook's event for the last callee that failed. It lies among the notifications, and
-    is deleted with them. Since format 5.
+    """Store the hook event of the invocation's last failed callee. Since format 5.
+
+    The row is stored among the invocation's notifications, and is deleted with them.
     """
     return Mutation(NOTIFICATION + invocation + _PASSED_EVENT, _encode(event))
 

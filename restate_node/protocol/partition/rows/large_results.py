@@ -29,12 +29,15 @@ SPLIT_MARK: Final = b"\xc1"
 
 
 def result_key(key: bytes) -> bytes:
-    """The key of the result that belongs to this row of an invocation."""
+    """The key of the separate row for the large result of the invocation at `key`."""
     return RESULT + key[KIND_BYTES:]
 
 
 def split(key: bytes, row: bytes) -> tuple[bytes, bytes | None]:
-    """The row as it is to be stored, and the result beside it, if that is large."""
+    """Split a large result off an invocation's row.
+
+    Returns the row to store, and the result, or None if the row is stored whole.
+    """
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, row)
     outcome = record.outcome
@@ -46,7 +49,7 @@ def split(key: bytes, row: bytes) -> tuple[bytes, bytes | None]:
 
 
 def is_split(key: bytes, row: bytes) -> bool:
-    """Whether the result is missing in a row as it is stored."""
+    """Whether this is an invocation's stored row whose large result is in a separate row."""
     return row[:1] == SPLIT_MARK and key.startswith(INVOCATION)
 
 

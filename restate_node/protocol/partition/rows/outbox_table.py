@@ -42,7 +42,7 @@ _decoder = msgspec.msgpack.Decoder(OutboxMessage)
 
 
 def write_message(number: int, message: OutboxMessage | None) -> Mutation:
-    """Add a message, or remove it."""
+    """Add a message to the outbox, or remove it with None."""
     value = None if message is None else _encode(message)
     return Mutation(OUTBOX + _NUMBER.pack(number), value)
 

@@ -23,7 +23,7 @@ class Scan(Protocol):
 
 
 class Overlay:
-    """Uncommitted changes over stored rows.
+    """Uncommitted changes on top of stored rows.
 
     The owner adds to `changes`, and MUST NOT remove a key.
     """
@@ -50,7 +50,10 @@ class Overlay:
     def scan_over(
         self, scan: Scan, start: bytes, end: bytes, rows_max: int, *, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """What `scan` would return after the changes. `reverse`: it returns the last row first."""
+        """Scan the stored rows with `scan`, and merge in the uncommitted changes.
+
+        `reverse` means that `scan` returns the last row first.
+        """
         if self.cleared:
             scan = partial(self._scan_uncleared, scan, reverse)
         while changed := self._between(start, end):

@@ -22,7 +22,10 @@ PROMISE: Final = b"pr"
 
 
 class PromiseWaiter(msgspec.Struct, frozen=True, array_like=True):
-    """An invocation of the same workflow, and its completion; `waiter_seed` as in `wal.Respond`."""
+    """An invocation of the same workflow that waits for a promise, with its completion id.
+
+    `waiter_seed` is as in `wal.Respond`.
+    """
 
     invocation: RawInvocationId
     completion: int
@@ -51,13 +54,13 @@ _decoder = msgspec.msgpack.Decoder(TimestampedPromise)
 
 
 def read_promise(tables: TableReader, owner: StateOwner, name: str) -> TimestampedPromise:
-    """A promise without a row is open."""
+    """Read a workflow's promise. If it has no row, return an open promise."""
     raw = tables.get(owner_prefix(PROMISE, owner) + name.encode())
     return TimestampedPromise() if raw is None else decode_promise(raw)
 
 
 def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutation:
-    """Change a promise."""
+    """Write the record of a workflow's promise."""
     return Mutation(owner_prefix(PROMISE, owner) + name.encode(), _encode(record))
 
 

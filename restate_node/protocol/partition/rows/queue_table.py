@@ -39,7 +39,7 @@ _NO_INVOCATION: Final = b""
 
 
 class StatePatch(msgspec.Struct, frozen=True, array_like=True):
-    """The state that an object shall have, if it has the expected version by then."""
+    """A queued replacement of an object's state. It applies only at the expected version."""
 
     new_state: dict[str, bytes]
     expected_version: str | None = None
@@ -47,7 +47,7 @@ class StatePatch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InboxEntry(msgspec.Struct, frozen=True, gc=False):
-    """A position in an inbox. Without an invocation, it belongs to a state patch."""
+    """An entry in an object's inbox: a waiting invocation, or with None a state patch."""
 
     owner: StateOwner
     number: int

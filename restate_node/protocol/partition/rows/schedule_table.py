@@ -54,13 +54,13 @@ def read_schedule(tables: TableReader, name: str) -> ScheduleRecord | None:
 
 
 def schedule_at(tables: TableReader, address: RawInvocationId) -> ScheduleRecord | None:
-    """The schedule with that address."""
+    """The schedule with this pseudo invocation id (see `address_of`), or None."""
     name = tables.get(SCHEDULE_NAME + address)
     return None if name is None else read_schedule(tables, name.decode())
 
 
 def schedules_from(tables: TableReader, first: str, rows_max: int) -> ScheduleRecords:
-    """A page in the order of the names."""
+    """Read a page of schedules in the order of their names, starting at `first`."""
     end = successor(SCHEDULE)
     rows = tables.scan(SCHEDULE + first.encode(), end, rows_max=rows_max)
     more = rows and tables.scan(rows[-1][0] + b"\x00", end, rows_max=1)

@@ -26,7 +26,7 @@ def key_hash(key: str) -> bytes:
 def write_scoped_key(
     invocation: RawInvocationId, target: Target, *, exists: bool
 ) -> list[Mutation]:
-    """Add or remove the row of an invocation, if it needs one."""
+    """Add or remove the index row that finds a scoped invocation by its key, if it needs one."""
     if target.scope is None or not target.kind.is_keyed:
         return []
     hashed = key_hash(target.key)

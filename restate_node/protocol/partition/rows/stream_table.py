@@ -40,7 +40,7 @@ _Record = TypeVar("_Record")
 
 
 class StreamHead(msgspec.Struct, frozen=True, array_like=True):
-    """The number of the next row, and the size of the passages that are kept."""
+    """The header of a stream: the number of its next row, and the size of its committed text."""
 
     length: int = 0
     kept_bytes: int = 0
@@ -51,7 +51,7 @@ class StreamHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Passage(msgspec.Struct, frozen=True, array_like=True):
-    """What one writer has written. `first` is the number of its first row."""
+    """The text that one writer has added to a stream's part. `first` numbers its first row."""
 
     part: str
     step: str
@@ -70,7 +70,7 @@ _rows: msgspec.msgpack.Decoder[StreamRow] = msgspec.msgpack.Decoder(StreamRow)
 
 
 def read_head(tables: TableReader, invocation: RawInvocationId) -> StreamHead:
-    """The head. Its length is 0 if the invocation has no stream."""
+    """Read the header of an invocation's stream. Its length is 0 if there is no stream."""
     raw = tables.get(STREAM + invocation + _HEAD)
     return StreamHead() if raw is None else _decoded(_heads, raw)
 
@@ -95,7 +95,7 @@ def row_key(invocation: RawInvocationId, number: int) -> bytes:
 
 
 def write_row(invocation: RawInvocationId, number: int, row: StreamRow | None) -> Mutation:
-    """Add a row, or delete it with None."""
+    """Add a row to an invocation's stream, or delete it with None."""
     return Mutation(row_key(invocation, number), None if row is None else _encode(row))
 
 
@@ -107,7 +107,7 @@ def decode_row(key: bytes, raw: bytes) -> tuple[int, StreamRow]:
 def rows_from(
     tables: TableReader, invocation: RawInvocationId, start: int
 ) -> Iterator[tuple[int, StreamRow]]:
-    """The rows from this number on."""
+    """The rows of an invocation's stream, with their numbers, from `start` on."""
     found = rows_between(tables, row_key(invocation, start), STREAM + invocation + _DRAFT)
     return (decode_row(key, raw) for key, raw in found)
 
@@ -142,18 +142,18 @@ def write_passage(key: bytes, passage: Passage | None) -> Mutation:
 
 
 def drafts(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Passage]:
-    """The passages that are not kept yet, by their keys."""
+    """The stream's passages that are not committed yet, by their row keys."""
     prefix = STREAM + invocation
     return _by_key(rows_between(tables, prefix + _DRAFT, prefix + _HEAD))
 
 
 def whole_drafts(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Passage]:
-    """The drafts that only wait for the result of their step."""
+    """The fully written passages that are committed as soon as their step has a result."""
     return _by_key(rows_of(tables, STREAM + invocation + _WHOLE))
 
 
 def uncommitted_drafts(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Passage]:
-    """The drafts that only wait for a commit of their session."""
+    """The passages that are committed as soon as their session commits its state."""
     return _by_key(rows_of(tables, STREAM + invocation + _UNCOMMITTED))
 
 

@@ -119,14 +119,14 @@ class TableReader(Protocol):
 
 
 class Mutation(msgspec.Struct, frozen=True, gc=False):
-    """Write one row, or delete it when the value is None. Made for each row of each record."""
+    """A write of one row, or its deletion if the value is None. Each record creates many."""
 
     key: bytes
     value: bytes | None
 
 
 class LeaderRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The newest announcement that was applied."""
+    """The partition's leader, according to the newest announcement that was applied."""
 
     epoch: LeaderEpoch
     node: GenerationalNodeId
@@ -142,7 +142,7 @@ _leader_decoder = msgspec.msgpack.Decoder(LeaderRecord)
 
 
 def read_highest(tables: TableReader, partition: PartitionId, producer: Producer) -> Number | None:
-    """The highest applied number of a writer."""
+    """The highest sequence number applied from this producer, for deduplication."""
     raw = tables.get(_dedup_key(partition, producer))
     if raw is None:
         return None
@@ -153,7 +153,7 @@ def read_highest(tables: TableReader, partition: PartitionId, producer: Producer
 
 
 def write_highest(partition: PartitionId, producer: Producer, number: Number) -> Mutation:
-    """Remember the number of a record that is being applied."""
+    """Store the producer's sequence number of the record being applied, for deduplication."""
     key = _dedup_key(partition, producer)
     if producer is SELF:
         return Mutation(key, _U64_PAIR.pack(*number))
@@ -161,13 +161,13 @@ def write_highest(partition: PartitionId, producer: Producer, number: Number) ->
 
 
 def senders(tables: TableReader, partition: PartitionId) -> Iterator[tuple[PartitionId, int]]:
-    """The other partitions that have sent messages, each with its highest number."""
+    """The other partitions that have sent messages, each with its highest sequence number."""
     for sender, number in _highest_numbers(tables, partition, _PARTITION):
         yield PartitionId(int.from_bytes(sender)), number
 
 
 def producers(tables: TableReader, partition: PartitionId) -> Iterator[tuple[bytes, int]]:
-    """The ingresses and producers that have written records, each with its highest number."""
+    """The ingresses and producers that wrote records, with their highest sequence numbers."""
     return _highest_numbers(tables, partition, _INGRESS)
 
 
@@ -272,7 +272,7 @@ def write_comparison(partition: PartitionId, comparison: LastComparison) -> Muta
 
 
 def without_former_cluster(partition: PartitionId) -> list[Mutation]:
-    """Delete the rows about leaders, replicas and the log. A restored cluster has its own."""
+    """Delete the former cluster's rows about leaders, replicas and the log, for a restore."""
     keys = [_machine_key(partition, variable) for variable in (_LEADER, _DURABILITY, _COMPARISON)]
     return [Mutation(key, None) for key in (_dedup_key(partition, SELF), *keys)]
 
@@ -283,7 +283,7 @@ def read_format(tables: TableReader, partition: PartitionId) -> int:
 
 
 def write_format(partition: PartitionId, written: int) -> Mutation:
-    """Remember the format."""
+    """Store the newest data format that the partition's rows may use."""
     return Mutation(_machine_key(partition, _FORMAT), _U64.pack(written))
 
 
@@ -298,7 +298,7 @@ def write_inbox_number(partition: PartitionId, number: int) -> Mutation:
 
 
 def read_outbox_number(tables: TableReader, partition: PartitionId) -> int:
-    """The number that the next message gets; they begin with 1, as producers' numbers do."""
+    """The sequence number of the next outbox message. Like a producer's, they begin with 1."""
     return max(1, _read_number(tables, partition, _OUTBOX_NUMBER))
 
 
@@ -336,7 +336,7 @@ def _machine_key(partition: PartitionId, variable: int) -> bytes:
 
 
 class StateOwner(msgspec.Struct, frozen=True, gc=False):
-    """An object of a service, as its state is addressed."""
+    """Identifies the virtual object or workflow that owns some state."""
 
     partition_key: int
     service: str
@@ -353,7 +353,7 @@ class StateEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 def write_state(owner: StateOwner, name: str, value: bytes | None) -> Mutation:
-    """Set an entry, or clear it with None."""
+    """Set an entry of an object's state, or clear it with None."""
     return Mutation(owner_prefix(STATE, owner) + name.encode(), value)
 
 
@@ -397,7 +397,7 @@ def _sized_name(service: str) -> bytes:
 
 
 def owner_in(key: bytes) -> tuple[StateOwner, int]:
-    """The owner in a key, and where it ends there."""
+    """Decode the state owner from a row key. Returns it, and the offset at which it ends."""
     try:
         key_hash = _U64.unpack_from(key, KIND_BYTES)[0]
         service, position = _sized(key, KIND_BYTES + _U64.size)
@@ -456,6 +456,9 @@ def rows_between(
 
 
 def successor(prefix: bytes) -> bytes:
-    """The first key after all keys with that prefix. No kind consists only of 0xff bytes."""
+    """The first key after all keys with this prefix.
+
+    The prefix must not consist only of 0xff bytes, and no table's prefix does.
+    """
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,))

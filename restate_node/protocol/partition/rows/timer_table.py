@@ -28,7 +28,10 @@ _TIME_MAX: Final = (1 << 63) - 1
 
 
 class Timer(msgspec.Struct, frozen=True, gc=False):
-    """An action and its time. `waiter_seed` (see `wal.Respond`) is the value of the row."""
+    """A stored timer: when it fires, what it does, and for which invocation.
+
+    `waiter_seed` (see `wal.Respond`) is stored as the value of the timer's row.
+    """
 
     at_ms: int
     kind: TimerKind

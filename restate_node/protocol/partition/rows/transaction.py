@@ -24,7 +24,7 @@ _KEY_AND_VALUE: Final = attrgetter("key", "value")
 
 
 class Transaction(Overlay):
-    """A TableReader over another one; collects mutations until it is committed."""
+    """Collects mutations on top of a TableReader until they are committed. Reads see them."""
 
     __slots__ = ("_base", "large_values")
 

@@ -47,13 +47,13 @@ _PARTITION: Final = struct.Struct(">Q")
 
 
 class ValueDeleted(Exception):
-    """The value lost its holders, and was deleted before the reader had all pieces."""
+    """A large value lost its last reference, and was deleted before the reader had all pieces."""
 
 
 class ValueRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The record of a large value, with the pieces that have come.
+    """The bookkeeping row of a large value: its stored pieces, and its reference count.
 
-    `expires_at_ms` counts only without holders.
+    `expires_at_ms` applies only while `holders`, the reference count, is 0.
     """
 
     expires_at_ms: int
@@ -70,7 +70,7 @@ _decoder = msgspec.msgpack.Decoder(ValueRecord)
 
 
 def large_value_in(tables: TableReader, data: bytes) -> LargeValue | None:
-    """The value to which a row, record, entry or value refers, if there is one."""
+    """The large value to which these bytes (a row, record, entry or value) refer, or None."""
     reference = reference_in(data)
     if reference is None or (record := read_value(tables, reference)) is None:
         return None
@@ -86,18 +86,18 @@ def read_piece(tables: TableReader, reference: Reference, number: int) -> bytes:
 
 
 def pieces_of(tables: TableReader, value: LargeValue) -> Iterator[bytes]:
-    """Reads each piece when it is asked for. Raises ValueDeleted."""
+    """Lazily read the pieces of a large value, in order. Raises ValueDeleted."""
     return (read_piece(tables, value.reference, number) for number in range(value.pieces))
 
 
 def size_of(tables: TableReader, value: bytes) -> int:
-    """The size of a value that may be a reference."""
+    """The size of a value, or of the large value to which it refers."""
     large = large_value_in(tables, value)
     return len(value) if large is None else large.size_bytes
 
 
 def whole(tables: TableReader, value: bytes) -> bytes:
-    """The content of a value that may be a reference, in one step."""
+    """Return a value's content, reading all pieces at once if it refers to a large value."""
     large = large_value_in(tables, value)
     return value if large is None else b"".join(pieces_of(tables, large))
 
@@ -115,12 +115,12 @@ def read_value(tables: TableReader, reference: Reference) -> ValueRecord | None:
 
 
 def new_value(now_ms: int) -> ValueRecord:
-    """A value without pieces and holders."""
+    """The record of a new large value, which has no pieces and no references to it yet."""
     return ValueRecord(now_ms + KEPT_MS)
 
 
 def with_piece(record: ValueRecord, piece: Piece) -> tuple[Mutation, Mutation]:
-    """Add the next piece."""
+    """The mutations that append the next piece to a large value."""
     size_bytes = record.size_bytes + len(piece.content)
     longer = replace(record, pieces=record.pieces + 1, size_bytes=size_bytes)
     row = Mutation(_piece_key(piece.reference, piece.number), piece.content)
@@ -134,20 +134,23 @@ def without_value(reference: Reference, record: ValueRecord) -> list[Mutation]:
 
 
 def held_by_run(invocation: RawInvocationId, reference: Reference) -> Mutation:
-    """Keep a large value from expiring until the invocation's run ends, or sends its next value."""
+    """Keep a large value from expiring while the invocation that sent it runs.
+
+    The hold ends with the invocation's run, or when that run sends its next large value.
+    """
     return Mutation(RUNNING + invocation, reference)
 
 
 def held_by_sender(sender: PartitionId, reference: Reference | None) -> Mutation:
-    """Keep a large value from expiring until the message of another partition has come.
+    """Keep a large value from expiring until the sending partition's message has arrived.
 
-    None releases it.
+    A `reference` of None releases the value.
     """
     return Mutation(SENDER + _PARTITION.pack(sender), reference)
 
 
 def expiry(reference: Reference, record: ValueRecord) -> Timer:
-    """The timer that deletes a large value without holders.
+    """The timer that deletes a large value to which no row refers.
 
     The value's reference fits into the timer's field for an invocation id, because both have the
     same size.
@@ -156,9 +159,9 @@ def expiry(reference: Reference, record: ValueRecord) -> Timer:
 
 
 def count_holders(rows: Transaction, mutation: Mutation, now_ms: int) -> Timer | None:
-    """Update the holder counts of large values, before the row changes.
+    """Update the reference counts of large values for a mutation, before it is applied.
 
-    Returns the timer to set if a value loses its last holder.
+    Returns the expiry timer to set if a value loses its last reference.
     """
     if not mutation.key.startswith(HOLDERS):
         return None

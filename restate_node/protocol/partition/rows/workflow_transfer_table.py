@@ -33,7 +33,7 @@ def parts_prefix(former: RawInvocationId, new: RawInvocationId) -> bytes:
 
 
 def write_part(message: TransferWorkflowPart) -> Mutation:
-    """Keep a part."""
+    """Store one part of a workflow that a restart is moving to a new key."""
     prefix = parts_prefix(message.invocation, message.new_invocation)
     return Mutation(prefix + _NUMBER.pack(message.number), _encode(message.part))
 
