@@ -15,7 +15,7 @@ RACE_PAUSE_MAX_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Exponential pauses, from the first to the longest, each `factor` times the last."""
+    """Exponential backoff from `first_s` to `longest_s`, growing by `factor` per failure."""
 
     first_s: float
     longest_s: float
@@ -39,7 +39,7 @@ def jittered(seconds: float, rng: Random) -> float:
 
 
 def pause_after_lost_race_s(lost: int, attempt_s: float, rng: Random) -> float:
-    """A random pause that spreads the attempts of writers of which only one wins at a time.
+    """A random backoff for a writer that has lost `lost` races against concurrent writers.
 
     Each lost race is a sign of more writers, so it makes the range of the pause four times as long.
     """

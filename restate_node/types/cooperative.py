@@ -38,13 +38,13 @@ def mapped(
 
 
 def pause_if_large(data: bytes) -> Steps[None]:
-    """End the step if the data is large. The next pass over it then gets its own step."""
+    """Yield to other tasks if the data is large, so that processing it gets its own step."""
     if len(data) > BYTES_PER_STEP:
         yield
 
 
 def in_one_step(function: Callable[[Item], Result]) -> Callable[[Item], Steps[Result]]:
-    """Adapt a short function to a caller that expects steps."""
+    """Wrap a quick function as a `Steps` generator that never pauses."""
 
     def steps(item: Item) -> Steps[Result]:
         yield from ()

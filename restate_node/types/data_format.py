@@ -43,7 +43,7 @@ class Format(IntEnum):
 
 @unique
 class Feature(Enum):
-    """What a format has added. A node writes it only when all nodes know that format."""
+    """A feature that a data format has added. Nodes write it only when all know that format."""
 
     LARGE_RECORDS = Format.SECOND, "records and frames above 32 MiB (`types.log.records`)"
     LARGE_RESULTS = Format.SECOND, "results in rows of their own (`partition.rows.large_results`)"

@@ -71,7 +71,7 @@ class StorageState(Enum):
 
     @property
     def can_write(self) -> bool:
-        """Whether an open loglet may still store here."""
+        """Whether an open loglet may still store records on this log server."""
         return self in (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
     @property
@@ -81,7 +81,7 @@ class StorageState(Enum):
 
     @property
     def readable(self) -> bool:
-        """Whether a read may succeed."""
+        """Whether a read from this log server may succeed."""
         return self is not StorageState.DISABLED
 
     @property
@@ -119,7 +119,7 @@ class WorkerState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class NodeLocation:
-    """`region.zone`, `region`, or no location."""
+    """The region and zone of a node, written as `region.zone` or `region`. It may be empty."""
 
     region: str = ""
     zone: str = ""
@@ -141,8 +141,9 @@ class NodeLocation:
                 return str(self)
 
     def within(self, outer: NodeLocation) -> bool:
-        """Whether the locations are equal or this is a zone in that region. Every location is
-        within the empty one.
+        """Whether this location equals `outer`, or is a zone in the region `outer`.
+
+        Every location is within the empty one.
         """
         if outer.zone:
             return self == outer
@@ -181,7 +182,7 @@ class Node:
 
     @property
     def host(self) -> str:
-        """The failure domain of the scope `node` (`types.cluster.hosts`)."""
+        """The node's host, its failure domain for the scope `node` (`types.cluster.hosts`)."""
         return host_of(self.name)
 
     def has_role(self, role: Role) -> bool:
@@ -189,8 +190,10 @@ class Node:
 
 
 def pinned(address: str, ip: str | None) -> str:
-    """The address that the fabric dials: `http://node-1:5122/#10.0.0.7` connects to that IP
-    address, and checks the certificate for the name. Earlier releases ignore the fragment.
+    """Pin an address to an IP address, by appending that IP address as a URL fragment.
+
+    For `http://node-1:5122/#10.0.0.7`, the fabric connects to the IP address, and checks the
+    certificate for the name. Earlier releases ignore the fragment.
     """
     return address if ip is None else f"{address}#{ip}"
 
@@ -262,7 +265,7 @@ class NodesConfiguration:
         return tuple(node for nodes in by_host(self.all_nodes()).values() for node in nodes)
 
     def further_members(self, first: Node) -> tuple[Node, ...]:
-        """The nodes that this node runs on its host, ordered by id."""
+        """The further members that the node `first` runs on its host, ordered by id."""
         return tuple(n for n in self.all_nodes() if n.host == first.name and n.id != first.id)
 
     def node(self, node_id: PlainNodeId) -> Node | None:
@@ -327,7 +330,7 @@ class NodesConfiguration:
         return self._next({**self.nodes, node_id: TOMBSTONE}, now_hlc)
 
     def held(self, since_ms: int | None) -> NodesConfiguration:
-        """The next version, on hold since that time. None releases the cluster."""
+        """The next version, with the cluster on hold since `since_ms`. None releases the hold."""
         return replace(self, version=Version(self.version + 1), held_since_ms=since_ms)
 
     def _next(

@@ -25,14 +25,17 @@ PRODUCER_ID_BYTES: Final = 16
 
 
 class SelfProposal(msgspec.Struct, frozen=True, array_like=True, tag="self"):
-    """Record number `sequence` of the leader of this epoch. Its announcement has number 0."""
+    """The deduplication id of a leader's own record: the leader's epoch, and a sequence number.
+
+    The leader's announcement has the number 0.
+    """
 
     epoch: Annotated[LeaderEpoch, UNSIGNED]
     sequence: Annotated[int, UNSIGNED]
 
 
 class IngressProducer(msgspec.Struct, frozen=True, array_like=True, tag="ingress"):
-    """Record number `sequence` of a writer with a random id of 16 bytes."""
+    """The deduplication id of a record: its writer's random 16-byte id, and a sequence number."""
 
     producer: Annotated[bytes, exactly(PRODUCER_ID_BYTES)]
     sequence: Annotated[int, UNSIGNED]

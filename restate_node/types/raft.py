@@ -107,7 +107,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, tag="meta"):
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):
-    """The state of a state machine. The one at index 0 is empty and names the first voters."""
+    """A Raft snapshot of the state machine. At index 0, it is empty and names the first voters."""
 
     meta: SnapshotMeta = SnapshotMeta()
     data: bytes = b""
@@ -132,7 +132,10 @@ class PreVote(RaftHeader, frozen=True, array_like=True, tag="pv"):
 
 
 class PreVoteReply(RaftHeader, frozen=True, array_like=True, tag="pvr"):
-    """`term` is the requested one if the vote is granted, otherwise the receiver's own."""
+    """The answer to a PreVote.
+
+    `term` is the requested Raft term if the vote is granted, otherwise the voter's own term.
+    """
 
     granted: bool
 
@@ -148,7 +151,7 @@ class Vote(RaftHeader, frozen=True, array_like=True, tag="v"):
 
 
 class VoteReply(RaftHeader, frozen=True, array_like=True, tag="vr"):
-    """The vote. It is final for this term."""
+    """The answer to a Vote. It is final for this Raft term."""
 
     granted: bool
 
@@ -163,11 +166,13 @@ class AppendEntries(RaftHeader, frozen=True, array_like=True, tag="a"):
 
 
 class AppendEntriesReply(RaftHeader, frozen=True, array_like=True, tag="ar"):
-    """If accepted, all entries up to `index` are durable here. If refused, `index` is the previous
-    index that did not match.
+    """A follower's answer to AppendEntries.
 
-    `hint_index` and `hint_term` name the last entry here that can match the leader's log. So the
-    leader skips a whole conflicting term in one round trip.
+    If accepted, all entries up to `index` are durable on the follower. If refused, `index` is the
+    previous index that did not match.
+
+    `hint_index` and `hint_term` name the follower's last entry that can match the leader's log. So
+    the leader skips a whole conflicting term in one round trip.
     """
 
     accepted: bool
@@ -177,14 +182,17 @@ class AppendEntriesReply(RaftHeader, frozen=True, array_like=True, tag="ar"):
 
 
 class Heartbeat(RaftHeader, frozen=True, array_like=True, tag="h"):
-    """Confirms the leader. `read_round` numbers the leadership check that reads wait for."""
+    """The Raft leader's heartbeat.
+
+    `read_round` numbers the leadership check that linearizable reads wait for.
+    """
 
     commit: Index
     read_round: int
 
 
 class HeartbeatReply(RaftHeader, frozen=True, array_like=True, tag="hr"):
-    """The receiver still followed this leader when it received the round."""
+    """The answer to a Heartbeat: the sender still followed this leader in `read_round`."""
 
     read_round: int
 
@@ -196,7 +204,7 @@ class InstallSnapshot(RaftHeader, frozen=True, array_like=True, tag="s"):
 
 
 class InstallSnapshotReply(RaftHeader, frozen=True, array_like=True, tag="sr"):
-    """All entries up to `index` are durable here."""
+    """The answer to InstallSnapshot: all entries up to `index` are durable on the follower."""
 
     index: Index
 

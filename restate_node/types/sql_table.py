@@ -101,7 +101,10 @@ class SqlTable:
         return tuple(name for name in self.names if name in names)
 
     def narrowed(self, rows: list[list[Any]], columns: Iterable[str] | None) -> list[list[Any]]:
-        """Rows with only these columns. Another release may know fewer of the last columns."""
+        """Reduce the rows to these columns.
+
+        Rows from another release may lack the last columns, which then become None.
+        """
         if columns is None:
             return rows
         positions = [self.names.index(name) for name in columns]

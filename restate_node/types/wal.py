@@ -60,7 +60,7 @@ class AnnouncedReplicas(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StrictStruct(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A type that rejects unknown fields: replicas that ignored one would differ."""
+    """A struct that rejects unknown fields, because a replica that ignored one would diverge."""
 
     since: ClassVar[Format] = Format.FIRST
     """The format that introduced a command. Its records have at least that format."""
@@ -112,7 +112,7 @@ class CompareRows(StrictStruct, frozen=True, tag="compare-rows"):
 
 
 class RecordComparison(StrictStruct, frozen=True, tag="note-comparison"):
-    """Whether the replicas had the same rows at that LSN."""
+    """Record whether the replicas had the same rows at `lsn`."""
 
     since = Feature.COMPARISONS.since
     lsn: Lsn
@@ -129,9 +129,10 @@ class Invoke(StrictStruct, frozen=True, tag="invoke"):
 
 
 class StorePiece(StrictStruct, frozen=True, tag="piece"):
-    """Keep a piece of a large value. Pieces come in order, and then a record that refers to them:
-    the report of a run, the message of a partition with this number, or the request of a client
-    (None).
+    """Store one piece of a large value.
+
+    The pieces come in order, followed by a record that refers to them. `sender` identifies that
+    record: a run's progress report, a partition's message, or a client's request (None).
     """
 
     since = Feature.PIECES.since
@@ -163,8 +164,9 @@ class DrainBacklog(StrictStruct, frozen=True, tag="drain-backlog"):
 
 
 class AttemptProgress(StrictStruct, frozen=True, tag="attempt"):
-    """The progress of an attempt since its last report. Replicas ignore it if the run is no longer
-    current.
+    """The progress of an attempt since its last report.
+
+    Replicas ignore it if `run` is no longer the invocation's current run.
     """
 
     invocation: RawInvocationId
@@ -176,7 +178,7 @@ class AttemptProgress(StrictStruct, frozen=True, tag="attempt"):
 
 
 class Hook(msgspec.Struct, frozen=True, array_like=True):
-    """The call that announces a failure. The leader has looked up its handler, as for `Callee`."""
+    """The call of a failure hook. The leader has looked up its handler, as for `Callee`."""
 
     invocation: RawInvocationId
     target: Target
@@ -184,14 +186,17 @@ class Hook(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-hook"):
-    """The last report of a run that may pause or fail its invocation, or suspends on a worker."""
+    """A run's last `AttemptProgress`, which can carry the invocation's failure hook.
+
+    It is used if the report may pause or fail the invocation, or suspends it on a worker.
+    """
 
     since = Feature.HOOKS.since
     hook: Hook | None = None
 
 
 class AnnounceTimeout(StrictStruct, frozen=True, tag="announce-timeout"):
-    """A step of the run has timed out, and its thread goes on."""
+    """Tell the failure hook that a step has timed out, while the step's thread keeps running."""
 
     since = Feature.STEP_LEASES.since
     invocation: RawInvocationId
@@ -200,7 +205,7 @@ class AnnounceTimeout(StrictStruct, frozen=True, tag="announce-timeout"):
 
 
 class WriteStream(StrictStruct, frozen=True, tag="write-stream"):
-    """Add a run's write to its stream.
+    """Append a write to the stream of a running invocation.
 
     With `replaces`, the earlier text of the same step in that part is deleted first.
     """
@@ -224,7 +229,7 @@ class AmendStream(StrictStruct, frozen=True, tag="amend-stream"):
 
 
 class DiscardUncommitted(StrictStruct, frozen=True, tag="drop-drafts"):
-    """The run begins an attempt or pauses, so the text of steps without a result is void."""
+    """Delete the stream text of steps without a result, when an attempt begins or a run pauses."""
 
     since = Feature.STREAMS.since
     invocation: RawInvocationId
@@ -232,8 +237,9 @@ class DiscardUncommitted(StrictStruct, frozen=True, tag="drop-drafts"):
 
 
 class PropagateEvent(StrictStruct, frozen=True, tag="pass-event"):
-    """A callee has failed, and its caller decides whether the hook gets this event. `caller_seed`
-    is as `waiter_seed` in `Respond`.
+    """Pass a failed callee's hook event to its caller, which decides whether it is sent.
+
+    `caller_seed` works like `waiter_seed` in `Respond`.
     """
 
     since = Feature.PASSED_EVENTS.since
@@ -261,8 +267,9 @@ class NotifyInPieces(StrictStruct, frozen=True, tag="notify-in-pieces"):
 
 
 class Respond(StrictStruct, frozen=True, tag="respond"):
-    """The outcome of an operation for which an invocation waits. None means that the output does
-    not exist yet.
+    """Deliver the outcome of a call or other request to the invocation that waits for it.
+
+    An outcome of None means that the output does not exist yet.
 
     A later invocation may have the same id, through an idempotency key or a deleted workflow. So a
     waiting invocation sends its random seed as `waiter_seed`, and only the invocation with this
@@ -359,15 +366,20 @@ class PauseStranded(StrictStruct, frozen=True, tag="strand"):
 
 
 class PauseIncompatible(PauseStranded, frozen=True, tag="strand-as"):
-    """Pause an invocation that does not fit the changed code of its deployment. It needs no pin."""
+    """Pause an invocation that does not fit the changed code of its deployment.
+
+    The invocation need not be pinned to that deployment.
+    """
 
     since = Feature.ANNOUNCED_MISFITS.since
     by: str
 
 
 class Restart(ApplyControlAs, frozen=True, tag="restart"):
-    """A restart that the former invocation notes. With `key` a workflow continues under that key,
-    which determines its id. `new_invocation` then only identifies the request.
+    """Restart an invocation, and note the restart in the former invocation's record.
+
+    With `key`, a workflow continues under that key, which determines its new id. `new_invocation`
+    then only identifies the request.
     """
 
     since = Feature.RESTARTS.since
@@ -375,8 +387,10 @@ class Restart(ApplyControlAs, frozen=True, tag="restart"):
 
 
 class ApplyBatchControl(StrictStruct, frozen=True, tag="operate-in-batch"):
-    """An operation of a batch. It cancels or restarts no invocation a second time, and a repetition
-    with the same number `batch` gets the first answer.
+    """Apply an operator's request to one invocation, as part of a batch.
+
+    An invocation is never cancelled or restarted a second time. A retry with the same `batch`
+    number gets the first answer.
     """
 
     since = Feature.BATCHES.since
@@ -397,7 +411,10 @@ class JoinCall(StrictStruct, frozen=True, tag="join-call"):
 
 
 class TransferWorkflowPart(StrictStruct, frozen=True, tag="carry-over"):
-    """One part of a workflow, for the partition of its new key. `ContinueWorkflow` follows them."""
+    """One part of a restarted workflow's data, sent to the partition of its new key.
+
+    `ContinueWorkflow` follows the last part.
+    """
 
     since = Feature.RESTARTS.since
     invocation: RawInvocationId
@@ -424,8 +441,9 @@ class WorkflowContinued(StrictStruct, frozen=True, tag="workflow-continued"):
 
 
 class ChangeRules(StrictStruct, frozen=True, tag="change-rules"):
-    """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
-    that version of the rule book.
+    """Set the limits of flow control rules by pattern; None deletes a rule.
+
+    If `version` is given, this record completes that version of the rule book.
     """
 
     since = Feature.FLOW_CONTROL.since
@@ -448,7 +466,7 @@ class FireTimer(StrictStruct, frozen=True, tag="timer"):
 
 
 class TruncateOutbox(StrictStruct, frozen=True, tag="truncate-outbox"):
-    """The logs of the receiving partitions contain all messages up to this number."""
+    """Delete the outbox messages up to `up_to`, which the receivers' logs now contain."""
 
     up_to: int
 
@@ -473,8 +491,10 @@ class ChangeSchedule(StrictStruct, frozen=True, tag="change-schedule"):
 
 
 class AdvanceSchedule(StrictStruct, frozen=True, tag="advance-schedule"):
-    """The timer of a schedule is due. The leader has computed the moment to run and the next one,
-    and has looked up the handler: replicas may have different time zone data and schemas.
+    """Advance a schedule whose timer is due.
+
+    The leader has computed the fire time to run and the next one, and has looked up the handler.
+    Replicas cannot do that, because they may have different time zone data and schemas.
     """
 
     since = Feature.SCHEDULES.since

@@ -26,7 +26,7 @@ def awakeable_id(invocation: RawInvocationId, signal: int) -> str:
 
 
 def parse_awakeable_id(text: str) -> tuple[RawInvocationId, int]:
-    """The invocation and its signal; MalformedMessage says what was expected."""
+    """Parse an awakeable id into its invocation and signal number. Raises MalformedMessage."""
     match = _SHAPE.fullmatch(text)
     if match is None:
         raise MalformedMessage(

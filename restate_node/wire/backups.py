@@ -34,7 +34,7 @@ class _Envelope(_Versioned):
 
 
 def encode_manifest(manifest: msgspec.Struct) -> bytes:
-    """A manifest with its format and its digest."""
+    """Encode a backup manifest as JSON, in an envelope with its format and its digest."""
     content = msgspec.json.encode(manifest)
     digest = sha256(content).hexdigest()
     return msgspec.json.encode(_Envelope(Feature.BACKUPS.since, digest, msgspec.Raw(content)))

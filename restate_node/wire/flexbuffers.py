@@ -47,7 +47,7 @@ class FlexError(ValueError):
 
 
 def read_flexbuffer(data: bytes) -> FlexValue:
-    """The root value; FlexError for anything that is not one."""
+    """Decode the root value of a FlexBuffer. Raises FlexError for invalid data."""
     if len(data) < 3:
         raise FlexError(f"a flexbuffer has at least 3 bytes, this one {len(data)}")
     width, packed = data[-1], data[-2]

@@ -40,7 +40,10 @@ class MalformedFrame(ValueError):
 
 
 class FrameKind:
-    """The first byte of a frame. These are plain numbers, because every frame reads several."""
+    """The kinds of frames, as given by a frame's first byte.
+
+    These are plain numbers instead of an enum, because several are read for every frame.
+    """
 
     CALL: Final = 1
     REPLY: Final = 2
@@ -57,7 +60,10 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 def encode_versions(versions: MetadataVersions) -> bytes:
-    """The 16 bytes that frames carry; encode once per change, not per frame."""
+    """Encode the metadata versions as the 16 bytes that frames carry.
+
+    Call it once per change, not per frame.
+    """
     return _VERSIONS.pack(*versions)
 
 

@@ -100,7 +100,7 @@ def encode_last_records(records: Mapping[str, LastRecord]) -> bytes:
 
 
 def frame(message: Message) -> bytes:
-    """A message as it travels in the stream."""
+    """Serialize a protobuf message, with gRPC's length prefix."""
     encoded = message.SerializeToString()
     return _HEAD.pack(False, len(encoded)) + encoded
 

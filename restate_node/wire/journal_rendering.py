@@ -73,8 +73,9 @@ _SHORT: Final = {kind: kind.name.title().replace("_", "") for kind in MessageTyp
 
 @dataclass(frozen=True, slots=True)
 class RenderedEntry:
-    """One entry; fields that do not apply to its type are None. The texts are made when they are
-    read, because those with payloads are large.
+    """A journal entry prepared for display. Fields that do not apply to its type are None.
+
+    The JSON texts are built lazily, because those with payloads are large.
     """
 
     type: str
@@ -111,7 +112,7 @@ class LargeText(msgspec.Struct, frozen=True):
         return 4 * sum(len(octets.value) for octets in self._large)
 
     def steps(self) -> Steps[str]:
-        """Write it step by step; returns the text."""
+        """Build the JSON text in cooperative steps, and return it."""
         first, *behind = _json(self._content).split(_PLACEHOLDER)
         parts = [first]
         for octets, text in zip(self._large, behind, strict=True):
@@ -148,7 +149,7 @@ def describe(entry: Entry, called: CalleeInfo = _UNKNOWN) -> RenderedEntry:
 
 
 def command_type(kind: int) -> str:
-    """The type of a command alone, `Call`."""
+    """The short name of a command's message type, such as `Call`. Hexadecimal if unknown."""
     if kind in _SHORT and is_command(kind):
         return _SHORT[MessageType(kind)].removesuffix("Command")
     return f"{kind:#06x}"
@@ -304,7 +305,7 @@ def _other(other: does.OtherInvocation) -> dict[str, Any]:
 
 
 def _named(**names: str | None) -> dict[str, str]:
-    """Fields that are left out if they have no value."""
+    """The keyword arguments as a dict, without those that are None."""
     return {field: name for field, name in names.items() if name is not None}
 
 

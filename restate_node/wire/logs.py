@@ -120,7 +120,7 @@ def encode_chain(chain: Chain) -> bytes:
 
 @lru_cache(REMEMBERED_PARAMS_MAX)
 def decode_replicated_params(text: str) -> ReplicatedParams:
-    """The JSON text of a replicated segment; CodecError if it is not one."""
+    """Decode the JSON parameters of a replicated segment. Raises CodecError."""
     return built(decode_json(text, _ReplicatedParams), _build_params)
 
 

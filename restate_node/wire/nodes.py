@@ -110,7 +110,7 @@ def decode_nodes_configuration(data: bytes) -> NodesConfiguration:
 
 
 def _newer_release(data: bytes) -> str | None:
-    """The reason for a failed decoding, if the cluster has nodes of a newer release."""
+    """An error text if a newer release explains why the data cannot be decoded, else None."""
     try:
         entries = [entry for _, entry in decode_shape(data, _Releases).nodes]
     except CodecError:

@@ -114,7 +114,10 @@ def decode_epoch_metadata(data: bytes) -> EpochMetadata:
 
 
 def encode_epoch_metadata(metadata: EpochMetadata, partition: PartitionId) -> bytes:
-    """The JSON frame; the partition's number is repeated beside the leader."""
+    """Encode a partition's epoch metadata as a JSON frame.
+
+    The partition's number is repeated beside the leader.
+    """
     leader, policy = metadata.leader, metadata.leadership_policy
     leadership = _LeadershipPolicy(
         _affinity_shape(policy.affinity), _freeze_shape(policy.freeze_reason)

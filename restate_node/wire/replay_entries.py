@@ -38,7 +38,7 @@ def fence() -> Entry:
 
 
 def failed_step(completion: int) -> Entry:
-    """The result of a step that must not run."""
+    """A failed result for a step, which keeps the SDK from running the step in a replay check."""
     failure = Failure(500, "a replay check runs no step")
     return service_notifications.completion(MessageType.RUN_COMPLETION, completion, failure)
 
@@ -47,8 +47,9 @@ def unreadable_step() -> Entry:
     """A malformed Run command, whose name is encoded as a number instead of a text.
 
     A replay check appends it after the fence, to detect handlers with explicit recovery without
-    running them. For those, the Python SDK reads all steps first, and closes the stream at this
-    one. For others it never reads that far. This server's own decoder accepts the command.
+    running them. For such a handler, the Python SDK reads all steps first, and closes the stream at
+    this command. For other handlers, the SDK never reads that far. This server's own decoder
+    accepts the command.
     """
     return Entry(MessageType.RUN_COMMAND, bytes([pb.RunCommandMessage.NAME_FIELD_NUMBER << 3, 0]))
 

@@ -47,8 +47,8 @@ encode = msgspec.msgpack.Encoder().encode
 class SharedEncoding:
     """Encodes messages and caches the last one, so a message to several nodes is encoded once.
 
-    A store of a mebibyte goes to each node of a nodeset, one after the other; messages never
-    change, so the same object has the same bytes.
+    A large `Store`, for example, goes to each node of a nodeset in turn. Messages are immutable, so
+    the same object always has the same bytes.
     """
 
     __slots__ = ("_bytes", "_message")
@@ -70,7 +70,7 @@ class UnknownMethod(ValueError):
 
 @dataclass(frozen=True)
 class Method:
-    """One row of the catalog. `reply` is None for a one-way message."""
+    """One RPC method between nodes. `reply` is None for a one-way message."""
 
     number: int
     request: type[msgspec.Struct]

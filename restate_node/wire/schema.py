@@ -343,7 +343,7 @@ def _build_deployment(cache: ServiceCache, shape: _Deployment[msgspec.Raw]) -> D
 
 
 def _build_address(shape: _Deployment[msgspec.Raw]) -> dict[str, Any]:
-    """How the deployment is reached."""
+    """The fields of a `Deployment` that say how to reach it, from its stored form."""
     http, function = shape.ty.http, shape.ty.function
     if not isinstance(http, UnsetType):
         return {

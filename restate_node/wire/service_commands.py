@@ -55,7 +55,7 @@ _VALUE_OF_INPUT = tag_of(pb.InputCommandMessage.VALUE_FIELD_NUMBER)
 
 
 def meaning(entry: Entry) -> Meaning:
-    """What a command asks for; raises MalformedMessage."""
+    """Decode a journal command into the action that it asks for. Raises MalformedMessage."""
     read = _READERS.get(entry.kind)
     if read is None:
         return _NOTHING
@@ -90,7 +90,7 @@ def completions(entry: Entry) -> tuple[int, ...]:
 
 
 def input(argument: bytes, headers: tuple[Header, ...]) -> Entry:
-    """The first entry of a journal."""
+    """Build the Input entry with which a journal begins, from a call's argument and headers."""
     fields: list[bytes] = []
     for header in headers:
         is_small = len(header.name) + len(header.value) <= _CACHED_BYTES_MAX
@@ -111,14 +111,14 @@ _known_header = lru_cache(maxsize=_CACHED_MAX)(_header)
 
 
 def argument(entry: Entry) -> tuple[bytes, tuple[Header, ...]]:
-    """What an Input entry holds; raises MalformedMessage."""
+    """Decode the argument and the headers of an Input entry. Raises MalformedMessage."""
     assert entry.kind == MessageType.INPUT_COMMAND, f"type {entry.kind:#06x} is no input"
     message = parse(pb.InputCommandMessage, entry.payload)
     return message.value.content, read_headers(message.headers)
 
 
 def input_headers(beginning: bytes) -> tuple[Header, ...]:
-    """The headers that the beginning of an Input entry contains; raises MalformedMessage."""
+    """Decode the headers from the first bytes of an Input entry. Raises MalformedMessage."""
     return read_headers(parse(pb.InputCommandMessage, whole_fields(beginning)).headers)
 
 

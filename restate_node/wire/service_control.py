@@ -113,7 +113,7 @@ def command_ack_frame(command_index: int) -> bytes:
 
 @lru_cache(maxsize=ACKS_MAX)
 def run_ack_frame(completion: int) -> bytes:
-    """The frame that confirms the stored result of a run (version 7)."""
+    """The frame that confirms that a `ctx.run` step's result is stored (protocol version 7)."""
     payload = _COMPLETION_ID + varint(completion) if completion else b""
     return encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, payload)
 
@@ -200,7 +200,7 @@ _known_hint = lru_cache(maxsize=HINTS_MAX)(_hint)
 
 
 def read_run_proposal(payload: bytes) -> tuple[int, Entry]:
-    """The completion id of a run, and the notification to store as its result."""
+    """Decode a `ctx.run` step's proposed result: its completion id, and the entry to store."""
     message = parse(pb.ProposeRunCompletionMessage, payload)
     match message.WhichOneof("result"):
         case "value":

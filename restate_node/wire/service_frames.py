@@ -53,13 +53,14 @@ class FrameDecoder:
 
     @property
     def missing_bytes(self) -> int:
-        """The rest of the frame that is arriving, or of its header."""
+        """The number of bytes still needed to complete the current frame, or its header."""
         return self._needed_bytes - len(self._pending)
 
     def portion_end(self, data: bytes, start: int, bytes_max: int) -> int:
-        """Where to cut `data[start:]`, so that `receive` gets about `bytes_max` bytes of small
-        frames, or a few large frames. No frame is cut, and a last frame without payload, such as
-        End, stays with the frame before it.
+        """The index at which to cut `data[start:]`, to bound the work of one `receive`.
+
+        The portion has about `bytes_max` bytes of small frames, or a few large frames. No frame is
+        cut. A last frame without payload, such as End, stays with the frame before it.
         """
         end, counted_max = start, bytes_max // LARGE_FRAMES_MAX
         if self._pending:

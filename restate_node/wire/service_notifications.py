@@ -68,7 +68,7 @@ def keys_completion(completion: int, keys: list[str]) -> Entry:
 
 
 def signal(signal: SignalIndex | SignalName, outcome: Outcome | None) -> Entry:
-    """A signal for an invocation; None is a signal without a value."""
+    """Build the journal entry for a signal. An `outcome` of None is a signal without a value."""
     match signal:
         case SignalIndex(number):
             message = pb.NotificationTemplate(signal_id=number)

@@ -24,7 +24,7 @@ _DIGITS = tuple(bytes((number,)) for number in range(256))
 
 
 def parse(message: type[_M], payload: bytes) -> _M:
-    """A message of that type; raises MalformedMessage."""
+    """Parse the payload as a protobuf message of this type. Raises MalformedMessage."""
     try:
         return message.FromString(payload)
     except DecodeError:
@@ -37,7 +37,7 @@ def tag_of(field: int) -> bytes:
 
 
 def with_value(message: Message, tag: bytes, content: bytes) -> bytes:
-    """The message, and a last field of type Value."""
+    """Serialize a protobuf message, and append a field of type Value with this content."""
     return fields_with_value(message.SerializeToString(), tag, content)
 
 
@@ -49,7 +49,7 @@ def fields_with_value(fields: bytes, tag: bytes, content: bytes) -> bytes:
 
 
 class SizedField(NamedTuple):
-    """A field of bytes, text or a message: its start, the start of its content, and its end."""
+    """A length-delimited protobuf field: its number, and offsets of its start, content and end."""
 
     number: int
     start: int
@@ -75,8 +75,9 @@ def sized_fields(beginning: bytes, position: int = 0) -> Iterator[SizedField]:
 
 
 def whole_fields(beginning: bytes) -> bytes:
-    """Cut the first bytes of a protobuf message after their last complete field, so that they
-    parse. It also stops at a field that is neither a varint nor length-delimited.
+    """Cut a truncated protobuf message after its last complete field, so that it parses.
+
+    The cut also comes before any field that is neither a varint nor length-delimited.
     """
     position = 0
     while position < len(beginning):
@@ -91,7 +92,10 @@ def whole_fields(beginning: bytes) -> bytes:
 
 
 def _read_varint(payload: bytes, position: int) -> tuple[int, int]:
-    """The number and its end. If it is not a valid number, the end lies beyond the payload."""
+    """Decode the varint at `position`. Returns its value, and the position after it.
+
+    If the varint is invalid, that position lies beyond the payload.
+    """
     number = 0
     for index, digit in enumerate(payload[position : position + _VARINT_BYTES_MAX]):
         number |= (digit & 0x7F) << 7 * index

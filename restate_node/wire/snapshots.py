@@ -97,7 +97,7 @@ class _Latest(msgspec.Struct, kw_only=True):
 
 
 def decode_metadata(text: bytes) -> SnapshotMetadata:
-    """The manifest of a snapshot; CodecError if it is not one."""
+    """Decode a snapshot's `metadata.json`. Raises CodecError."""
     return built(_shape(text, _Metadata, "metadata.json"), _build_metadata)
 
 
@@ -155,7 +155,10 @@ def _build_metadata(shape: _Metadata) -> SnapshotMetadata:
 
 
 def _version_text(written: int) -> str:
-    """The version of a manifest in this format. Releases of format 1 accept only V1."""
+    """The `version` text of a snapshot manifest that is written in this data format.
+
+    Releases of format 1 accept only V1.
+    """
     return "V1" if written == Format.FIRST else f"V1+format.{written}"
 
 
@@ -222,7 +225,7 @@ def _retained_shape(known: RetainedSnapshot) -> _Retained:
 
 
 def _time_text(unix_ms: int) -> str:
-    """RFC 3339 in UTC; the fraction as short as it can be."""
+    """Format a time as RFC 3339 in UTC, without trailing zeros in the fraction."""
     seconds, milliseconds = divmod(unix_ms, 1000)
     moment = _EPOCH + timedelta(seconds=seconds)
     fraction = f".{milliseconds:03}".rstrip("0") if milliseconds else ""

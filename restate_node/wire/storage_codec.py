@@ -51,7 +51,7 @@ class CodecError(ValueError):
 
 
 def decode_shape(data: bytes, shape: type[Shape]) -> Shape:
-    """Decode either encoding and check it against `shape`."""
+    """Decode a JSON or flexbuffers frame into the struct `shape`. Raises CodecError."""
     codec, body = _frame(data)
     try:
         if codec == _JSON:
@@ -80,7 +80,7 @@ def decode_object(data: bytes, shape: type[Shape], build: Callable[[Shape], Valu
 
 
 def built(shape: Shape, build: Callable[[Shape], Value]) -> Value:
-    """Apply a builder; its ValueErrors become CodecErrors."""
+    """Build a value from a decoded struct, and turn a ValueError into a CodecError."""
     try:
         return build(shape)
     except CodecError:
@@ -107,7 +107,7 @@ def encode_shape(shape: msgspec.Struct | dict[str, Any]) -> bytes:
 
 
 def encode_changed(shape: msgspec.Struct, origin: bytes | None) -> bytes:
-    """Encode an edited object, with the unknown fields of `origin`, which it was read from."""
+    """Encode an edited object, and keep the unknown fields of `origin`, its former encoding."""
     blob = encode_shape(shape)
     if origin is None:
         return blob

@@ -70,13 +70,16 @@ def _items(stored: list[Any], known: list[Any], edited: list[Any]) -> list[Any]:
 
 
 def _positions(things: Iterable[tuple[Any, Any]]) -> dict[Hashable, Any]:
-    """The position of each part that has a name."""
+    """Map the name of each named part of a JSON value to its position. See `_name`."""
     named = ((_name(thing), position) for position, thing in things)
     return {name: position for name, position in named if name is not None}
 
 
 def _name(thing: Any) -> Hashable:
-    """The identity of a part. None if the value is only a property of a part."""
+    """The name that identifies a part of a JSON value across edits.
+
+    None if the value has no identity of its own, and is only a property of a part.
+    """
     match thing:
         case dict():
             fields = cast("dict[str, Any]", thing)

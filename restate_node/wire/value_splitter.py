@@ -78,7 +78,7 @@ class ValueSplitter:
     """Replaces large values with references in the frames of one attempt."""
 
     def __init__(self, message_bytes_max: int, new_reference: Callable[[], Reference]) -> None:
-        """Messages above the limit pass unchanged."""
+        """Create a splitter. Messages above `message_bytes_max` pass through unchanged."""
         self._message_bytes_max = message_bytes_max
         self._new_reference = new_reference
         self._pending = bytearray()
@@ -100,8 +100,9 @@ class ValueSplitter:
         return not is_within and len(data) <= INLINE_BYTES_MAX
 
     def skip(self, data: bytes) -> bool:
-        """Advance over the next bytes without copying them, if they pass unchanged. After False,
-        they MUST go to `receive`.
+        """Advance over the next bytes without copying them, if they need no change.
+
+        If it returns False, the caller MUST pass the bytes to `receive`.
         """
         if self._pending or self._cutting or len(data) > PIECE_BYTES:
             return False
@@ -117,7 +118,10 @@ class ValueSplitter:
         return True
 
     def receive(self, data: bytes) -> Iterator[bytes | Piece]:
-        """The stream with references. The pieces of a value come right before its frame."""
+        """Process the SDK's next bytes, and yield them with large values replaced by references.
+
+        The pieces of a large value are yielded right before its frame.
+        """
         self._pending += data
         while part := self._pass() if self._cutting is None else self._cut(self._cutting):
             yield part
@@ -139,7 +143,10 @@ class ValueSplitter:
         return passed
 
     def _begin(self, kind: int, flags: int, length: int, beginning: bytes) -> _PartialValue | None:
-        """Remove the frame up to its value, if that is large."""
+        """Start to split a large value out of this frame. None if it has no large value.
+
+        The frame's bytes before the value are removed from the buffer.
+        """
         path = _PATHS[kind]
         if (span := _span_of_value(beginning, path)) is None:
             return None
@@ -174,7 +181,10 @@ class ValueSplitter:
 
 
 def _span_of_value(beginning: bytes, path: tuple[int, ...]) -> tuple[int, int, int] | None:
-    """The start of the outer field, the start of the value, and their common end."""
+    """Locate the value at the field `path` in the first bytes of a protobuf message.
+
+    Returns the start of the outer field, the start of the value, and their common end, or None.
+    """
     outer = next((field for field in sized_fields(beginning) if field.number == path[0]), None)
     if outer is None:
         return None
@@ -191,7 +201,7 @@ def _span_of_value(beginning: bytes, path: tuple[int, ...]) -> tuple[int, int, i
 
 
 def frames_with_values(frames: bytes, find: Find) -> list[Part]:
-    """Whole frames, with large values in place of their references."""
+    """Replace the references in these whole frames with the large values themselves."""
     parts: list[Part] = []
     position = 0
     while position < len(frames):

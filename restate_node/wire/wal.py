@@ -103,7 +103,7 @@ def _parts(envelope: Envelope, known: int) -> tuple[bytes, bytes]:
 def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
     """The features that change how replicas apply this command.
 
-    The record gets the format of those that all nodes know.
+    The record's format is raised for each of these features that all nodes know.
     """
     if not isinstance(command, AttemptProgress):
         if type(command) is Invoke:

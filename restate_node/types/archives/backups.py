@@ -36,7 +36,7 @@ class CorruptBackup(BackupError):
 
 
 class RestoreRefused(BackupError):
-    """This machine cannot do the work. That says nothing about the backup."""
+    """This machine cannot perform the restore. The backup itself may be intact."""
 
 
 class MissingFile(CorruptBackup):
@@ -68,7 +68,7 @@ class OwnershipClaim(msgspec.Struct, frozen=True):
 
 
 class LogPosition(msgspec.Struct, frozen=True, array_like=True):
-    """The last record of a log that a series covers, and its CRC-32 if that is known."""
+    """The LSN of a log's last record in a series of increments, and its CRC-32 if known."""
 
     lsn: Lsn
     checksum: int | None = None
@@ -98,7 +98,10 @@ class MetadataVersion(msgspec.Struct, frozen=True):
 
 
 class ClockStep(msgspec.Struct, frozen=True, array_like=True):
-    """The clock was set before this increment, or no uploader has watched it for a while."""
+    """A jump of the wall clock, seen just before the increment `number`.
+
+    Either the clock was set, or no uploader has watched it for a while.
+    """
 
     number: int
     before_ms: int
@@ -116,7 +119,7 @@ class ClockStep(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Increment(msgspec.Struct, frozen=True, kw_only=True):
-    """The manifest of one round of uploads."""
+    """The manifest of one incremental backup: the log records of one round of uploads."""
 
     fingerprint: int
     number: int
@@ -144,7 +147,7 @@ class Increment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreCheckpoint(msgspec.Struct, frozen=True):
-    """The files of a partition's store."""
+    """The uploaded files of one partition's store in a full backup."""
 
     partition: PartitionId
     key_range: KeyRange
@@ -180,7 +183,7 @@ class FullBackup(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_read(self) -> bool:
-        """Whether the backup's rows were read, and were readable, when it was taken."""
+        """Whether all rows of the backup were checked by reading them when it was taken."""
         return all(store.rows is not None for store in self.stores)
 
     @property
@@ -195,7 +198,7 @@ def history_name(fingerprint: int) -> str:
 
 @dataclass(slots=True)
 class Progress:
-    """How far a long operation is. The operation writes it, and its caller reads it at any time."""
+    """The progress of a long backup operation, which its caller may read at any time."""
 
     step: str = "reading the backup"
     done: int = 0

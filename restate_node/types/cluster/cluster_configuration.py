@@ -18,7 +18,7 @@ _Part = TypeVar("_Part")
 
 
 class ConfigurationChanged(Exception):
-    """A part that a request would overwrite is no longer what its sender has seen."""
+    """A setting that a request would overwrite has changed since the sender read it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class ClusterConfiguration:
 
     @staticmethod
     def of(logs: Logs, table: PartitionTable) -> ClusterConfiguration:
-        """Combine the two objects."""
+        """Build the cluster configuration from the log metadata and the partition table."""
         return ClusterConfiguration(
             partition_count=len(table.partitions),
             partition_replication=table.replication,
@@ -58,8 +58,9 @@ def refused_change(current: ClusterConfiguration, wanted: ClusterConfiguration) 
 def rebased(
     expected: ClusterConfiguration, wanted: ClusterConfiguration, stored: ClusterConfiguration
 ) -> ClusterConfiguration:
-    """`stored`, with the parts in which `wanted` differs from `expected`. Raises
-    ConfigurationChanged if `stored` has a third value in such a part.
+    """Apply the changes from `expected` to `wanted` on top of `stored` (a three-way merge).
+
+    Raises ConfigurationChanged if `stored` has a third value for a changed setting.
     """
     provider = stored.provider
     if provider.kind is not ProviderKind.REPLICATED:  # Operators see only the kind of the others.

@@ -20,7 +20,7 @@ CALLS: Final = "RestateSecret"
 
 @dataclass(frozen=True, slots=True)
 class ClusterSecret:
-    """A secret, and whether others must know it."""
+    """The shared secret of a cluster, and whether peers must prove that they know it."""
 
     value: str = field(repr=False)
     is_required: bool = True
@@ -30,11 +30,11 @@ class ClusterSecret:
 
     @property
     def accepted(self) -> tuple[ClusterSecret, ...]:
-        """The secrets of which others must know one, the older one first."""
+        """The secrets that peers may use: the previous one during a rotation, then this one."""
         return (ClusterSecret(self.previous), self) if self.previous else (self,)
 
     def code(self, purpose: str, content: bytes = b"") -> bytes:
-        """A code of the content that is valid only for this purpose."""
+        """An HMAC of the content, keyed with the secret and valid only for this purpose."""
         return hmac.digest(self.value.encode(), purpose.encode() + b"\0" + content, "sha256")
 
     def call_header(self, path: str, now_s: int) -> str:

@@ -16,7 +16,7 @@ from restate_node.types.ids import Version
 
 
 class MetadataKind(IntEnum):
-    """The numbers of the control plane's `restate.common.MetadataKind`."""
+    """The kinds of metadata objects, numbered as in gRPC's `restate.common.MetadataKind`."""
 
     NODES_CONFIGURATION = 1
     SCHEMA = 2
@@ -25,7 +25,7 @@ class MetadataKind(IntEnum):
 
 
 class MetadataVersions(NamedTuple):
-    """The four versions, in the order of the frames. 0 means unknown."""
+    """The versions of the four metadata objects, in their order in a frame. 0 means unknown."""
 
     nodes_configuration: int = 0
     logs: int = 0
@@ -57,7 +57,10 @@ class GetMetadata(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MetadataObject(msgspec.Struct, frozen=True, array_like=True):
-    """A StorageCodec blob. Empty if the node has no copy that is new enough."""
+    """The answer to GetMetadata: the object as a StorageCodec blob.
+
+    The blob is empty if the node has no copy that is new enough.
+    """
 
     kind: MetadataKind
     version: int

@@ -46,7 +46,7 @@ class BlockedReason(StrEnum):
 
 
 class ReplicaPosition(_Facts, frozen=True):
-    """The position of a replica at one time."""
+    """A replica's applied LSN, and the last LSN that it knows of, at one time."""
 
     applied_lsn: int = 0
     last_lsn: int = 0
@@ -156,7 +156,7 @@ class UndeliveredMessage(_Facts, frozen=True):
 
 
 class MissedRuns(_Facts, frozen=True):
-    """A schedule that does not run as it was defined."""
+    """A schedule that has missed runs, or that its leader has paused."""
 
     schedule: str
     late_ms: int
@@ -168,7 +168,7 @@ class MissedRuns(_Facts, frozen=True):
 
 
 class WorkFacts(_Facts, frozen=True):
-    """The work of the partitions that a node leads. Each list has only the first few."""
+    """The problems and backlogs of the partitions that a node leads. Lists are truncated."""
 
     retried: tuple[FailureGroup, ...] = ()
     paused: tuple[FailureGroup, ...] = ()
@@ -241,7 +241,7 @@ class BackupFacts(_Facts, frozen=True):
 
 
 class RestoreFacts(_Facts, frozen=True):
-    """Why a new node does not provision an empty cluster."""
+    """The state of a new node that awaits a restore instead of provisioning an empty cluster."""
 
     reason: str
     source: str | None = None
@@ -264,7 +264,7 @@ class StoredRows(_Facts, frozen=True):
 
 
 class DiskUsage(_Facts, frozen=True):
-    """What the stores of a node take of its disk."""
+    """The disk space that a node's log store and partition stores use."""
 
     log_bytes: int = 0
     partition_bytes: int = 0
@@ -290,7 +290,7 @@ class DiskFacts(_Facts, frozen=True):
 
 
 class LogStoreFacts(_Facts, frozen=True):
-    """The store of a log server."""
+    """The health of a log server's store."""
 
     has_failed: bool = False
     syncing_ms: int = 0
@@ -379,7 +379,7 @@ class ConnectError(_Facts, frozen=True):
 
 
 class PeerFacts(_Facts, frozen=True):
-    """What a node knows of the others."""
+    """A node's view of its peers: reachability, broken links, silence and clock skew."""
 
     out_of_reach: tuple[PlainNodeId, ...] = ()
     on_probation: tuple[PlainNodeId, ...] = ()
@@ -391,7 +391,7 @@ class PeerFacts(_Facts, frozen=True):
 
 
 class BundleDetails(_Facts, frozen=True):
-    """The details that a support bundle has for people. The diagnosis does not read them."""
+    """A node's configuration, metrics and log for a support bundle. Diagnosis ignores them."""
 
     configuration: dict[str, str]
     metrics: tuple[str, ...]
@@ -399,7 +399,7 @@ class BundleDetails(_Facts, frozen=True):
 
 
 class NodeFacts(_Facts, frozen=True):
-    """The answer of one node. Of a node before format 3, only a part is known."""
+    """The state that one node reports for a diagnosis. Before format 3, it is incomplete."""
 
     name: str
     is_ready: bool = True
@@ -434,7 +434,7 @@ class NodeFacts(_Facts, frozen=True):
 
 
 class UnresponsiveNode(_Facts, frozen=True):
-    """A node that gave no facts."""
+    """A node that did not answer the request for its facts, and the reason."""
 
     name: str
     reason: str
@@ -455,7 +455,7 @@ class ReplicationGroup(_Facts, frozen=True):
 
 
 class Topology(_Facts, frozen=True):
-    """What the metadata says about the cluster."""
+    """The layout of the cluster according to its metadata: nodes, partitions and replication."""
 
     cluster_name: str
     versions: tuple[int, ...]
@@ -473,7 +473,10 @@ class Topology(_Facts, frozen=True):
 
 
 class ClusterFacts(_Facts, frozen=True):
-    """The facts of all nodes. Without a layout, no node that answered has joined a cluster."""
+    """The input of a diagnosis: the reports of all nodes, and the cluster's layout.
+
+    `layout` is None if no node that answered has joined a cluster.
+    """
 
     taken_at_ms: int = 0
     layout: Topology | None = None

@@ -11,7 +11,7 @@ NO_RISK: Final = "None."
 
 
 class Severity(StrEnum):
-    """The worst comes first."""
+    """How serious a finding is. The members are ordered worst first."""
 
     ERROR = "error"
     """Calls fail, or data is at risk now."""
@@ -31,7 +31,7 @@ class HealthStatus(StrEnum):
 
 
 class Remediation(msgspec.Struct, frozen=True):
-    """The next step. The action is a sentence that leads to the command."""
+    """The remedy for a finding: a sentence of advice, the command to run, and its risk."""
 
     action: str
     command: str
@@ -39,7 +39,7 @@ class Remediation(msgspec.Struct, frozen=True):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One cause. The summary names it, and its effect on callers."""
+    """One problem that a diagnosis has found. `summary` names its cause and effect on callers."""
 
     code: str
     severity: Severity

@@ -84,10 +84,10 @@ class ServiceFrame(msgspec.Struct, frozen=True, gc=False):
 
 
 class SessionStart(msgspec.Struct, frozen=True):
-    """The start of an attempt.
+    """The data that the SDK gets at the start of an attempt.
 
-    `state` contains the entries that the handler can read without a request. `is_state_partial`
-    tells that there may be more. The retry count and the time since the last stored entry are hints
+    `state` has the state entries that the handler can read without a request. `is_state_partial`
+    means that there may be more. The retry count and the time since the last stored entry are hints
     for the SDK.
     """
 

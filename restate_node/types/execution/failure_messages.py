@@ -28,13 +28,16 @@ _NAMES: Final = {
 
 
 def failure_text(code: int, message: str) -> str:
-    """`[500 Internal] message`, or `[418] message` for a code without a name."""
+    """Format a failure as `[500 Internal] message`, or `[418] message` for an unnamed code."""
     name = _NAMES.get(code)
     return f"[{code}] {message}" if name is None else f"[{code} {name}] {message}"
 
 
 def headline(text: str) -> str:
-    """The line of a failure's text that helps most. That is the first, except in a mismatch."""
+    """The most useful line of a failure's text.
+
+    That is the first line, or for a journal mismatch the list of differences.
+    """
     for label in (failure_text(JOURNAL_MISMATCH, ""), f"[{JOURNAL_MISMATCH}] "):
         if text.startswith(label):
             text = label + differences(text.removeprefix(label))
@@ -42,8 +45,10 @@ def headline(text: str) -> str:
 
 
 def differences(mismatch: str) -> str:
-    """SDKs begin each mismatch with the same sentences, and then list what differs. Returns that
-    list as one line, or the message if it has none. The web UI does the same in `format.js`.
+    """Extract the list of differences from an SDK's journal mismatch message, as one line.
+
+    SDKs begin each such message with the same sentences. A message without a list is returned
+    whole. The web UI does the same in `format.js`.
     """
     found = _LIST.search(mismatch)
     if found is None:

@@ -55,13 +55,15 @@ class HandlerCaps(Durations[int | None]):
         return {**durations, **{f"{name}_ms": self._caps_ms[name] for name in exceeded}}
 
     def capped_attempts(self, attempts: int | None) -> int | None:
-        """The number of attempts in effect. None means unlimited."""
+        """The maximum number of attempts after applying the cap. None means unlimited."""
         cap = self.attempts_max
         return attempts if cap is None else min(cap, attempts or cap)
 
     def attempts_of_stored(self, accepted: int | None) -> int | None:
-        """The cap on a stored invocation that was accepted under the cap `accepted`: the higher one
-        of that and this node's. So a new or a lowered cap spares it, and a lifted one frees it.
+        """The cap on attempts for a stored invocation that was accepted under the cap `accepted`.
+
+        The higher of `accepted` and this node's cap applies, and None means no cap. So a new or
+        lowered cap does not affect the invocation, but a raised or removed cap does.
         """
         return accepted and self.attempts_max and max(accepted, self.attempts_max)
 

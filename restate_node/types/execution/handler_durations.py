@@ -43,7 +43,7 @@ COMMON_NAMES: Final = tuple(name for name in NAMES if name != "workflow_completi
 def with_durations(
     encoding: Any, names: Iterable[str] = NAMES, *, are_required: bool = False
 ) -> Callable[[type[_Shape]], type[_Shape]]:
-    """Add a field of this type for each duration to the struct of a document."""
+    """A class decorator that adds one field of type `encoding` per duration to a JSON struct."""
     added = [(name, encoding) if are_required else (name, encoding | None, None) for name in names]
 
     def extend(shape: type[_Shape]) -> type[_Shape]:
@@ -57,19 +57,19 @@ def with_durations(
 
 
 def read_durations(read_ms: Callable[[str], int | None]) -> dict[str, Any]:
-    """The arguments for `Durations`, from a function that reads each by its name."""
+    """The keyword arguments for `Durations`, each read by its name with `read_ms`."""
     return {f"{name}_ms": read_ms(name) for name in NAMES}
 
 
 def written_durations(
     durations: Durations[Any], encode: Callable[[Any], object], names: Iterable[str] = NAMES
 ) -> dict[str, Any]:
-    """The arguments for the struct of a document."""
+    """Encode the durations by name, as keyword arguments for a `with_durations` struct."""
     return {name: encode(getattr(durations, f"{name}_ms")) for name in names}
 
 
 def first_durations(*levels: Durations[Any]) -> dict[str, Any]:
-    """The arguments for `Durations`, each from the first level that sets it."""
+    """The keyword arguments for `Durations`, each from the first of the `levels` that sets it."""
     found: dict[str, Any] = dict.fromkeys(_FIELDS)
     for level in reversed(levels):
         for field in _FIELDS:

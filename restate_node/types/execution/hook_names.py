@@ -14,7 +14,7 @@ NAME_CHARACTERS_MAX: Final = 1024
 
 
 class HookName(NamedTuple):
-    """A handler, perhaps with a key."""
+    """The handler that a failure hook names: its service, its key if any, and its name."""
 
     service: str
     key: str

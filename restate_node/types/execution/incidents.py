@@ -29,7 +29,7 @@ IncidentStatus: TypeAlias = Literal["failed", "paused", "timed-out"]
 
 
 class Incident(msgspec.Struct, frozen=True):
-    """What a hook, the log and the metric learn."""
+    """A failed or paused invocation, as reported to its failure hook, the log and the metrics."""
 
     id: str
     target: str

@@ -158,8 +158,9 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A condition on invocations in two forms: as SQL, and as `holds` for a node without SQL.
-    Only SQL knows the `where` of a selection.
+    """A filter on invocations, both as SQL and as the predicate `holds` for a node without SQL.
+
+    A selection's `where` applies only in the SQL form.
     """
 
     sql: str
@@ -190,7 +191,7 @@ def in_status(*statuses: str) -> Condition:
 def retrying_or(*statuses: str) -> Condition:
     """The condition that an invocation waits for a retry, or has one of these statuses.
 
-    A call with a scope frees its slot for that wait, and then is `ready`.
+    An invocation in a scope frees its slot during that wait, and so has the status `ready`.
     """
     return in_status(*statuses, "backing-off", "ready") & Condition(
         "status <> 'ready' or next_retry_at is not null",

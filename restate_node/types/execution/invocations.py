@@ -130,8 +130,9 @@ class Retention(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class CappedRetention:
-    """The retention of an invocation that was accepted under a cap on attempts, and that cap. It is
-    stored as a map, which tells it from a `Retention`. Since format 11.
+    """The retention of an invocation, with the cap on attempts under which it was accepted.
+
+    It is stored as a map, which distinguishes it from a `Retention`. Since format 11.
     """
 
     outcome_ms: int

@@ -19,7 +19,7 @@ from restate_node.types.execution.journal import SignalIndex, SignalName
 
 
 class _DecodedCommand(msgspec.Struct, frozen=True):
-    """Base of all meanings."""
+    """The base class of all decoded journal commands."""
 
 
 class NoOp(_DecodedCommand, frozen=True):
@@ -107,7 +107,7 @@ class SendSignal(_DecodedCommand, frozen=True):
 
 
 class WorkflowTarget(_DecodedCommand, frozen=True):
-    """The run of a workflow."""
+    """Identifies the invocation of a workflow's `run` handler, by service, key and scope."""
 
     service: str
     key: str

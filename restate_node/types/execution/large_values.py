@@ -40,14 +40,14 @@ assert len(MARK) < REFERENCE_BYTES < PIECE_BYTES <= INLINE_BYTES_MAX, "a referen
 
 
 class ValueSender(msgspec.Struct, frozen=True, array_like=True, tag="run"):
-    """The run whose handler sends a large value."""
+    """The invocation, and the number of its run, whose handler sends a large value."""
 
     invocation: RawInvocationId
     run: int
 
 
 class LargeValue(NamedTuple):
-    """A value that a partition has in pieces."""
+    """A large value that a partition stores in pieces: its reference, piece count and size."""
 
     reference: Reference
     pieces: int
@@ -55,7 +55,7 @@ class LargeValue(NamedTuple):
 
 
 class Piece(NamedTuple):
-    """A part of a value. The first has the number 0."""
+    """One chunk of a large value. Pieces are numbered from 0."""
 
     reference: Reference
     number: int
@@ -81,7 +81,10 @@ def has_mark(data: bytes) -> bool:
 
 
 def reference_in(data: bytes | None) -> Reference | None:
-    """The bytes that look like a reference in a row, record or entry. Each has at most one."""
+    """Find what looks like a large value's reference in a row, record or entry, or None.
+
+    Each of them has at most one.
+    """
     if data is None or _FIRST_OF_MARK not in data or (start := data.find(MARK)) < 0:
         return None
     return Reference(data[start : start + REFERENCE_BYTES])

@@ -70,7 +70,10 @@ class Paused(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class BackingOff(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """An attempt in a scope failed, and frees its slots until the next one. Since format 2."""
+    """An attempt in a scope failed, and its concurrency slots are freed until the retry.
+
+    Since format 2.
+    """
 
     until_ms: int
     retry_count: int

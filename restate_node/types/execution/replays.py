@@ -23,7 +23,7 @@ JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class LastWait(msgspec.Struct, frozen=True, array_like=True):
-    """What a handler has waited for after its last entry. It may have woken or paused since."""
+    """The await point of a handler after its last entry. It may have woken or paused since."""
 
     point: AwaitPoint
     arrived: tuple[int, ...]
@@ -78,8 +78,9 @@ class MismatchCause(StrEnum):
 
 
 class InconclusiveReason(StrEnum):
-    """What a check could not prove, although it has found no difference. These are no causes of
-    their own, because `restatectl` 0.4.0 rejects a cause that it does not know.
+    """What a replay check could not prove, although it has found no difference.
+
+    These are not members of `MismatchCause`, because `restatectl` 0.4.0 rejects an unknown cause.
     """
 
     OPEN_STEP = "open-step"
@@ -108,7 +109,7 @@ class Mismatch(msgspec.Struct, frozen=True):
 
     @property
     def may_pass(self) -> bool:
-        """Whether the same check of the same code may give another verdict."""
+        """Whether the mismatch may be transient, so that repeating the check may change it."""
         is_unanswered = self.cause is MismatchCause.UNANSWERED and self.doubt is None
         return is_unanswered or self.cause is MismatchCause.BUSY
 
@@ -128,12 +129,12 @@ class Mismatch(msgspec.Struct, frozen=True):
 
 
 def not_proven(doubt: InconclusiveReason, now: str, detail: str = "") -> Mismatch:
-    """The verdict for a journal that may fit."""
+    """Build the verdict for a replay check that found no mismatch, but could not prove a fit."""
     return Mismatch(MismatchCause.UNANSWERED, now, detail=detail, doubt=doubt.value)
 
 
 class ReplaySkipped(msgspec.Struct, frozen=True):
-    """No journal of this handler is replayed."""
+    """The verdict that the replay check skips all journals of this handler, and why."""
 
     reason: str
 
@@ -143,7 +144,7 @@ Verdict: TypeAlias = Mismatch | ReplaySkipped | None
 
 
 class Compatibility(StrEnum):
-    """The three answers of a check."""
+    """The result of a replay check: the code fits, does not fit, or is not proven to fit."""
 
     FITS = "fits"
     DOES_NOT_FIT = "does not fit"

@@ -38,7 +38,7 @@ class Rate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def feature(self) -> Feature:
-        """What all nodes must know before this rate is stored."""
+        """The format feature that all nodes must support before this rate is stored."""
         return Feature.DAILY_RATES if self.per == "day" else Feature.FLOW_CONTROL
 
 
@@ -68,7 +68,7 @@ class RuleBook(msgspec.Struct, frozen=True):
 
 
 class SyncRules(msgspec.Struct, frozen=True, array_like=True):
-    """Tell a leader that the rule book has this version. It answers when it has applied it."""
+    """Ask a leader to apply this version of the rule book. It answers once it has."""
 
     partition: PartitionId
     version: int

@@ -63,7 +63,7 @@ class Timing(_StrictStruct, frozen=True):
 
 
 class Schedule(_StrictStruct, frozen=True):
-    """What a user has defined."""
+    """A schedule as its user has defined it: when to call which handler, with which argument."""
 
     name: str
     timing: Timing
@@ -74,14 +74,14 @@ class Schedule(_StrictStruct, frozen=True):
 
 
 class FireTime(_StrictStruct, frozen=True):
-    """A time that a schedule names. With jitter, its run is due later."""
+    """A time `at_ms` at which a schedule fires, and `due_ms`, the same time plus jitter."""
 
     at_ms: int
     due_ms: int
 
 
 class Run(_StrictStruct, frozen=True):
-    """The run of a moment. If an operator asked for it, it has the ticket of that request."""
+    """One run of a schedule, for the time `at_ms`. A manual run has its request's `ticket`."""
 
     at_ms: int
     ticket: int | None = None
@@ -89,8 +89,10 @@ class Run(_StrictStruct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class PreviousRun:
-    """A run that started before an `Update` changed the target, so its id no longer follows from
-    the schedule. It is stored as a map, which tells it from a `Run`.
+    """A run of a schedule that started before an `Update` changed the schedule's target.
+
+    It keeps its invocation id, which no longer follows from the schedule. It is stored as a map,
+    which distinguishes it from a `Run`.
     """
 
     at_ms: int
@@ -127,7 +129,7 @@ class ScheduleRecord(_StrictStruct, frozen=True):
 
     @property
     def reached_ms(self) -> int:
-        """The latest moment of a run that has started or is queued."""
+        """The latest fire time for which a run has started or is queued."""
         return max((run.at_ms for run in (self.last, *self.queue) if run is not None), default=0)
 
 
@@ -143,11 +145,11 @@ class Create(_StrictStruct, frozen=True, tag=0):
 
 
 class Pause(_StrictStruct, frozen=True, tag=1):
-    """Start no more runs."""
+    """Pause the schedule, so that it starts no more runs."""
 
 
 class Resume(_StrictStruct, frozen=True, tag=2):
-    """Continue at `next`, which was computed for this timing."""
+    """Resume a paused schedule at the fire time `next`, which was computed for `timing`."""
 
     timing: Timing
     next: FireTime | None
@@ -158,7 +160,7 @@ class Delete(_StrictStruct, frozen=True, tag=3):
 
 
 class RunNow(_StrictStruct, frozen=True, tag=4):
-    """Add one run."""
+    """Add one extra run of the schedule now."""
 
 
 class Update(_StrictStruct, frozen=True, tag=5):
@@ -174,7 +176,7 @@ class Update(_StrictStruct, frozen=True, tag=5):
 
 
 class Detach(_StrictStruct, frozen=True, tag=6):
-    """Continue as if this run had ended."""
+    """Let the schedule continue as if its running invocation `run` had ended."""
 
     run: RawInvocationId
 

@@ -104,7 +104,7 @@ InputRule = NoBody | Body
 
 @dataclass(frozen=True, slots=True)
 class InputRules:
-    """A request must match one of the rules."""
+    """The request bodies that a handler accepts. A request must match one of the rules."""
 
     rules: tuple[InputRule, ...] = (NoBody(), Body(ContentPattern()))
 
@@ -121,7 +121,7 @@ class OutputRules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryOverrides:
-    """Parts of a retry policy. For None, the next level applies."""
+    """Overrides of a retry policy. None inherits the value from the service or the default."""
 
     initial_interval_ms: int | None = None
     exponentiation_factor: float | None = None
@@ -141,7 +141,10 @@ class RetryOverrides:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overrides(Durations[int | None]):
-    """Options that users can set for a handler or a service. For None, the next level applies."""
+    """Options that users can set for a handler or a service.
+
+    None inherits the value from the service, or from the node's default.
+    """
 
     enable_lazy_state: bool | None = None
     """If True, the SDK requests the state that it needs, instead of receiving all of it with the
@@ -194,7 +197,7 @@ class Service:
 
     @property
     def weight(self) -> int:
-        """The work to decode, encode or show it, in the units of `types.cooperative`."""
+        """The cost of decoding, encoding or showing the service, in `types.cooperative` units."""
         return 1 + len(self.handlers)
 
     @property
@@ -205,7 +208,10 @@ class Service:
 
     @property
     def is_session(self) -> bool:
-        """Whether it is a session object of the Python SDK, which hides its entries `sync`."""
+        """Whether this is a session object of the Python SDK.
+
+        Such an object is recognized by its metadata, which hides journal entries named `sync`.
+        """
         hidden = self.metadata.get(HIDDEN_NAMES_KEY, "").split(",")
         return self.type is ServiceType.VIRTUAL_OBJECT and hidden[0] == "sync"
 
@@ -241,13 +247,16 @@ class Deployment:
 
     @property
     def is_connected(self) -> bool:
-        """Whether its workers dial in."""
+        """Whether the deployment is served by workers that connect to a node."""
         return self.uri.startswith(CONNECTED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandlerDefaults(Durations[int]):
-    """The options where neither handler nor service sets a value, and the caps on all three."""
+    """The node's defaults for options that neither a handler nor its service sets.
+
+    It also has the caps, which limit the values of handlers, services and defaults alike.
+    """
 
     idempotency_retention_ms: int = _DAY_MS
     workflow_completion_retention_ms: int = _DAY_MS
@@ -372,10 +381,11 @@ class Schema:
         object.__setattr__(self, "_latest", latest)
 
     def derived(self, compute: Callable[[Schema], _Result]) -> _Result:
-        """Return `compute(self)`, which runs only once for this schema.
+        """Return `compute(self)`, cached for this schema.
 
-        It is for passes over all handlers, which each leader of a node would otherwise repeat.
-        `compute` MUST be pure and defined in a module, and callers MUST NOT change its result.
+        The cache is for passes over all handlers, which each leader of a node would otherwise
+        repeat. `compute` MUST be pure and defined in a module, and callers MUST NOT change its
+        result.
         """
         if compute not in self._derived:
             self._derived[compute] = compute(self)
@@ -398,10 +408,10 @@ class Schema:
         return self._latest.get(service)
 
     def home_of(self, service: str, handler: str) -> Deployment | None:
-        """The deployment that runs accepted calls of this handler that are not pinned.
+        """The deployment that runs this handler's accepted calls, unless they are pinned.
 
-        That is the latest deployment, unless a release of workers has dropped the handler: then it
-        is the last version that has it.
+        Normally it is the latest deployment. If a release of workers has dropped the handler, it is
+        the last version that has the handler.
         """
         latest = self._latest.get(service)
         if (
@@ -429,7 +439,10 @@ class Schema:
     def expected_handler(
         self, service: str, handler: str, declared: Overrides, defaults: HandlerDefaults
     ) -> ResolvedHandler:
-        """The options of a send that precedes its handler's registration. It has no deployment."""
+        """Resolve the options for a send to a handler that is not registered yet.
+
+        The result has no deployment.
+        """
         new = Service(name=service, type=ServiceType.SERVICE, handlers={})
         expected = Handler(name=handler, kind=TargetKind.SERVICE, overrides=declared)
         return _resolve(_NO_DEPLOYMENT, self.service(service) or new, expected, defaults)
@@ -497,7 +510,10 @@ def _sets_timeouts(level: Overrides) -> bool:
 
 
 def applied_durations(deployment: Deployment, *levels: Durations[Any]) -> dict[str, Any]:
-    """The durations of calls. A deployment in request-response mode cannot wait while inactive."""
+    """The timeouts and retentions in effect for a deployment's calls, from the first level set.
+
+    In request-response mode, the inactivity timeout is 0: a handler cannot wait while inactive.
+    """
     if deployment.mode is ProtocolMode.REQUEST_RESPONSE:
         levels = (Durations(inactivity_timeout_ms=0), *levels)
     return first_durations(*levels)

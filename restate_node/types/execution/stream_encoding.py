@@ -27,8 +27,9 @@ class ResponseEncoder:
     """The content encoding of one response."""
 
     def __init__(self, accept_encoding: str, first: bytes) -> None:
-        """Choose the encoding by `accept_encoding` and the size of the `first` events, which are
-        not sent.
+        """Choose the encoding from `accept_encoding` and the size of the `first` events.
+
+        The events are only measured here, not sent.
         """
         self._is_gzip = len(first) > PLAIN_BYTES_MAX and bool(_ACCEPTS_GZIP.search(accept_encoding))
         self._checksum = 0
@@ -39,7 +40,7 @@ class ResponseEncoder:
         return RESPONSE_HEADERS | ({"content-encoding": "gzip"} if self._is_gzip else {})
 
     def encode(self, events: bytes) -> bytes:
-        """The next piece of the body."""
+        """Encode these events as the next bytes of the response body."""
         if not (self._is_gzip and events):
             return events
         header = b"" if self._size_bytes else _GZIP_HEADER
@@ -49,7 +50,7 @@ class ResponseEncoder:
         return header + compressor.compress(events) + compressor.flush(zlib.Z_SYNC_FLUSH)
 
     def finish(self) -> bytes:
-        """The last piece, which may be empty."""
+        """The bytes that end the response body: the gzip trailer, or nothing."""
         if not self._size_bytes:
             return b""
         return _LAST_BLOCK + struct.pack("<II", self._checksum, self._size_bytes % (1 << 32))

@@ -63,7 +63,7 @@ StreamRow: TypeAlias = Chunks | Reset
 
 
 def size_of(chunks: tuple[bytes, ...]) -> int:
-    """The size that a write counts as against the stream's limits, with its overhead."""
+    """The size of a write, with its overhead, as counted against the stream's limits."""
     if not chunks:
         return 0
     return ROW_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(chunks) + sum(map(len, chunks))

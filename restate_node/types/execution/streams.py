@@ -50,7 +50,10 @@ EventKind = Literal["chunk", "reset", "status", "end"]
 
 
 class Amendment(StrEnum):
-    """What a writer can add to a write. The first two concern all text with its part and step."""
+    """An instruction that a writer can attach to a stream write.
+
+    RETRACT and KEEP_AT_COMMIT apply to all text with the write's part and step.
+    """
 
     RETRACT = "retract"
     KEEP_AT_COMMIT = "keep-at-commit"
@@ -61,8 +64,10 @@ class Amendment(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class StreamEvent:
-    """A `chunk` adds `data` to its part, and a `reset` empties its part, or all if it has none. The
-    `end` has the outcome as `data`. Only a reader that asks for it gets a `status`.
+    """One event of an invocation's stream, as a reader gets it.
+
+    A `chunk` adds `data` to its part. A `reset` empties its part, or all parts if it names none.
+    The `end` has the outcome as `data`. Only a reader that asks for it gets a `status`.
     """
 
     kind: EventKind
@@ -104,8 +109,9 @@ def is_name(name: object) -> bool:
 
 
 def stream_addresses(ingress: str) -> str:
-    """The beginning of each address in `STREAM_HEADER`. The path of a unix socket is
-    percent-encoded, and precedes `ADDRESSES` like the path of a proxy.
+    """The URL prefix of the stream addresses in `STREAM_HEADER`, for this ingress.
+
+    The path of a unix socket is percent-encoded, and precedes `ADDRESSES` like a proxy's path.
     """
     is_socket = ingress.startswith("unix:")
     return (quote(ingress, safe=":/") if is_socket else ingress.rstrip("/")) + ADDRESSES

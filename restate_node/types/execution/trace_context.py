@@ -17,7 +17,7 @@ _TRACEPARENT: Final = re.compile(
 
 
 class SpanContext(msgspec.Struct, frozen=True, array_like=True):
-    """Names a span. The ids have 32 and 16 hexadecimal digits."""
+    """Identifies a span of a trace. `trace_id` has 32 hexadecimal digits, `span_id` has 16."""
 
     trace_id: str
     span_id: str

@@ -11,14 +11,17 @@ from restate_node.types.execution.journal import Entry
 
 
 class KeptEntry(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """An entry of the former journal, and when it was added."""
+    """A journal entry that a restarted workflow keeps, and when it was added."""
 
     entry: Entry
     at_ms: int
 
 
 class KeptPromise(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A promise of the former key that was completed when the journal had that many entries."""
+    """A completed promise that a restarted workflow keeps.
+
+    `entries` is the length of the journal when the promise was completed.
+    """
 
     name: str
     outcome: Outcome
@@ -26,7 +29,10 @@ class KeptPromise(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class KeptText(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Rows of the former stream, whose keys lack the prefix of their invocation. Since format 5."""
+    """Stream rows that a restart keeps. Since format 5.
+
+    Their keys lack the prefix of the former invocation.
+    """
 
     rows: tuple[tuple[bytes, bytes], ...]
 

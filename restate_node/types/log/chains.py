@@ -84,7 +84,7 @@ CLOSED_FOR_READERS: Final[Mapping[str, str]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class SealMarker:
-    """The log ends here until it is extended. `index` is that of the closed segment."""
+    """Marks the end of a sealed log until it is extended. `index` is the closed segment's."""
 
     base_lsn: Lsn
     index: SegmentIndex
@@ -165,7 +165,10 @@ class Chain:
 
 @dataclass(frozen=True, slots=True)
 class ProviderConfiguration:
-    """The properties of new segments. Nodeset size 0 means the size that the replication needs."""
+    """The configuration of new log segments: provider kind, replication and nodeset size.
+
+    A nodeset size of 0 means the size that the replication needs.
+    """
 
     kind: ProviderKind
     replication: ReplicationProperty = field(default=ReplicationProperty.of_nodes(1))

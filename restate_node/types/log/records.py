@@ -30,11 +30,11 @@ _LENGTH_BYTES, _read_length = _LENGTH.size, _LENGTH.unpack_from
 
 
 class MalformedBatch(ValueError):
-    """The body does not consist of `count` whole records."""
+    """A record batch's body does not consist of `count` whole records."""
 
 
 class RecordBatch(msgspec.Struct, frozen=True, gc=False):
-    """`count` records in one body."""
+    """A batch of `count` length-prefixed log records, joined in one `body`."""
 
     count: int
     body: bytes
@@ -65,7 +65,7 @@ def pack(records: Sequence[bytes]) -> RecordBatch:
 
 
 def pack_parts(head: bytes, rest: bytes) -> RecordBatch:
-    """The batch of the one record `head + rest`, with one copy of it."""
+    """A batch of the single record `head + rest`, built with only one copy of the bytes."""
     return RecordBatch(1, b"".join((_LENGTH.pack(len(head) + len(rest)), head, rest)))
 
 

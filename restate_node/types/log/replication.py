@@ -34,7 +34,10 @@ _EXPECTED = "write a number such as 2, or scopes such as {node: 3, zone: 2}"
 
 @dataclass(frozen=True, slots=True)
 class ReplicationProperty:
-    """The factors by scope, ordered from the smallest scope to the largest."""
+    """A replication requirement: how many nodes, zones and regions must have a copy.
+
+    `factors` has the number for each scope, from the smallest scope to the largest.
+    """
 
     factors: tuple[tuple[LocationScope, int], ...]
 
@@ -59,7 +62,7 @@ class ReplicationProperty:
 
     @staticmethod
     def of_nodes(copies: int) -> ReplicationProperty:
-        """Copies on this many nodes, at any location."""
+        """The replication that puts copies on this many nodes, at any location."""
         return ReplicationProperty(((LocationScope.NODE, copies),))
 
     @staticmethod
@@ -85,17 +88,24 @@ class ReplicationProperty:
         return self.factors[0][1]
 
     def factor(self, scope: LocationScope) -> int | None:
-        """The number of domains at `scope`. For nodes, always the number of copies."""
+        """The number of failure domains required at `scope`, or None if the scope is not named.
+
+        For nodes, it is always the number of copies.
+        """
         if scope is LocationScope.NODE:
             return self.copies
         return dict(self.factors).get(scope)
 
     def survives_as_much_as(self, other: ReplicationProperty) -> bool:
-        """Whether it spreads over at least as many nodes, zones and regions as the other."""
+        """Whether this replication spans at least as many nodes, zones and regions as `other`."""
         return all(self._domains(scope) >= factor for scope, factor in other.factors)
 
     def _domains(self, scope: LocationScope) -> int:
-        """Copies in different regions are also in different zones, and on different nodes."""
+        """The number of failure domains of this scope that the copies are sure to span.
+
+        Larger scopes count too: copies in different regions are also in different zones, and on
+        different nodes.
+        """
         scopes = list(LocationScope)
         return max(self.factor(wider) or 1 for wider in scopes[scopes.index(scope) :])
 

@@ -42,7 +42,7 @@ SAFE_WORKER_CHANGES = frozenset(
 
 
 def unsafe_storage_change(node: Node, wanted: StorageState) -> str | None:
-    """Why the change needs `--force`. None if it does not."""
+    """Why this change of a node's storage state needs `--force`. None if it does not."""
     present = node.storage_state
     if not node.has_role(Role.LOG_SERVER):
         return f"{_name(node)} does not have the role log-server: choose a node with this role"
@@ -55,7 +55,7 @@ def unsafe_storage_change(node: Node, wanted: StorageState) -> str | None:
 
 
 def unsafe_worker_change(node: Node, wanted: WorkerState) -> str | None:
-    """Why the change needs `--force`. None if it does not."""
+    """Why this change of a node's worker state needs `--force`. None if it does not."""
     present = node.worker_state
     if not node.has_role(Role.WORKER):
         return f"{_name(node)} does not have the role worker: choose a node with this role"
@@ -90,7 +90,10 @@ def unsafe_removal(node: Node, logs: Logs) -> str | None:
 
 
 def shortage(replication: ReplicationProperty, nodes: Iterable[Node]) -> str | None:
-    """What these nodes lack for that replication, such as `available=1 nodes but replication=2`."""
+    """Describe why these nodes are too few for the replication, or None if they suffice.
+
+    An example is `available=1 nodes but replication=2`.
+    """
     known = list(nodes)
     for scope, needed in replication.factors:
         available = len(_domains(scope, known))

@@ -31,7 +31,7 @@ class BackupCorruption(msgspec.Struct, frozen=True):
 
 
 class VerificationRecord(msgspec.Struct, frozen=True):
-    """What the cluster has found out about the backup at a destination. Since format 4."""
+    """The last verification of a destination's backup, and known corruption. Since format 4."""
 
     version: int = 0
     destination: str = ""
@@ -62,7 +62,7 @@ class RestoreEstimate(msgspec.Struct, frozen=True):
 
 
 class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
-    """What a worker node knows from the uploader."""
+    """The state of the continuous backup, as a worker node knows it from the uploader."""
 
     uploader: PlainNodeId | None = None
     uploaded: dict[PartitionId, Lsn] = {}
@@ -98,7 +98,7 @@ class UploadRecords(msgspec.Struct, frozen=True, array_like=True):
 class RecordsUploaded(msgspec.Struct, frozen=True, array_like=True):
     """The answer to UploadRecords.
 
-    The files have all records up to the positions, which may lie before or after the ends.
+    The files have all records up to `positions`, which may lie before or after the requested ends.
     """
 
     positions: Positions
@@ -107,7 +107,7 @@ class RecordsUploaded(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopyStore(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a leader to upload its store for a full backup. A repetition joins the first request."""
+    """Asks a leader to upload its store for a full backup. A retry joins the running upload."""
 
     partition: PartitionId
     full_backup: str
@@ -115,14 +115,15 @@ class CopyStore(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreCopied(msgspec.Struct, frozen=True, array_like=True):
-    """The uploaded copy of a store. Without one, the upload still runs: ask again."""
+    """The answer to CopyStore. `copy` is None while the upload still runs: ask again."""
 
     copy: StoreCheckpoint | None
 
 
 class HashStore(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a leader for the hashes of its rows, for a drill. A repetition joins the first request.
-    Since format 4.
+    """Asks a leader for the hashes of its rows, for a drill (a trial restore). Since format 4.
+
+    A retry joins the first request.
     """
 
     partition: PartitionId
@@ -130,7 +131,10 @@ class HashStore(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreHashed(msgspec.Struct, frozen=True, array_like=True):
-    """The rows at an LSN. Without hashes, the leader is still reading: ask again."""
+    """The answer to HashStore: the hashes of a partition's rows at an LSN.
+
+    `hashes` is None while the leader is still reading: ask again.
+    """
 
     lsn: Lsn
     hashes: RowHashes | None
@@ -140,7 +144,7 @@ class StoreHashed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FullBackupInfo(msgspec.Struct, frozen=True):
-    """A full backup."""
+    """The summary of one full backup, for a listing."""
 
     name: str
     at_ms: int
@@ -152,7 +156,7 @@ class FullBackupInfo(msgspec.Struct, frozen=True):
 
 
 class BackupListing(msgspec.Struct, frozen=True):
-    """What the manifests at a destination say. All lists begin with the oldest."""
+    """The restorable time ranges, gaps and full backups at a destination, each oldest first."""
 
     destination: str
     cluster_name: str
@@ -169,7 +173,7 @@ class BackupListing(msgspec.Struct, frozen=True):
 
 
 class VerificationReport(msgspec.Struct):
-    """What a verification or a drill has read, and what is wrong with it."""
+    """The result of verifying a backup, or of a drill: what was read, and the problems found."""
 
     files: int = 0
     size_bytes: int = 0
@@ -197,7 +201,7 @@ class DrillResult(msgspec.Struct, frozen=True):
 
 
 class ExpiryResult(msgspec.Struct, frozen=True):
-    """What an expiry has deleted, or would delete."""
+    """The full backups and files that the expiry of old backups has deleted, or would delete."""
 
     full_backups: list[FullBackupInfo]
     files: int
@@ -213,7 +217,10 @@ class ReclaimResult(msgspec.Struct, frozen=True):
 
 
 class RestoreSpec(msgspec.Struct, frozen=True):
-    """What an operator wants restored. None: the newest time, or as in the backup."""
+    """An operator's parameters for a restore.
+
+    `to_ms=None` means the newest time. Other fields that are None take their value from the backup.
+    """
 
     source: str
     to_ms: int | None = None
@@ -224,7 +231,7 @@ class RestoreSpec(msgspec.Struct, frozen=True):
 
 
 class PendingWork(msgspec.Struct):
-    """The work that a restored cluster continues after its release."""
+    """The work that a restored cluster continues once its hold is released."""
 
     running: dict[str, int] = {}
     """Invocations by their service."""
@@ -253,7 +260,7 @@ class RestoreSummary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RestoreRecord(msgspec.Struct, frozen=True):
-    """The summary in the metadata store of the restored cluster, for a repeated command."""
+    """A restore's summary, kept in the restored cluster's metadata to answer a repeated command."""
 
     version: int
     summary: RestoreSummary

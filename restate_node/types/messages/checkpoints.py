@@ -23,7 +23,10 @@ class OpenCheckpoint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CheckpointOpened(msgspec.Struct, frozen=True, array_like=True):
-    """The copy holds at least the records up to `applied`. `files` has their names and sizes."""
+    """The answer to OpenCheckpoint: a copy of the store with at least the records to `applied`.
+
+    `files` has the name and size of each file of the copy.
+    """
 
     checkpoint: int
     applied: Lsn
@@ -31,20 +34,20 @@ class CheckpointOpened(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadCheckpoint(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for the next piece. `number` counts the requests, so that none is skipped."""
+    """Asks for the next piece of a checkpoint. `number` counts requests, so none is skipped."""
 
     checkpoint: int
     number: int
 
 
 class CheckpointPiece(msgspec.Struct, frozen=True, array_like=True):
-    """A piece of the current file, or the digest that ends this file."""
+    """The answer to ReadCheckpoint: a piece of the current file, or the digest that ends it."""
 
     data: bytes
     sha256: str | None = None
 
 
 class CloseCheckpoint(msgspec.Struct, frozen=True, array_like=True):
-    """The receiver needs the checkpoint no more."""
+    """Tells the source replica that its checkpoint is no longer needed."""
 
     checkpoint: int

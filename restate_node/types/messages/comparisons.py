@@ -15,7 +15,10 @@ from restate_node.types.log.offsets import Lsn
 
 
 class HashRows(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for the sums of all rows at an LSN. With `buckets`, it asks for a list of their rows."""
+    """Asks a replica for the hash sums of its rows at an LSN, one sum per bucket.
+
+    With `buckets`, it asks for a list of the rows in these buckets instead.
+    """
 
     partition: PartitionId
     lsn: Lsn
@@ -25,7 +28,7 @@ class HashRows(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowHashes(msgspec.Struct, frozen=True, array_like=True, tag="hashes"):
-    """The sums, or a page of the list."""
+    """A replica's row hashes: the sum of each bucket, or a page of the rows that were asked for."""
 
     format: int
     """The highest format of the release. Releases with other formats may hash differently."""
@@ -43,7 +46,7 @@ class HashRowsReply(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EndComparison(msgspec.Struct, frozen=True, array_like=True):
-    """The leader needs the copy at this LSN no more."""
+    """Tells a replica that the comparison at this LSN is over, so it can drop its copy."""
 
     partition: PartitionId
     lsn: Lsn

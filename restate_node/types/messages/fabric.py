@@ -98,14 +98,17 @@ class LargePing(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OpenRelay(msgspec.Struct, frozen=True, array_like=True):
-    """Asks the receiver to join this connection with a new one to a node's address."""
+    """Asks the receiver to relay this connection to the node at `address`."""
 
     address: str
     lane: Swimlane
 
 
 class RelayOpened(msgspec.Struct, frozen=True, array_like=True):
-    """All further frames are those of the node. The next one is the caller's Hello to it."""
+    """The answer to OpenRelay. From now on, frames are relayed to and from the target node.
+
+    The next frame is the caller's Hello to that node.
+    """
 
 
 class Peer(msgspec.Struct, frozen=True):
@@ -119,7 +122,10 @@ class Peer(msgspec.Struct, frozen=True):
 
 
 class RpcCode(IntEnum):
-    """Why a call failed. Below 10 it was not executed. From 10 on it may have been."""
+    """Why a call between nodes failed.
+
+    With a code below 10, the call was not executed. From 10 on, it may have been.
+    """
 
     OK = 0
     UNREACHABLE = 1
@@ -168,4 +174,4 @@ class RpcFailure(Exception):
 
 
 class NodeDown(RpcFailure):
-    """The machine of the node answers, but no process listens. It is never sent to a peer."""
+    """The node's machine answers, but no process listens. This error is never sent to a peer."""

@@ -15,7 +15,7 @@ import msgspec
 
 
 class FormationState(IntEnum):
-    """A node's relation to the cluster. For provisioning it, a higher state has precedence."""
+    """A node's state in the formation of a cluster. A higher state has precedence to provision."""
 
     LOOKING = 0
     """The node knows no cluster, and provisions none."""
@@ -31,7 +31,10 @@ class FormationState(IntEnum):
 
 
 class PeerInfo(msgspec.Struct, frozen=True, array_like=True):
-    """How a process introduces itself. New fields are appended with a default."""
+    """The identity and formation state that a node reports during discovery.
+
+    New fields are appended with a default.
+    """
 
     process: int
     """A random number that identifies the process: several addresses may lead to one node."""
@@ -49,7 +52,7 @@ class PeerInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DiscoverPeer(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a node for its introduction."""
+    """Sends this node's `PeerInfo` to a peer, and asks for the peer's."""
 
     me: PeerInfo
 
@@ -70,6 +73,6 @@ class CheckAddress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddressChecked(msgspec.Struct, frozen=True, array_like=True):
-    """The answer. `problem` is None if that process has answered there."""
+    """The answer to CheckAddress. `problem` is None if the sender was reached at its address."""
 
     problem: str | None = None

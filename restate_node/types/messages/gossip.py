@@ -46,7 +46,7 @@ class BrokenLink(Message, frozen=True):
 
 
 class Heartbeat(Message, frozen=True):
-    """The latest known beat of a node. Its process started at `instance_ts`, in Unix ms."""
+    """The latest known heartbeat of a node. Its process started at `instance_ts`, in Unix ms."""
 
     node: GenerationalNodeId
     instance_ts: int
@@ -69,7 +69,10 @@ class Leadership(Message, frozen=True):
 
 
 class DiskReport(Message, frozen=True):
-    """How fast the disk of a node writes, and the node's verdict (`protocol.disk_health`)."""
+    """A node's disk write latency, and whether it finds the disk failing.
+
+    `protocol.disk_health` decides that.
+    """
 
     delay_ms: int = 0
     is_failing: bool = False
@@ -86,9 +89,10 @@ class NodesByDiskHealth(msgspec.Struct, frozen=True):
 
 
 class Gossip(Message, frozen=True):
-    """One-way message with the sender's knowledge, its own beat first. `leaderships` contains new
-    ones or a part of all. `lonely` tells that the sender hears no other node and has stopped
-    beating: the message then proves only one direction of the network.
+    """A one-way message with the sender's heartbeat, and its view of nodes and leaders.
+
+    `leaderships` has the new ones, or a part of all. `lonely` means that the sender hears no other
+    node and has stopped its heartbeats. The message then proves only one direction of the network.
     """
 
     sender: Heartbeat

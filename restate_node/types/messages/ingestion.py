@@ -29,7 +29,7 @@ HEADER_OVERHEAD_BYTES: Final = 16
 
 
 class Defaults(msgspec.Struct, frozen=True):
-    """The fields that records need not repeat."""
+    """Default values for the fields that the records of an ingestion stream leave out."""
 
     service: str | None = None
     handler: str | None = None
@@ -49,7 +49,7 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A call at an offset. The fields have the names of `IngestionInvocation`."""
+    """One ingested call, at its producer's offset. Field names follow `IngestionInvocation`."""
 
     size_bytes: int
     """The bytes that the record counts towards the window."""
@@ -72,7 +72,10 @@ Request: TypeAlias = Start | Defaults | Record
 
 
 class Acknowledgement(msgspec.Struct, frozen=True):
-    """Records up to `committed` are durable, and the window grows by `increment_bytes`."""
+    """Acknowledges the records up to `committed` as durable.
+
+    The producer's flow control window grows by `increment_bytes`.
+    """
 
     committed: int | None
     increment_bytes: int
@@ -120,7 +123,7 @@ class IngestBatch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class IngestReply(msgspec.Struct, frozen=True, array_like=True):
-    """The batch is in the log, unless the producer's backlog is full."""
+    """The answer to IngestBatch: the batch is in the log, unless the backlog is full."""
 
     is_backlog_full: bool = False
 
@@ -134,7 +137,10 @@ class LastRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadLastRecords(msgspec.Struct, frozen=True, array_like=True):
-    """The answer includes all batches that were acknowledged before. Since format 3."""
+    """Asks a leader for the last record of each of these producers. Since format 3.
+
+    The answer includes all batches that were acknowledged before.
+    """
 
     partition: PartitionId
     producers: tuple[bytes, ...]

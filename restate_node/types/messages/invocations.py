@@ -91,7 +91,7 @@ class AttachInvocation(Message, frozen=True):
 
 
 class AttachStatus(IntEnum):
-    """What the leader knows about the invocation."""
+    """Whether the invocation of an AttachInvocation request exists, and has ended."""
 
     NOT_FOUND = 0
     """The invocation does not exist, or is already deleted."""
@@ -182,13 +182,16 @@ class ControlInvocationAs(ControlInvocation, frozen=True):
 
 
 class RestartInvocation(ControlInvocationAs, frozen=True):
-    """A restart that links both invocations. A workflow needs a new `key`. Since format 4."""
+    """Restart an invocation, and link the former invocation to the new one. Since format 4.
+
+    A workflow needs a new `key`.
+    """
 
     key: str | None = None
 
 
 class ControlInBatch(RestartInvocation, frozen=True):
-    """Any operation, as a part of the batch with this number. Since format 5."""
+    """A control request, such as cancel or restart, within the batch `batch`. Since format 5."""
 
     batch: int = 0
 
@@ -236,8 +239,10 @@ class ControlReply(Message, frozen=True):
 
 
 class PreviewRestart(Message, frozen=True):
-    """Make the checks of a restart that keeps the journal up to `last_entry`, or before `step`.
-    That is the number of a step, or the last step of this name. Since format 5.
+    """Run the checks of a restart without performing it. Since format 5.
+
+    The restart keeps the journal up to `last_entry`, or up to just before `step`. `step` is a
+    step's number, or a name that selects the last step with that name.
     """
 
     partition: PartitionId
@@ -260,7 +265,10 @@ class RestartPreview(Message, frozen=True):
 
 
 class Reading(IntEnum):
-    """How a leader reads rows. If it cannot use a mode, it reads by key and reports that."""
+    """The order or aggregation in which a leader reads rows for a query.
+
+    If the leader cannot use a mode, it reads by key and reports that.
+    """
 
     BY_KEY = 0
     """In the order of the keys in the store."""
@@ -355,14 +363,16 @@ class Rows(Message, frozen=True):
 
 
 class ReadBounds(Message, frozen=True):
-    """Ask a node where the rows of these reads begin. Each read is sorted by a time."""
+    """Ask a node for the time at which each of these time-sorted reads would begin."""
 
     reads: tuple[ReadRows, ...]
 
 
 class TimeBounds(Message, frozen=True):
-    """For each partition, an upper bound of its rows' times if the newest come first, else a lower
-    bound. A partition is missing if the node does not lead it, or has no index of it.
+    """The answer to ReadBounds: a bound on the times of each partition's rows.
+
+    It is an upper bound if the newest rows come first, else a lower bound. A partition is missing
+    if the node does not lead it, or has no index of it.
     """
 
     times_ms: dict[PartitionId, int]

@@ -121,7 +121,10 @@ class GetRecords(Message, frozen=True):
 
 
 class Records(Message, frozen=True):
-    """Runs in order. An offset between two runs is not stored here."""
+    """The answer to GetRecords: the stored runs of consecutive records, in order.
+
+    An offset between two runs is not stored on this log server.
+    """
 
     header: LogletHeader
     trim_point: LogletOffset
@@ -161,7 +164,7 @@ class GetDigest(Message, frozen=True):
 
 
 class DigestEntry(Message, frozen=True):
-    """The offsets `[from_offset, to_offset]`, inclusive."""
+    """The status of the offsets `[from_offset, to_offset]`, inclusive, on one log server."""
 
     from_offset: LogletOffset
     to_offset: LogletOffset
@@ -182,14 +185,17 @@ class GetChecksums(Message, frozen=True):
 
 
 class ChecksumRun(Message, frozen=True):
-    """Consecutive records. `sums` has eight bytes per record."""
+    """The checksums of consecutive records. `sums` has eight bytes per record."""
 
     first_offset: LogletOffset
     sums: bytes
 
 
 class Checksums(Message, frozen=True):
-    """Runs in order. An offset below `next_offset` that is in no run is not stored here."""
+    """The answer to GetChecksums: the checksums of the stored ranges of records, in order.
+
+    An offset below `next_offset` that is in no range is not stored on this log server.
+    """
 
     header: LogletHeader
     trim_point: LogletOffset
@@ -227,7 +233,7 @@ class Append(Message, frozen=True):
 
 
 class AppendReply(Message, frozen=True):
-    """`first_offset` is valid only with status OK."""
+    """The sequencer's answer to an Append. `first_offset` is valid only with status OK."""
 
     status: AppendStatus
     first_offset: LogletOffset
@@ -241,7 +247,9 @@ class GetSequencerState(Message, frozen=True):
 
 
 class SequencerState(Message, frozen=True):
-    """`status` is OK if this node sequences the loglet and it is open, otherwise SEALED or
+    """A node's answer on the state of a loglet's sequencer, with the known global tail.
+
+    `status` is OK if this node sequences the loglet and it is open, otherwise SEALED or
     NOT_SEQUENCER.
     """
 

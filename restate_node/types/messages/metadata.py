@@ -25,13 +25,13 @@ from restate_node.types.raft import Index, RaftMessage, Term
 
 
 class ReadValue(msgspec.Struct, frozen=True, array_like=True, tag="get"):
-    """Read the current value. It includes every write that was acknowledged before."""
+    """A linearizable read of a key's value: it includes every write acknowledged before."""
 
     key: str
 
 
 class ReadVersion(msgspec.Struct, frozen=True, array_like=True, tag="get-version"):
-    """Read only the version. It is as current as the value would be."""
+    """A linearizable read of only a key's version."""
 
     key: str
 
@@ -117,8 +117,9 @@ NOT_VOTER_TEXT = "Not being part of the metadata store cluster."
 
 
 class RaftRoute(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies the storages of sender and receiver. A message for a former storage of the node is
-    dropped.
+    """Identifies the Raft storages of a message's sender and receiver.
+
+    The receiver drops a message that is addressed to a former storage of its node.
     """
 
     sender: PlainNodeId

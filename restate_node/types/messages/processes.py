@@ -11,7 +11,10 @@ from restate_node.types.ids import Version
 
 
 class CheckMember(msgspec.Struct, frozen=True, array_like=True):
-    """Checks and updates a member. A field is empty if the member has confirmed the newest."""
+    """The first member's health check of a further member, which also carries updates.
+
+    `settings` and `schema` are each empty if the member has confirmed the newest version.
+    """
 
     settings: bytes
     """`live_settings.Settings` in msgpack."""
@@ -21,7 +24,7 @@ class CheckMember(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MemberChecked(msgspec.Struct, frozen=True, array_like=True):
-    """The member serves all further requests with these settings and services."""
+    """The answer to CheckMember: the member now uses the settings and schema that were sent."""
 
     is_serving: bool
     schema: Version
@@ -42,8 +45,8 @@ class MemberMetrics(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DrainRequests(msgspec.Struct, frozen=True, array_like=True):
-    """The host stops: the member lets the requests of its clients end, and keeps its partitions."""
+    """Tells a member that its host is stopping: finish client requests, but keep partitions."""
 
 
 class RequestsDrained(msgspec.Struct, frozen=True, array_like=True):
-    """The member has no clients any more."""
+    """The answer to DrainRequests: the member has no clients any more."""

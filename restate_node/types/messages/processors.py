@@ -17,14 +17,14 @@ from restate_node.types.messages import Message
 
 
 class RunMode(IntEnum):
-    """The numbers of the control plane's `cluster.RunMode`."""
+    """Whether a processor leads or follows, numbered as in gRPC's `cluster.RunMode`."""
 
     LEADER = 1
     FOLLOWER = 2
 
 
 class DetailedRunMode(IntEnum):
-    """The numbers of the control plane's `cluster.DetailedRunMode`."""
+    """A processor's state in the election, numbered as in gRPC's `cluster.DetailedRunMode`."""
 
     CANDIDATE = 1
     FOLLOWER = 2
@@ -33,7 +33,7 @@ class DetailedRunMode(IntEnum):
 
 
 class ReplayStatus(IntEnum):
-    """The numbers of the control plane's `cluster.ReplayStatus`."""
+    """Whether a processor has caught up with its log, as in gRPC's `cluster.ReplayStatus`."""
 
     STARTING = 1
     ACTIVE = 2
@@ -45,8 +45,9 @@ REPOSITORY: Final = PlainNodeId(0)
 
 
 class StoreTransfer(Message, frozen=True):
-    """A replica gets its store from that node. The log must keep the records above `applied`. The
-    size is 0 until the source has named it.
+    """The progress of a replica that is copying its store from `source`.
+
+    The log must keep the records above `applied`. The size is 0 until the source has reported it.
     """
 
     source: PlainNodeId
@@ -56,7 +57,7 @@ class StoreTransfer(Message, frozen=True):
 
 
 def source_text(source: int) -> str:
-    """`N2`, or `the repository`."""
+    """Name the source of a store transfer: a node such as `N2`, or `the repository`."""
     return "the repository" if source == REPOSITORY else f"N{source}"
 
 

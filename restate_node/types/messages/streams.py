@@ -15,7 +15,7 @@ from restate_node.types.messages import Message
 
 
 class SubmitWrite(Message, frozen=True):
-    """Add to the stream, if `secret` is that of the running attempt."""
+    """Append to an invocation's stream, if `secret` belongs to its running attempt."""
 
     partition: PartitionId
     invocation: RawInvocationId
@@ -47,7 +47,7 @@ class WriteReply(Message, frozen=True):
 
 
 class InvocationActivity(IntEnum):
-    """What readers learn of an open invocation."""
+    """The status of an unfinished invocation, as the readers of its stream see it."""
 
     RUNNING = 0
     """The invocation runs, waits for its turn, or is suspended."""
@@ -58,8 +58,8 @@ class InvocationActivity(IntEnum):
 class ReadStream(Message, frozen=True):
     """Return a stream's rows from the number `start` on.
 
-    With `wait`, the answer may be delayed until there is news. `mark` identifies the invocation,
-    and is copied from an earlier page.
+    With `wait`, it is a long poll: the answer may be delayed until there is news. `mark` identifies
+    the invocation, and is copied from an earlier page.
     """
 
     partition: PartitionId
@@ -72,7 +72,7 @@ class ReadStream(Message, frozen=True):
 
 
 class ReadStatus(IntEnum):
-    """What the leader knows about the stream."""
+    """Whether the leader has found the stream that a reader asked for."""
 
     FOUND = 0
     NOT_FOUND = 1

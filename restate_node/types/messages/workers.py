@@ -46,7 +46,10 @@ class WorkerDisconnect(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HolderState(IntEnum):
-    """What a node knows of a worker. Of two reports on one connection, the higher state counts."""
+    """The connection state of a worker that may hold leases.
+
+    If two reports on one connection differ, the higher state counts.
+    """
 
     EXPIRED = 0
     """The worker has not reconnected in time."""
@@ -58,7 +61,7 @@ class HolderState(IntEnum):
 
 
 class LeaseHolder(msgspec.Struct, frozen=True, array_like=True):
-    """A worker's process, and its leases. Since `Feature.STEP_LEASES`."""
+    """A worker process, and the invocations that it has leased. Since `Feature.STEP_LEASES`."""
 
     process: str
     connection: int
@@ -72,7 +75,7 @@ class LeaseHolder(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
-    """All workers of the sender. It replaces the sender's former message."""
+    """Reports all workers connected to the sending node. It replaces that node's former report."""
 
     groups: tuple[WorkerGroup, ...]
     holders: tuple[LeaseHolder, ...] = ()
@@ -93,7 +96,10 @@ class FenceAttempts(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReleaseLease(msgspec.Struct, frozen=True, array_like=True):
-    """The invocation needs none of the steps of this process. One-way: the leader repeats it."""
+    """Releases a worker's lease, because the invocation needs none of that worker's steps.
+
+    It is a one-way message, which the leader repeats.
+    """
 
     process: str
     invocation: str
@@ -105,7 +111,7 @@ class ReleaseLease(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreStepResult(msgspec.Struct, frozen=True, array_like=True):
-    """To a leader: add this result to the journal, if no attempt runs."""
+    """Asks a leader to add a step's result to the journal, if no attempt is running."""
 
     partition: PartitionId
     invocation: RawInvocationId
@@ -135,7 +141,10 @@ class PipeBytes(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CheckPipe(msgspec.Struct, frozen=True, array_like=True):
-    """Fails unless the pipe is open, and has got this many messages. The first one opens it."""
+    """A health check of a pipe between two nodes. The first check opens the pipe.
+
+    It fails unless the pipe is open, and has received `sent` messages.
+    """
 
     pipe: int
     sent: int

@@ -246,7 +246,7 @@ class NodeOptions:
 
     @property
     def listen_modes(self) -> dict[str, ListenMode]:
-        """That of each port that this node has by its roles: `fabric`, `admin`, `ingress`."""
+        """The listen mode of each port that this node serves: `fabric`, `admin`, `ingress`."""
         modes = {"fabric": self.listen_mode}
         if Role.ADMIN in self.roles:
             modes["admin"] = self.admin.listen_mode or self.listen_mode
@@ -256,7 +256,7 @@ class NodeOptions:
 
     @property
     def auth_modes(self) -> tuple[AuthMode, AuthMode]:
-        """Those of the admin port and of the ingress port."""
+        """The authentication modes of the admin port and of the ingress port."""
         return self.admin.auth_mode or self.auth.mode, self.ingress.auth_mode or self.auth.mode
 
     @property
@@ -265,7 +265,10 @@ class NodeOptions:
 
     @property
     def workers_need_tokens(self) -> bool:
-        """Whatever the modes are, they do as soon as the node knows tokens."""
+        """Whether the port for workers is open and requires tokens.
+
+        It requires them as soon as the node has tokens configured, whatever the auth modes are.
+        """
         return self.workers.bind_port is not None and self.auth.has_tokens
 
     @property

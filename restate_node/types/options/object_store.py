@@ -38,7 +38,7 @@ class ObjectStoreOptions:
     ] = field(default_factory=lambda: RetryOptions(attempts_max=10, interval_max_ms=10 * SECOND_MS))
 
     def or_access_of(self, other: ObjectStoreOptions) -> Self:
-        """These options. If they have none of the keys `aws-…`, with those of the other table."""
+        """These options, with the `aws-…` keys taken from `other` if none of them is set here."""
         names = [one.name for one in fields(ObjectStoreOptions) if one.name.startswith("aws_")]
         if any(getattr(self, name) for name in names):
             return self

@@ -34,7 +34,7 @@ MEBIBYTE = 1024 * KIBIBYTE
 
 
 class ValueKind(Enum):
-    """What a value is, and therefore how it is written."""
+    """The type of an option's value, which determines how users write it."""
 
     TEXT = "text"
     TEXTS = "list of texts"
@@ -63,7 +63,7 @@ HIDDEN: Final = "***"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setting:
-    """One value. Bounds are inclusive and in the unit of the field."""
+    """The description of one option. Bounds are inclusive, and in the unit of the field."""
 
     kind: ValueKind
     documentation: str
@@ -81,7 +81,10 @@ class Setting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Table:
-    """A nested class: a TOML table, or with `prefix` keys of the table around it."""
+    """The description of a nested group of options, which is a TOML table.
+
+    With `prefix`, its options are instead prefixed keys of the enclosing table.
+    """
 
     documentation: str
     prefix: bool = False
@@ -94,7 +97,7 @@ About = TypeVar("About", Setting, Table)
 
 @dataclass(frozen=True, slots=True)
 class OptionField:
-    """One field of an option class, ready for a reader."""
+    """One field of an option class, with its configuration key and its description."""
 
     name: str
     key: str
@@ -105,12 +108,12 @@ class OptionField:
 
 
 def text(documentation: str, key: str | None = None) -> Setting:
-    """Any text."""
+    """Describe an option that takes any text."""
     return Setting(kind=ValueKind.TEXT, documentation=documentation, key=key)
 
 
 def flag(documentation: str, key: str | None = None) -> Setting:
-    """`true` or `false`."""
+    """Describe an option that takes `true` or `false`."""
     return Setting(kind=ValueKind.FLAG, documentation=documentation, key=key)
 
 
@@ -121,7 +124,7 @@ def count(
     maximum: int | None = None,
     unset: str | None = None,
 ) -> Setting:
-    """A whole number."""
+    """Describe an option that takes a whole number."""
     return Setting(
         kind=ValueKind.COUNT,
         documentation=documentation,
@@ -133,7 +136,7 @@ def count(
 
 
 def ratio(documentation: str, minimum: float = 0.0, maximum: float | None = None) -> Setting:
-    """A number with a fraction."""
+    """Describe an option that takes a number with a fraction."""
     return Setting(
         kind=ValueKind.RATIO, documentation=documentation, minimum=minimum, maximum=maximum
     )
@@ -142,7 +145,7 @@ def ratio(documentation: str, minimum: float = 0.0, maximum: float | None = None
 def duration(
     documentation: str, key: str | None = None, minimum: int = 1, unset: str | None = None
 ) -> Setting:
-    """Milliseconds, written as in `100ms`."""
+    """Describe an option in milliseconds, written as in `100ms`."""
     return Setting(
         kind=ValueKind.DURATION, documentation=documentation, key=key, minimum=minimum, unset=unset
     )
@@ -151,7 +154,7 @@ def duration(
 def size(
     documentation: str, key: str | None = None, minimum: int = 1, follows: str | None = None
 ) -> Setting:
-    """Bytes, written as in `32MiB`."""
+    """Describe an option in bytes, written as in `32MiB`."""
     return Setting(
         kind=ValueKind.SIZE, documentation=documentation, key=key, minimum=minimum, follows=follows
     )
@@ -163,7 +166,7 @@ def choice(documentation: str, choices: type[Enum], key: str | None = None) -> S
 
 
 def of_kind(kind: ValueKind, documentation: str, choices: type[Enum] | None = None) -> Setting:
-    """A kind that needs no bounds."""
+    """Describe an option of any kind that needs no bounds."""
     return Setting(kind=kind, documentation=documentation, choices=choices)
 
 
@@ -178,8 +181,9 @@ def prefixed(documentation: str) -> Table:
 
 
 def reloaded(about: About) -> About:
-    """Mark an option that a running node applies. Its readers MUST take it from
-    `node.reloading.live_settings`.
+    """Mark an option as reloadable: a running node applies a new value without a restart.
+
+    Code that reads the option MUST take it from `node.reloading.live_settings`.
     """
     return replace(about, is_reloaded=True)
 
@@ -244,7 +248,7 @@ def secrets(options: object, path: tuple[str, ...] = ()) -> Iterator[str]:
 
 
 def reloaded_keys(options: object, prefix: str = "", *, are_all: bool = False) -> Iterator[str]:
-    """Dotted keys of the values that a running node applies."""
+    """The dotted keys of the options that a running node reloads without a restart."""
     for entry in entries(type(options)):
         is_reloaded = are_all or entry.about.is_reloaded
         if isinstance(entry.about, Table):

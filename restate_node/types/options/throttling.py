@@ -42,7 +42,7 @@ class ThrottlingOptions:
 
     @property
     def limit(self) -> Rate | None:
-        """The same as a rate of flow control. None without a limit."""
+        """This rate limit as a flow control `Rate`. None if there is no limit."""
         if self.rate is None:
             return None
         tokens, period = parse_rate(self.rate)

@@ -206,8 +206,10 @@ def _tls(options: NodeOptions) -> list[str]:
 
 
 def _workers(options: NodeOptions) -> list[str]:
-    """Check the port for workers. Without tokens, it must neither be reachable from outside, nor
-    lead around the authentication of the other ports.
+    """Check the options of the port for workers.
+
+    Without tokens, the port must not be reachable from outside, and must not bypass the
+    authentication of the other ports.
     """
     workers = options.workers
     if workers.bind_port is None or options.auth.has_tokens:

@@ -41,7 +41,7 @@ def utf8_json(text: bytes) -> bytes:
 
 
 def with_choices(error: Exception, shape: Any) -> str:
-    """msgspec's message. If a field has none of its fixed values, the message lists them."""
+    """The text of a msgspec error, with the allowed values added if a field has a wrong one."""
     found = _WRONG_CHOICE.fullmatch(str(error))
     choices = list(_choices(inspect.type_info(shape), found[1])) if found else []
     return f"{error}: write one of {', '.join(choices)}" if choices else str(error)

@@ -26,7 +26,7 @@ _OTHER_BYTES: Final = bytes(set(range(256)) - set(b'"[]{}'))
 
 
 def decode_at_any_depth(text: bytes | memoryview, shape: type[_Shape], levels_max: int) -> _Shape:
-    """Decode a text. Only if it is too deep for the stack, prune it first."""
+    """Decode JSON. If it is nested too deeply for the stack, prune it to `levels_max` first."""
     try:
         return msgspec.json.decode(text, type=shape)
     except RecursionError:
@@ -34,7 +34,7 @@ def decode_at_any_depth(text: bytes | memoryview, shape: type[_Shape], levels_ma
 
 
 def pruned(text: bytes, levels_max: int) -> bytes:
-    """The text, in which the objects and arrays inside of `levels_max` others are empty."""
+    """The JSON text with all objects and arrays emptied that are deeper than `levels_max`."""
     if not _is_deeper(text, levels_max):
         return text
     parts: list[bytes] = []

@@ -28,8 +28,10 @@ def file_text(content: bytes) -> str:
 
 
 def plain_pem(content: bytes) -> bytes:
-    """A PEM file as libraries accept it: not in UTF-16, and without byte-order marks, of which
-    concatenated files have several. Comments may have any encoding, so nothing is rejected here.
+    """Normalize a PEM file for TLS libraries: convert UTF-16, and remove all byte-order marks.
+
+    Concatenated files may have several such marks. Comments may have any encoding, so nothing is
+    rejected here.
     """
     if content.startswith(UTF16_MARKS):
         content = content.decode("utf-16", "replace").encode()

@@ -128,7 +128,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 @dataclass(frozen=True, slots=True)
 class JoinRequest:
-    """How a process introduces itself."""
+    """The first request of an application's process on its link to a node."""
 
     release: str
     """The release of restate-node. All releases have this field, and recognize each other by it."""
@@ -139,14 +139,14 @@ class JoinRequest:
 
 @dataclass(frozen=True, slots=True)
 class JoinResponse:
-    """How the node introduces itself."""
+    """The node's answer to a `JoinRequest`."""
 
     pid: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class ServeRequest:
-    """The code that a process runs."""
+    """A worker process's offer to serve attempts, with its code version, slots and leases."""
 
     version: str | None = None
     """The name of the version: the given one, or else one that follows from the source tree."""
@@ -184,14 +184,14 @@ class ServeRequest:
     def only_registers(self) -> bool:
         """Whether the process only registers its code, as the master of a web server does.
 
-        A later offer may have no slots left.
+        Zero slots mean that only on the first connection. On a later one, all slots may be in use.
         """
         return self.slots == 0 and self.connection == 1
 
 
 @dataclass(frozen=True, slots=True)
 class ServeResponse:
-    """The answer to an offer."""
+    """The node's answer to a worker's `ServeRequest`."""
 
     since: int | None = None
     """The epoch of `protocol.workers.versions.VersionHistory`."""

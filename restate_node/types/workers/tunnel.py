@@ -41,7 +41,10 @@ _NAME: Final = re.compile(rf"(?!\.+$)[A-Za-z0-9._-]{{1,{VERSION_CHARACTERS_MAX}}
 
 
 def why_no_application(name: str) -> str | None:
-    """Why an environment id cannot carry this application. The SDKs allow no dot in it."""
+    """Why this is not a valid application name for a tunnel, or None if it is.
+
+    The name travels as the environment id, in which the SDKs allow no dot.
+    """
     if _APPLICATION.fullmatch(name):
         return None
     return (
