@@ -78,7 +78,7 @@ ALIASES: Final = {
 
 
 def build_app() -> typer.Typer:
-    """The whole tool; nouns are loaded when they are chosen."""
+    """Build the Typer application of `restatectl`. Command groups are loaded on demand."""
     modules = {name: f"restate_node.ctl.commands.{name.replace('-', '_')}" for name in NOUNS}
     app = typer.Typer(
         cls=prefix_group(ALIASES, modules, sections=SECTIONS),

@@ -58,7 +58,10 @@ class Session:
     times: TimeStyle
 
     def show(self, *blocks: Block) -> None:
-        """Print before the report. With --json, print on stderr: stdout has one document."""
+        """Print text before the command's report.
+
+        With --json it goes to stderr, so that stdout has only one document.
+        """
         emit(render(blocks), to_stderr=self.settings.json)
 
     def require(self, question: str) -> None:
@@ -67,7 +70,10 @@ class Session:
             raise CtlError("aborted: nothing was changed")
 
     def confirm(self, question: str) -> bool:
-        """Ask on the terminal, or take --yes for the answer; CtlError at the end of the input."""
+        """Ask a yes/no question on the terminal; --yes answers it.
+
+        Raises CtlError if the input ends without an answer.
+        """
         prompt = f"? {visible(question)} (y/n) › "
         if self.settings.yes:
             emit(f"{prompt}yes (--yes)\n", to_stderr=self.settings.json)
@@ -107,7 +113,10 @@ def command(
 def noun(
     help_text: str, aliases: Mapping[str, str] | None = None, default: str | None = None
 ) -> typer.Typer:
-    """The application of one noun, to be filled with commands. `default` runs if none is named."""
+    """Create the Typer application for a command group, such as `nodes` or `logs`.
+
+    The command `default` runs if none is named.
+    """
     app = typer.Typer(
         cls=prefix_group(aliases or {}, default=default),
         help=help_text,
@@ -119,12 +128,15 @@ def noun(
 
 
 def part() -> typer.Typer:
-    """The commands of one module of a noun's package, whose `__init__` adds them to the noun."""
+    """Create the Typer application for one module of a command group's package.
+
+    The package's `__init__` adds its commands to the group.
+    """
     return typer.Typer()
 
 
 def single(help_text: str | None = None) -> typer.Typer:
-    """The application of a noun that is a command itself."""
+    """Create the Typer application for a top-level command that has no subcommands."""
     return typer.Typer(help=help_text, add_completion=False, rich_markup_mode=None)
 
 
@@ -140,7 +152,7 @@ def accept_common_options(app: typer.Typer, *more: inspect.Parameter) -> None:
 
 
 def deliver(report: Report, settings: Settings) -> None:
-    """Print a report; typer.Exit if it has problems or an exit code."""
+    """Print a report. Raises typer.Exit if it has problems or an exit code."""
     if report is PRINTED:
         return
     if settings.json:

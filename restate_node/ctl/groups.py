@@ -21,7 +21,7 @@ from restate_node.ctl.prefix_matching import UnknownName, resolve_name
 
 
 class PrefixGroup(TyperGroup):
-    """A noun whose commands may be shortened; see `prefix_matching`."""
+    """A command group whose commands may be abbreviated; see `prefix_matching`."""
 
     aliases: ClassVar[Mapping[str, str]] = {"ls": "list"}
     modules: ClassVar[Mapping[str, str]] = {}
@@ -42,7 +42,10 @@ class PrefixGroup(TyperGroup):
             super().format_commands(ctx, formatter)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Without a command, the default runs. Without that, the help page is the error."""
+        """Parse the arguments, and use the default command if none is named.
+
+        If there is no default and no argument, print the help page as an error.
+        """
         if self.default and not ctx.resilient_parsing:
             _, words, _ = self.make_parser(ctx).parse_args(list(args))
             args = args if words else [*args, self.default]
@@ -79,7 +82,7 @@ def prefix_group(
     default: str | None = None,
     sections: Mapping[str, Mapping[str, str]] | None = None,
 ) -> type[PrefixGroup]:
-    """A group with these aliases besides the usual ones."""
+    """Create a `PrefixGroup` subclass with these aliases besides the usual ones."""
     return type(
         "NamedPrefixGroup",
         (PrefixGroup,),

@@ -55,7 +55,10 @@ def ranges_text(ids: Iterable[int]) -> str:
 
 
 def unknown_text(noun: str, wanted: Iterable[int], known: Iterable[int]) -> str | None:
-    """`log 99 not found: known logs are 0-3`; None if all are known."""
+    """The error text for the wanted ids that are not known, or None if all are known.
+
+    An example is `log 99 not found: known logs are 0-3`.
+    """
     present = set(known)
     missing = [number for number in wanted if number not in present]
     if not missing:

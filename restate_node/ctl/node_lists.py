@@ -26,7 +26,7 @@ def parse_node(text: str) -> PlainNodeId:
 
 
 def resolve_nodes(texts: Iterable[str], nodes: NodesConfiguration) -> tuple[PlainNodeId, ...]:
-    """`parse_nodes` for ids and names. Raises UsageError."""
+    """Resolve comma-separated node ids or names to ids, without duplicates. Raises UsageError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
     return tuple(dict.fromkeys(_resolve(part, nodes) for part in parts))
 

@@ -16,7 +16,10 @@ class UnknownName(ValueError):
 
 
 def resolve_name(text: str, targets: Mapping[str, str]) -> str:
-    """The command for a name, an alias, or a prefix of one; `targets` maps each to its command."""
+    """Resolve a command's name, alias or unique prefix to the command. Raises UnknownName.
+
+    `targets` maps each name and alias to its command.
+    """
     if text in targets:
         return targets[text]
     fitting = sorted({target for name, target in targets.items() if text and name.startswith(text)})

@@ -45,7 +45,10 @@ start its next node.
 
 @dataclass(frozen=True, slots=True)
 class RawOptions:
-    """The options of one or more levels of the command line; None and False: not given there."""
+    """The common options as given at one or more levels of the command line.
+
+    None and False mean that an option was not given.
+    """
 
     address: Annotated[
         list[str] | None,
@@ -185,8 +188,9 @@ def _addresses(given: RawOptions, environment: Mapping[str, str]) -> tuple[Addre
 
 
 def _is_own(path: Path) -> bool:
-    """Whether the socket belongs to its directory. In a copy of a directory, the symbolic link
-    leads to the original's node instead.
+    """Whether the socket belongs to the node of this directory.
+
+    In a copied directory, the socket's symbolic link leads to the original's node instead.
     """
     return not path.is_symlink() or _is_locked(path.with_name(START_LOCK))
 

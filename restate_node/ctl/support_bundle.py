@@ -33,7 +33,7 @@ class _Bundle(_BundleHeader):
 
 
 def write_bundle(path: Path, facts: ClusterFacts) -> None:
-    """Write the facts without users' text. Raises CtlError."""
+    """Write a support bundle: the diagnosis and the facts, without users' text. Raises CtlError."""
     facts = without_users_text(facts)
     content = msgspec.json.encode(_Bundle(VERSION, __version__, judge(facts), facts))
     try:

@@ -37,9 +37,10 @@ async def call_admin_api(
     timeout_ms: int,
     on_lost: Callable[[], None] = lambda: None,
 ) -> Document:
-    """The answer of any admin node to a request such as `POST /query`. The request MUST be safe to
-    repeat: `on_lost` is called for each node that may have acted without answering. Raises
-    CtlError.
+    """Send a request such as `POST /query` to any admin node, and decode the answer.
+
+    The request MUST be safe to repeat. `on_lost` is called for each node that may have acted
+    without answering. Raises CtlError.
     """
 
     def is_final(failure: CallFailed) -> bool:

@@ -190,7 +190,10 @@ class ClusterClient:
         return self._answers
 
     async def newest_copies(self) -> dict[MetadataKind, bytes]:
-        """For a recovery: the newest copy of each object, also from nodes that are not alive."""
+        """Fetch the newest copy of each metadata object, for a recovery.
+
+        Nodes that answer but do not count as alive are included.
+        """
         node_clients = [self.node_client(address) for address in self.addresses]
         if self._nodes is not None and not self.single:
             node_clients += self._in_order(self._nodes.all_nodes())
@@ -214,10 +217,7 @@ class ClusterClient:
         return node_client
 
     def client_for(self, node: Node) -> NodeClient:
-        """The connection to a node.
-
-        It reuses one that is known to lead there, or dials its address.
-        """
+        """The client for a node: a known connection, or else one to its advertised address."""
         known = self._client_of_node.get(node.id)
         return known or self.node_client(parse_address(node.address).at(node.ip))
 
@@ -234,7 +234,7 @@ class ClusterClient:
         )
 
     def forgive(self) -> None:
-        """Ask unreachable nodes again from now on: for commands that wait."""
+        """Forget which nodes were unreachable, so that a waiting command asks them again."""
         self._unreachable.clear()
 
     async def try_each(
@@ -246,8 +246,10 @@ class ClusterClient:
         *,
         ends_at_timeout: bool = False,
     ) -> Response:
-        """The first answer of a node with that role. MUST be safe to repeat: a node that failed
-        may have acted. `ends_at_timeout`: when one takes all the time, no other is asked.
+        """Call the nodes with this role in turn, and return the first answer.
+
+        The request MUST be safe to repeat, because a node that failed may have acted. With
+        `ends_at_timeout`, no other node is asked after a timeout.
         """
         return await first_success(
             await self._candidates(role),
@@ -290,8 +292,9 @@ class ClusterClient:
         role: Role,
         on_response: Callable[[Response], None],
     ) -> None:
-        """The stream of the first node with that role that sends one to its end. NOT_FOUND is
-        final: no other node is asked then.
+        """Stream the responses from the nodes with this role in turn, until one stream completes.
+
+        NOT_FOUND is final: no other node is asked then.
         """
         node_clients = await self._candidates(role)
         async with self._under_way:
@@ -309,9 +312,10 @@ class ClusterClient:
         timeout_ms: int | None = None,
         is_final: Callable[[CallFailed], bool] = lambda failure: not failure.unreachable,
     ) -> list[Response]:
-        """All responses of the first node of that role that can be reached. MUST be safe to repeat.
+        """Collect all streamed responses from the first reachable node with this role.
 
-        By default a refusal is final, because other nodes would refuse the request, too.
+        The request MUST be safe to repeat. By default a refusal is final, because other nodes would
+        refuse the request, too.
         """
         failures: list[CallFailed] = []
         for node_client in await self._candidates(role):
@@ -392,7 +396,10 @@ class ClusterClient:
         return node_client
 
     def _in_order(self, nodes: Sequence[Node], shuffle: bool = True) -> list[NodeClient]:
-        """Connected nodes first, the others in random order, to spread the load of many users."""
+        """The clients for these nodes in the order to try them, connected nodes first.
+
+        With `shuffle`, the others are in random order, to spread the load of many users.
+        """
         connected = [node for node in nodes if node.id in self._client_of_node]
         rest = [node for node in nodes if node.id not in self._client_of_node]
         if shuffle:
@@ -525,7 +532,10 @@ async def first_success(
     ask: Callable[[NodeClient], Awaitable[Result]],
     is_final: Callable[[CallFailed], bool] = lambda _: False,
 ) -> Result:
-    """Ask one node after the other, until one succeeds or a failure is final: CallsFailed."""
+    """Ask the nodes in turn, and return the first result.
+
+    Raises CallsFailed if all of them fail, or a failure is final.
+    """
     failures: list[CallFailed] = []
     for node_client in node_clients:
         try:
@@ -545,7 +555,7 @@ def failures_text(what: str, failures: Sequence[CallFailed]) -> str:
 
 
 def _calls_text(failures: Sequence[CallFailed]) -> str:
-    """Each reason once, with the addresses of the nodes that gave it."""
+    """Format the failures with each reason once, followed by the addresses that gave it."""
     by_reason: dict[str, list[str]] = {}
     for failure in failures:
         by_reason.setdefault(failure.reason, []).append(failure.address)

@@ -1,4 +1,4 @@
-"""Collects the facts of a cluster for a diagnosis. It never raises: silence is a fact, too.
+"""Collects the facts of a cluster for a diagnosis. It records silent nodes, and never raises.
 
 the given addresses ─▶ each asks all nodes        works wherever the operator is
 nodes still missing ─▶ asked directly             tells a node that is cut off from a dead one
@@ -60,7 +60,10 @@ def _node_clients(cluster: ClusterClient, nodes: Iterable[Node]) -> dict[str, No
 
 
 def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFacts:
-    """Return `direct`, unless an advertised address has led to another cluster; then `first`."""
+    """Choose the facts from asking nodes directly, unless they describe another cluster.
+
+    An advertised address may lead to another cluster. Then `first` is returned.
+    """
     is_other = direct.layout and first.layout and direct.layout.identity != first.layout.identity
     return first if is_other else direct
 

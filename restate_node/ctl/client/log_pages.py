@@ -46,7 +46,10 @@ async def pages(
 
 
 async def followed(cluster: ClusterClient, log: int, first: int) -> AsyncIterator[ReadLogResponse]:
-    """Pages without end. While no node can read the log, this says so once, and keeps trying."""
+    """Yield a log's pages forever, as new records arrive.
+
+    While no node can read the log, it prints one notice, and keeps retrying.
+    """
     is_failing = False
     while True:
         check_reader()

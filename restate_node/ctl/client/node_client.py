@@ -89,12 +89,15 @@ NO_CREDENTIALS = Credentials()
 
 
 class NodeClient:
-    """A connection to one address; `close` it."""
+    """A gRPC connection to one node's address. The owner must `close` it."""
 
     def __init__(
         self, address: Address, timeouts: Timeouts, tls: Credentials = NO_CREDENTIALS
     ) -> None:
-        """Raises CtlError if the files for an https:// address cannot be read."""
+        """Create a client.
+
+        Raises CtlError if the TLS files for an https:// address are unreadable.
+        """
         self.address = address
         self._timeouts = timeouts
         self._secret = tls.secret
@@ -189,7 +192,10 @@ class NodeClient:
             call.cancel()
 
     def _about(self, path: str, limit_ms: int | None) -> dict[str, Any]:
-        """The timeout of a call, and its headers: one proves knowledge of the cluster secret."""
+        """The gRPC keyword arguments for a call: its timeout and its headers.
+
+        If there is a cluster secret, an authorization header proves knowledge of it.
+        """
         about: dict[str, Any] = {} if limit_ms is None else {"timeout": limit_ms / 1000}
         about["metadata"] = self._headers
         if self._secret is not None:
@@ -229,7 +235,10 @@ class NodeClient:
             await self._settled()
 
     async def _settled(self) -> bool:
-        """Wait until the connection is up (True) or has failed. A call then reports the reason."""
+        """Wait until the connection is up (True) or has failed (False).
+
+        After a failure, the next call reports the reason.
+        """
         connectivity = grpc.ChannelConnectivity
         while True:
             state = self._channel.get_state(try_to_connect=True)
@@ -269,7 +278,10 @@ def reason_text(status: str, details: str, limit_ms: int) -> str:
 
 
 def _unavailable_text(details: str) -> str:
-    """Only texts of the client itself are rewritten; a node's own words are passed on."""
+    """Turn the details of a gRPC UNAVAILABLE error into a message for operators.
+
+    Only the gRPC client's own texts are rewritten. A node's message is passed on.
+    """
     from_client = re.match(r"failed to connect|errors resolving|DNS resolution", details, re.I)
     if from_client or "Failed parsing HTTP/2" in details:
         for pattern, text in _CONNECT_TEXTS.items():

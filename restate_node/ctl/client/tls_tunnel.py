@@ -40,7 +40,10 @@ class TlsTunnel:
         self._resources = ExitStack()
 
     async def open(self) -> str | None:
-        """The target for gRPC. None if the node cannot be reached this way, either."""
+        """Open the tunnel, and return the local socket as a gRPC target.
+
+        None if the node cannot be reached this way, either.
+        """
         try:
             _, trial = await self._connect()
             trial.transport.abort()

@@ -209,7 +209,7 @@ async def _all_pages(page_after: Callable[[str | None], Awaitable[bytes]], title
 def _not_fitting(result: CheckPage) -> dict[str, Json]:
     """The JSON of the mismatches.
 
-    Doubts have their own list, because scripts cancel or restart what `misfits` names.
+    Unproven invocations have their own list, because scripts cancel or restart those in `misfits`.
     """
     return msgspec.to_builtins(
         {

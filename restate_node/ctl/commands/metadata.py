@@ -148,7 +148,10 @@ def decode_value(key: str, response: GetResponse) -> Json:
 async def _write(
     session: Session, key: str, expected: int | None, change: Change, *, dry_run: bool
 ) -> Report:
-    """Write once, without a retry: after a concurrent change, the operator must look again."""
+    """Change a metadata object with one compare-and-swap.
+
+    There is no retry: after a concurrent change, the operator must look again.
+    """
     found = await read_blob(session.cluster, key)
     before = None if found is None else _plain(key, found)
     present = 0 if before is None else int(before["version"])

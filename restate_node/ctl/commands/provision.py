@@ -179,7 +179,7 @@ def differences(
 
 
 def provision_report(outcome: Outcome, preview: ProvisionClusterResponse | None) -> Report:
-    """The outcome, with the configuration unless the cluster existed already."""
+    """Report the outcome of provisioning, with the configuration unless the cluster existed."""
     document: dict[str, Json] = {"outcome": outcome, "configuration": None, "features": []}
     if preview is None or outcome == "already-provisioned":
         return Report(document, (_OUTCOME_TEXT[outcome],))
@@ -190,7 +190,7 @@ def provision_report(outcome: Outcome, preview: ProvisionClusterResponse | None)
 
 
 def preview_lines(preview: ProvisionClusterResponse) -> tuple[str, ...]:
-    """The configuration and the features that would be on."""
+    """The lines that show a dry run's configuration, and the features that it would enable."""
     features = feature_names(preview)
     named = ("", "Features to enable:", *(f"  - {name}" for name in features)) if features else ()
     return (*configuration_lines(preview.cluster_configuration), *named, "")
@@ -207,7 +207,7 @@ def feature_names(preview: ProvisionClusterResponse) -> list[str]:
 def real_request(
     asked: ProvisionClusterRequest, preview: ProvisionClusterResponse
 ) -> ProvisionClusterRequest:
-    """The request for exactly the values that the dry run has shown."""
+    """The provisioning request for exactly the values that the dry run has shown."""
     configuration = preview.cluster_configuration
     provider = configuration.bifrost_provider
     replicated = provider.provider == "replicated"
@@ -226,7 +226,10 @@ def real_request(
 async def _dry_run(
     session: Session, request: ProvisionClusterRequest
 ) -> tuple[NodeClient, ProvisionClusterResponse] | None:
-    """The first node that answers, and its answer; None if it belongs to a cluster."""
+    """Send the dry-run request to the first reachable node. Returns that node and its answer.
+
+    None if the node already belongs to a cluster.
+    """
     await session.cluster.first_answers(lambda _: True)
     failures: list[CallFailed] = []
     for address in session.cluster.addresses:

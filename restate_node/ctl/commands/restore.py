@@ -135,7 +135,7 @@ def _failure_text(failure: CallFailed) -> str:
 
 
 async def _wait_for_replicas(node_client: NodeClient, summary: RestoreSummary) -> None:
-    """Wait until the founder no longer has the only copy of any partition."""
+    """Wait until the node that ran the restore no longer has the only copy of any partition."""
     wanted, steps = ReplicationProperty.parse(summary.replication), StepProgress()
     waiting = [PartitionId(number) for number in range(summary.partitions)]
     while waiting:

@@ -241,7 +241,10 @@ async def run_now(session: Session, name: Name) -> Report:
 
 
 async def _updated(session: Session, name: str, changes: Mapping[str, object]) -> ScheduleView:
-    """Read, change, compare and swap. After another update, the changes apply to its result."""
+    """Update a schedule by compare-and-swap, and return the result.
+
+    After a concurrent update, the schedule is read again, and the changes are applied to that.
+    """
     view, tries_left = await _read(session, name), EDIT_ATTEMPTS_MAX
     while True:
         expected = msgspec.json.encode(revised(view, {}))

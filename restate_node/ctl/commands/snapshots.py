@@ -226,7 +226,7 @@ def overdue_text(failed: CallsFailed, partition: PartitionId, trim_log: bool) ->
 
 
 def snapshots_report(partitions: Sequence[PartitionId], answers: Sequence[Answer]) -> Report:
-    """A line per snapshot, a problem per reason."""
+    """Report the created snapshots, one per line, with one problem line per failure reason."""
     lines: list[str] = []
     documents: list[Json] = []
     errors: dict[PartitionId, str] = {}

@@ -96,7 +96,10 @@ def _with_verdict(report: Report, diagnosis: Diagnosis) -> Report:
 
 @dataclass(frozen=True, slots=True)
 class NodeLoad:
-    """The partitions and logs of a node. `becoming` and `resigning` are changing their mode."""
+    """Counts of a node's partitions by mode, and of the logs that it stores or sequences.
+
+    `becoming` and `resigning` count the processors that are gaining or giving up leadership.
+    """
 
     leader: int = 0
     becoming: int = 0
@@ -110,7 +113,7 @@ class NodeLoad:
 def status_report(
     configuration: NodesConfiguration, logs: Logs, state: ClusterState, metadata: MetadataStates
 ) -> Report:
-    """The overview; nodes that the cluster controller has not seen yet are left out."""
+    """The table of `status`. Nodes that the cluster controller has not seen yet are left out."""
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
     has_locations = any(str(node.location) for node in configuration.all_nodes())
@@ -137,7 +140,7 @@ def _differing_partitions(state: ClusterState) -> list[int]:
 
 
 def _broken_links(state: AliveNode) -> dict[str, str | None]:
-    """The targets of broken links, each with the node through which it is reached, or None."""
+    """Map the target of each of a node's broken links to its relay node, or to None."""
     return {
         f"N{link.target}": f"N{link.through}" if link.HasField("through") else None
         for link in state.broken_links
@@ -154,7 +157,7 @@ def _problems(state: AliveNode) -> dict[int, str]:
 
 
 def count(node: Node, state: NodeState, logs: Logs) -> NodeLoad:
-    """The partitions that run there, and the newest segments that name it."""
+    """Count the node's partitions, and the last log segments that it stores or sequences."""
     generational = _generational(state.alive) if state.HasField("alive") else None
     tails = [c.tail.params for c in logs.chains.values() if isinstance(c.tail, ReplicatedSegment)]
     modes = [(p.effective_mode, p.planned_mode) for p in state.alive.partitions.values()]
@@ -221,9 +224,10 @@ def _generational(alive: AliveNode) -> str:
 async def _metadata_states(
     session: Session, configuration: NodesConfiguration, state: ClusterState, facts: ClusterFacts
 ) -> MetadataStates:
-    """Ask nodes for their metadata states, but only those without facts.
+    """The state of each living metadata server, such as `Member` or `Standby`.
 
-    Their advertised addresses may not work from here.
+    Only nodes that are missing from `facts` are asked directly, because their advertised addresses
+    may not work from this machine.
     """
     votes = {node.name: node.vote for node in facts.nodes if node.is_ready}
     servers = [

@@ -70,7 +70,7 @@ async def compact(
 def compaction_report(
     answers: Mapping[PlainNodeId, TriggerCompactionResponse | CtlError],
 ) -> Report:
-    """A row per database; failures are rows and problems."""
+    """Report a compaction with a row per database. A failure gets a row and a problem line."""
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
     problems: list[str] = []

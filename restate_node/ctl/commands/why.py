@@ -138,7 +138,7 @@ async def why_invocation(
 
 
 async def _why(session: Session, kind: Kind, number: int, last: int | None) -> Report:
-    """The current placement, then the last decisions, oldest first."""
+    """Report a log's or partition's current placement, then the last decisions, oldest first."""
     request = (
         GetEventsRequest(log_id=number) if kind == "log" else GetEventsRequest(partition_id=number)
     )
@@ -195,7 +195,10 @@ def _reason(error: CtlError) -> str:
 
 
 async def _now(session: Session, kind: Kind, number: int) -> Plan | None:
-    """The present decision of the rules; None if no node can compute it."""
+    """The placement that the controller would choose now for this log or partition.
+
+    None if no node can compute it.
+    """
     try:
         request = PlanConfigurationRequest(configuration=await session.cluster.configuration())
         plan = await session.cluster.ask_admin(OperatorSvc.PlanConfiguration, request)

@@ -68,7 +68,7 @@ PARTITION_TABLE: StoredObject[PartitionTable] = StoredObject(
 
 
 def epoch_metadata(partition: PartitionId) -> StoredObject[EpochMetadata]:
-    """The epoch metadata of a partition."""
+    """The key and codec with which to read and write a partition's epoch metadata."""
     return StoredObject(
         epoch_metadata_key(partition),
         decode_epoch_metadata,
@@ -128,7 +128,7 @@ async def edit_async(
 
 
 async def put_blob(cluster: ClusterClient, key: str, before: bytes | None, after: bytes) -> bool:
-    """Replace the object if it is still what was read; False if it is not."""
+    """Compare-and-swap the object at `key` from `before` to `after`. False on a conflict."""
     request = PutRequest(key=key)
     request.value.version.value = decode_version(after)
     request.value.bytes = after

@@ -40,7 +40,7 @@ class ConfigurationPatch:
 
 
 def parse_replication(option: str, text: str | None) -> ReplicationProperty | None:
-    """The value of an option, if it was given. Raises UsageError."""
+    """Parse the value of a replication option. None if it was not given. Raises UsageError."""
     if text is None:
         return None
     with parsing(option):
@@ -83,15 +83,19 @@ def difference(before: ClusterConfiguration, after: ClusterConfiguration) -> tup
 def unseen_changes(
     shown: ClusterConfiguration, now: ClusterConfiguration, wanted: ClusterConfiguration
 ) -> list[str]:
-    """The lines of `now` that `wanted` would overwrite, although they differ from those shown."""
+    """The settings that changed since the operator saw them, and that `wanted` would overwrite.
+
+    They are returned as lines of the configuration `now`.
+    """
     seen, new = _lines_by_name(shown), _lines_by_name(wanted)
     lines = _lines_by_name(now).items()
     return [line.strip() for name, line in lines if line not in (seen.get(name), new.get(name))]
 
 
 def undo_command(before: ClusterConfiguration, after: ClusterConfiguration) -> str:
-    """The `config set` that restores the former replications and nodeset size. Where there was no
-    replication, such as with the provider local, it sets 1.
+    """The `config set` command that restores the former replications and nodeset size.
+
+    A replication that was not set, as with the provider `local`, becomes 1.
     """
     old, new, words = before.bifrost_provider, after.bifrost_provider, ["config", "set"]
     if before.partition_replication != after.partition_replication:

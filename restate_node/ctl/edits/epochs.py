@@ -62,7 +62,11 @@ def epochs_report(epochs: Sequence[EpochRow], columns: Columns[EpochRow]) -> Rep
 async def change_epochs(
     session: Session, ranges: Sequence[str], change: EpochChange, done: str
 ) -> Report:
-    """Apply `change`, and increase the version if it had an effect. `done` formats a partition."""
+    """Apply `change` to the epoch metadata of the chosen partitions, and report the results.
+
+    A version increases only if the change had an effect. `done` is the format string of a
+    partition's line.
+    """
 
     async def one(partition: PartitionId) -> bool:
         def checked(present: EpochMetadata | None) -> EpochMetadata | None:

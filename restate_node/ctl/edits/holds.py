@@ -1,5 +1,7 @@
-"""Puts a cluster on hold or releases it: one write of the nodes configuration, and then a wait
-until each worker has that version. A worker obeys in the same turn in which it gets it.
+"""Puts a cluster on hold, or releases it.
+
+It writes the nodes configuration once, and then waits until each worker node has that version. A
+worker node obeys in the same turn of its event loop in which it gets the version.
 """
 
 from __future__ import annotations

@@ -41,7 +41,10 @@ from restate_node.wire.pb.methods import MetadataServerSvc
 
 
 async def remove_nodes(session: Session, wanted: Sequence[PlainNodeId]) -> tuple[PlainNodeId, ...]:
-    """Replace nodes by tombstones after a question. Raises CtlError if one is still needed."""
+    """Ask for confirmation, and replace the nodes by tombstones.
+
+    Raises CtlError if a node is still needed.
+    """
     cluster = session.cluster
     seen = await cluster.nodes_configuration()
     shown = known_nodes([node for node in wanted if not seen.is_tombstone(node)], seen)
@@ -84,10 +87,10 @@ async def check_unused(session: Session, removed: Sequence[Node]) -> None:
 
 
 async def removed_among(cluster: ClusterClient, nodes: Sequence[PlainNodeId]) -> list[PlainNodeId]:
-    """Which of these nodes have been removed. Call it after a write that takes them into use.
+    """Find which of these nodes have been removed. Call it after a write that starts to use them.
 
-    A concurrent removal of one of them may have passed its check already. So this increases the
-    version of the nodes configuration: that removal's compare-and-swap then fails, and its next
+    A concurrent removal may have passed its safety check already. So this function increases the
+    version of the nodes configuration. The removal's compare-and-swap then fails, and its next
     check sees the write.
     """
     removed: list[PlainNodeId] = []
@@ -115,14 +118,15 @@ def placement_command(
 
 
 def _is_idle(node: Node) -> bool:
-    """Whether the node's entry alone does not prevent its removal."""
+    """Whether the node is neither a read-write log server nor a voter, so it may be removable."""
     stores = node.has_role(Role.LOG_SERVER) and node.storage_state is StorageState.READ_WRITE
     return not stores and node.metadata_server_state is not MetadataServerState.MEMBER
 
 
 def _still_unused(shown: Sequence[Node], stored: NodesConfiguration) -> list[Node]:
-    """The stored entries of the nodes that are not removed yet. Raises CtlError if one has
-    restarted, or if an operator has made it an active worker again.
+    """The current entries of the nodes to remove, except those that are removed already.
+
+    Raises CtlError if a node has restarted, or an operator has made it an active worker again.
     """
     left = [(was, node) for was in shown if (node := stored.node(was.id)) is not None]
     for was, node in left:

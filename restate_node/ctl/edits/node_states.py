@@ -124,7 +124,7 @@ def storage_cell(state: str) -> Cell:
 def lost_nodesets(
     configuration: NodesConfiguration, logs: Logs, without: Iterable[PlainNodeId]
 ) -> str | None:
-    """Why no new nodeset could be made without these log servers, if it can be with them."""
+    """An error text if new nodesets are possible now, but not without these log servers."""
     provider = logs.configuration
     if provider.kind is not ProviderKind.REPLICATED:
         return None
@@ -146,7 +146,7 @@ def lost_nodesets(
 async def _check_logs(
     session: Session, stored: NodesConfiguration, nodes: Sequence[PlainNodeId], state: StorageState
 ) -> tuple[str, ...]:
-    """Check the logs for a change of states, and return warnings.
+    """Check that the logs tolerate this change of storage states, and return warnings.
 
     Raises CtlError if logs would stop, or records might be lost.
     """

@@ -36,10 +36,10 @@ _ANY_WORKER: Final = ReplicationProperty.of_nodes(1)
 async def log_shortage(
     cluster: ClusterClient, checked: NodesConfiguration, replication: ReplicationProperty | None
 ) -> str | None:
-    """Why the stored log replication cannot be met after a write, or None if it can.
+    """Check the log replication again after a write. Returns why it cannot be met, or None.
 
-    It is also None if nothing has changed since the check before the write, which has accepted
-    `replication` for the nodes of `checked`.
+    The check before the write has accepted `replication` for the nodes of `checked`. If nothing has
+    changed since then, the result is also None.
     """
     with unless_unreadable():
         nodes, logs = await read(cluster, NODES), await read(cluster, LOGS)
@@ -58,8 +58,8 @@ async def partition_shortage(
 ) -> str | None:
     """Why too few workers are active for the stored partition replication, or None.
 
-    Workers that are down count. As in `log_shortage`, the result is also None if nothing has
-    changed since the check before the write.
+    An active worker counts even if it is down. As in `log_shortage`, the result is also None if
+    nothing has changed since the check before the write.
     """
     with unless_unreadable():
         nodes, table = await read(cluster, NODES), await read(cluster, PARTITION_TABLE)
@@ -74,7 +74,7 @@ async def partition_shortage(
 
 
 def conflict_after_write(problem: str, undo: Iterable[str]) -> CtlError:
-    """The error of a command whose second check has failed."""
+    """The error for a change that was written, but then conflicts with a concurrent change."""
     return CtlError(
         f"the change is written, but the cluster changed at the same time: {problem}. "
         f"To undo the change, run {commands_text(undo)}"
@@ -82,13 +82,13 @@ def conflict_after_write(problem: str, undo: Iterable[str]) -> CtlError:
 
 
 def commands_text(commands: Iterable[str]) -> str:
-    """Commands of `restatectl` in a sentence."""
+    """Join `restatectl` commands with "and", for use in a sentence."""
     return " and ".join(f"`restatectl {command}`" for command in commands)
 
 
 @contextmanager
 def unless_unreadable() -> Generator[None]:
-    """Turn a failed read of a second check into a warning, because the write has succeeded."""
+    """Turn a CtlError in the check after a write into a warning, as the write has succeeded."""
     try:
         yield
     except CtlError as error:

@@ -34,7 +34,10 @@ def read_tokens(path: Path) -> list[TokenEntry]:
 
 @contextmanager
 def edited_tokens(path: Path, *, may_create: bool = False) -> Generator[list[TokenEntry]]:
-    """The tokens, which are written back unless the block raises. Raises CtlError."""
+    """Lock the token file, and yield its entries to edit. Raises CtlError.
+
+    The entries are written back unless the block raises.
+    """
     target = Path(os.path.realpath(path))
     try:
         with ExitStack() as stack:

@@ -63,8 +63,9 @@ def safe_lsn(state: ClusterState, partition: PartitionId, epoch: EpochMetadata |
 
 
 async def _unsafe_lsns(session: Session, state: ClusterState, log: LogId, trim_point: int) -> range:
-    """The records that the trim would delete, and that are not safe. Also if the range is empty,
-    it ends after the last record that was checked. Raises CtlError.
+    """The LSNs that the trim would delete although the partition may still need them.
+
+    Even an empty range ends after the last record that was checked. Raises CtlError.
     """
     cluster, partition = session.cluster, PartitionId(log)
     safe = safe_lsn(state, partition, await read(cluster, epoch_metadata(partition)))

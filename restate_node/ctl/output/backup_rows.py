@@ -104,7 +104,7 @@ class ProgressReceiver(Generic[Result]):
 
 
 def listing_report(listing: BackupListing, now_ms: int) -> Report:
-    """Ranges and gaps in the order of time, then the full backups."""
+    """Report a backup's restorable ranges and gaps in time order, then its full backups."""
     newest_ms = listing.newest_ms or (listing.ranges[-1].to_ms if listing.ranges else None)
     time, last = listing.restore_time, listing.verified
     document: Json = {
@@ -206,7 +206,7 @@ def drill_report(drill: DrillResult) -> Report:
 
 
 def reclaimed_report(done: ReclaimResult) -> Report:
-    """Whether another cluster had the destination."""
+    """Report a reclaim of the backup destination, and whether another cluster had owned it."""
     document: Json = {
         "destination": done.destination,
         "changed": done.former_history is not None,

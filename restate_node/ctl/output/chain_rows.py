@@ -65,7 +65,7 @@ class LogSegment:
 
     @property
     def created_cell(self) -> Instant | str:
-        """When it was made, or when and why the log was sealed."""
+        """The table cell with the segment's creation time, or when and why the log was sealed."""
         if not isinstance(self.segment, SealMarker):
             return self.created or UNKNOWN_MOMENT
         context = ", ".join(f"{key}={value}" for key, value in sorted(self.segment.context.items()))

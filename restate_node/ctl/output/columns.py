@@ -43,7 +43,7 @@ class Instant:
 
 @dataclass(frozen=True, slots=True)
 class Column(Generic[RowIn]):
-    """One fact of a row."""
+    """One column of a report: its table title, its JSON name, and how to get its value."""
 
     title: str
     name: str
@@ -97,7 +97,7 @@ class Columns(Generic[Row]):
 
 @dataclass(frozen=True, slots=True)
 class ResultRow(Generic[Subject, Found]):
-    """A row for each node, log or partition that a command asked about."""
+    """The answer or error for one node, log or partition that a command asked about."""
 
     subject: Subject
     answer: Found | CtlError
@@ -132,12 +132,15 @@ def at(row: Any, path: str) -> Any:
 
 
 def via(path: str, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """A column value that converts the attribute at `path`, for tables and for JSON."""
+    """Build a column's value function that converts the row's attribute at `path`.
+
+    The result is used for tables and for JSON.
+    """
     return lambda row: None if (found := at(row, path)) is None else convert(found)
 
 
 def precisely(moment: Instant) -> Instant:
-    """A copy of the moment that tables show to the millisecond."""
+    """A copy of the moment, marked so that tables show it to the millisecond."""
     return replace(moment, is_precise=True)
 
 

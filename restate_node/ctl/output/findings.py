@@ -21,7 +21,7 @@ from restate_node.types.texts.plurals import counted
 
 
 def for_directory(diagnosis: Diagnosis, data_dir: str | None) -> Diagnosis:
-    """Let the commands of the remedies reach a node that may have no port."""
+    """Add `--data-dir` to the commands in the remedies, to reach a node that may have no port."""
     if data_dir is None:
         return diagnosis
     program = shlex.join(["restatectl", "--data-dir", data_dir])

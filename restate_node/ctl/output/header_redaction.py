@@ -14,7 +14,7 @@ _HEADERS = "additional_headers"
 
 
 def without_headers(document: Json) -> Json:
-    """The document with the names of such headers, and without their values."""
+    """Redact the values of the headers for services in a document. Their names stay."""
     if isinstance(document, list):
         return [without_headers(element) for element in document]
     if not isinstance(document, dict):

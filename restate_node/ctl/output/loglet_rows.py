@@ -44,7 +44,7 @@ Infos = Mapping[PlainNodeId, "LogletInfo | CtlError"]
 
 @dataclass(frozen=True, slots=True)
 class LogletLocation:
-    """A loglet and where the chains use it."""
+    """A loglet's parameters, and the log and segment that use it."""
 
     params: ReplicatedParams
     log: int
@@ -64,7 +64,10 @@ class OffsetRange:
         return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
 
     def issue(self, copies: int) -> str | None:
-        """The problem of these records. None if they have, or may have, enough copies."""
+        """Describe these records as missing or under-replicated.
+
+        None if they have, or may have, enough copies.
+        """
         if "T" in self.symbols:
             return None
         there = sum(symbol in ("X", "A") for symbol in self.symbols)
@@ -74,7 +77,7 @@ class OffsetRange:
 
 
 def find_loglet(loglet: int, logs: Logs) -> LogletLocation:
-    """The segment that is this loglet; CtlError if there is none."""
+    """Find the log segment that uses this loglet. Raises CtlError if there is none."""
     for log, chain in sorted(logs.chains.items()):
         for segment in chain.segments:
             if isinstance(segment, ReplicatedSegment) and segment.params.loglet_id == loglet:
@@ -137,7 +140,10 @@ def checked_info(info: LogletInfo) -> LogletInfo:
 
 
 def offset_range(infos: Infos, first: int | None, last: int | None) -> range:
-    """The offsets worth asking for: between the trim points and the local tails."""
+    """The offsets that any log server may hold, limited to those from `first` to `last`.
+
+    They lie between the lowest trim point and the highest local tail.
+    """
     answered = successes(infos).values()
     if not answered:
         return range(0)
@@ -147,7 +153,10 @@ def offset_range(infos: Infos, first: int | None, last: int | None) -> range:
 
 
 def runs_of(digests: Sequence[Digest | None], offsets: range) -> list[OffsetRange]:
-    """Divide the offsets into runs. A digest is None if its log server did not answer."""
+    """Divide the offsets into ranges in which each log server's status stays the same.
+
+    A digest is None if its log server did not answer.
+    """
     stored = [None if one is None else sorted(one.entries, key=_first_offset) for one in digests]
     starts = {offsets.start}
     for entries in filter(None, stored):
@@ -166,7 +175,7 @@ def runs_of(digests: Sequence[Digest | None], offsets: range) -> list[OffsetRang
 def digest_table(
     runs: Sequence[OffsetRange], infos: Infos, copies: int, *, only_issues: bool = False
 ) -> Table:
-    """The runs, then the tails of each node."""
+    """A table of the log servers that have each offset range, followed by their tails."""
     nodes = sorted(infos)
     columns = ("OFFSETS", *(plain_text(node) for node in nodes), "ISSUES")
     shown = [run for run in runs if not only_issues or run.issue(copies)]

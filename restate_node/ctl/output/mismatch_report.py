@@ -38,7 +38,7 @@ def move_lines(result: CheckPage, source: str) -> list[str]:
 
 
 def staying(result: CheckPage) -> int:
-    """The number of invocations that a move has left."""
+    """The number of invocations that were not moved, and stay on the source deployment."""
     return sum(group.count for group in (*result.misfits, *result.skipped))
 
 

@@ -23,7 +23,7 @@ PARTITION_PLANS = Columns[Plan](Column("PARTITION", "id", "partition_id"), *_CHA
 
 
 def plan_blocks(noun: str, columns: Columns[Plan], plans: Sequence[Plan]) -> tuple[Block, ...]:
-    """`Logs that change:` and a table, then how many stay."""
+    """Format a plan: a table of the logs or partitions that change, then how many stay."""
     lines: list[Block] = []
     if moving := [plan for plan in plans if plan.HasField("next")]:
         lines += ["", f"{noun.capitalize()}s that change: {len(moving)}", columns.table(moving)]

@@ -66,14 +66,14 @@ def bar_line(title: str, done: int, total: int, detail: str = "") -> str:
 
 
 class ProgressBar:
-    """A line that only terminals show. Call `clear` before printing anything else."""
+    """A progress bar, shown only on a terminal. Call `clear` before printing anything else."""
 
     def __init__(self) -> None:
         self._visible = sys.stderr.isatty()
         self._drawn = ""
 
     def draw(self, line: str) -> None:
-        """Replaces what was drawn before."""
+        """Draw this line in place of the previous one."""
         line = visible(line)
         if self._visible and line != self._drawn:
             sys.stderr.write(_ERASE + line)

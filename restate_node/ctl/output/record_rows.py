@@ -79,7 +79,7 @@ class RecordFormatter:
     with_payloads: bool
 
     def of(self, stretch: LogStretch) -> Iterator[Document]:
-        """The documents of a stretch: one for each record, or one for a gap."""
+        """Convert a stretch of a log to JSON documents: one for each record, or one for a gap."""
         head = {"lsn": stretch.first_lsn, "at": None}
         if stretch.is_trimmed:
             yield head | {"type": "trim-gap", "last_lsn": stretch.last_lsn}
@@ -231,7 +231,7 @@ def title_line(style: TimeFormat) -> str:
 
 
 def record_line(document: Document, times: TimeStyle) -> str:
-    """A document as one line, without anything that a terminal obeys."""
+    """Format a record's document as one line, with terminal control characters escaped."""
     lsn, kind, at = document["lsn"], document["type"], document["at"]
     if kind == "trim-gap":
         details = f"the records {lsn} to {document['last_lsn']} were trimmed"

@@ -17,7 +17,7 @@ Form = Literal["text", "document", "json lines"]
 class RecordStream:
     """Prints records page by page.
 
-    Use as `with`: a document is then complete, also after an error or Ctrl-C.
+    Use it in a `with` block, which completes the JSON document even after an error or Ctrl-C.
     """
 
     def __init__(self, log: int, form: Form, time_format: TimeFormat) -> None:

@@ -50,7 +50,7 @@ CellLike: TypeAlias = "Cell | str | int"
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Titles, and rows of the same length."""
+    """A table to print: its column titles, and rows with one cell per column."""
 
     columns: tuple[str, ...]
     rows: tuple[tuple[CellLike, ...], ...]
@@ -65,7 +65,10 @@ Block: TypeAlias = "Table | str"
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a command found. Problems are printed one per line on stderr and make it fail."""
+    """The output of a command, as a JSON document and as text blocks.
+
+    Problems are printed on stderr, one per line, and make the command fail.
+    """
 
     document: Json
     blocks: tuple[Block, ...]
@@ -84,12 +87,12 @@ def draft_report(document: Json, pretty: bool) -> Report:
 
 
 def render_json(document: Json) -> str:
-    """The document as indented JSON. JSON itself escapes only some of what a terminal obeys."""
+    """Render a document as indented JSON, and escape the control characters that JSON leaves."""
     return render_lines(json.dumps(document, indent=2, ensure_ascii=False))
 
 
 def render(blocks: Sequence[Block], colour: bool = False) -> str:
-    """Blocks as text; each ends its line."""
+    """Render lines and tables as text, with a line break after each."""
     return "".join(
         render_lines(block) if isinstance(block, str) else render_table(block, colour)
         for block in blocks
@@ -97,12 +100,12 @@ def render(blocks: Sequence[Block], colour: bool = False) -> str:
 
 
 def notes(lines: Sequence[str]) -> tuple[str, ...]:
-    """Blocks for lines below a table: an empty line ends the table for programs that read it."""
+    """The blocks for notes below a table. An empty line first ends the table for scripts."""
     return ("", *lines) if lines else ()
 
 
 def render_lines(text: str) -> str:
-    """Text that may have several lines."""
+    """Escape the control characters in each line of a text, and end it with a line break."""
     return "".join(f"{visible(line)}\n" for line in text.split("\n"))
 
 

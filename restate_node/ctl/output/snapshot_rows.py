@@ -24,7 +24,7 @@ class SnapshotListing:
 
 
 class VerificationResult(Enum):
-    """How the reading of a snapshot ended."""
+    """The result of verifying a snapshot."""
 
     OK = "ok"
     BAD = "bad"
@@ -116,7 +116,7 @@ def verify_report(
     verdicts: Sequence[VerificationRow],
     wanted: Collection[str],
 ) -> Report:
-    """A row per snapshot that was read, a problem for each that is not good."""
+    """The report of `snapshots verify`: a row per snapshot, and a problem line per failure."""
     listed = {snapshot.snapshot_id for listing in listings for snapshot in listing.snapshots}
     problems = [
         *_unlisted(listings),
@@ -134,7 +134,7 @@ def verify_report(
 
 
 def problems_by_reason(doing: str, errors: Mapping[PartitionId, str]) -> list[str]:
-    """One line for each reason, with all partitions that have it."""
+    """Group the errors by their text: one line for each, naming all affected partitions."""
     having: dict[str, list[PartitionId]] = {}
     for partition, error in errors.items():
         having.setdefault(error, []).append(partition)

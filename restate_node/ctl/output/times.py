@@ -40,7 +40,7 @@ class TimeFormat(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TimeStyle:
-    """A format, and the moment that `ago` counts from."""
+    """The format for printing times, and the present time from which `ago` counts."""
 
     format: TimeFormat
     now_ms: int
@@ -64,9 +64,9 @@ class TimeStyle:
 
 
 def spoken(duration_ms: int) -> str:
-    """Format a duration as `4 min`.
+    """Format a duration roughly, such as `4 min` or `2 h 15 min`.
 
-    Only a few hours get a second unit, because the rest matters there.
+    Only durations of one to six hours get a second unit, because the minutes matter there.
     """
     minutes, seconds = divmod(duration_ms // 1000, 60)
     hours, days = minutes // 60, minutes // 1440

@@ -42,7 +42,10 @@ STANDINGS = Columns[Standing](
 
 
 def explanation(found: ExplainInvocationResponse, times: TimeStyle) -> list[str]:
-    """Why an invocation waits. No name of a key, step or error can break a line."""
+    """The lines that explain why an invocation waits.
+
+    Control characters are escaped, so that a key, step name or error cannot break a line.
+    """
     first, *others = found.chain
     lines = [f"{first.id} {_clause(first, times)}"]
     lines += [f"{one.id} ({one.target}) {_clause(one, times)}" for one in others]
@@ -56,7 +59,7 @@ def explanation(found: ExplainInvocationResponse, times: TimeStyle) -> list[str]
 
 
 def waits_text(standing: Standing, times: TimeStyle) -> str | None:
-    """The words that follow "waits for"."""
+    """Describe what an invocation waits for, as the words after "waits for"."""
     if not standing.waits:
         return standing.waits_for or None
     shown = [_wait_text(wait, times) for wait in standing.waits[:WAITS_SHOWN_MAX]]
@@ -90,7 +93,7 @@ def _clause(standing: Standing, times: TimeStyle) -> str:
 
 
 def _attempt(standing: Standing, failed: int) -> str:
-    """Name the attempt.
+    """Describe the last failed attempt, with its number and its error.
 
     Attempts are counted for each step, but a leader of release 0.3.0 only knows their total.
     """

@@ -62,10 +62,10 @@ class _BatchTotals:
     restarts: dict[str, str] = field(default_factory=dict[str, str])
 
     def add(self, results: PartResults, *, is_repeated: bool) -> None:
-        """Add the results of a part.
+        """Add the results of one part of the batch to the totals.
 
-        If the request was repeated, invocations that are gone count as done: its first copy has
-        deleted them.
+        If the request was retried, invocations that are gone count as done, because the first try
+        has deleted them.
         """
         self.done += results.done + (results.gone if is_repeated else 0)
         self.changed += results.changed + (0 if is_repeated else results.gone)
@@ -143,7 +143,7 @@ async def act(
 
 
 async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
-    """Act on one id through a node of 0.4.0, which makes no plans."""
+    """Apply the action to one invocation, for nodes of 0.4.0, which cannot plan batches."""
     [id] = request.selection.ids
     session.require(f"{request.action.capitalize()} {id}?")
     wanted = ActRequest(

@@ -91,7 +91,10 @@ async def list_invocations(
 
 
 async def newest(session: Session, selection: Selection, rows_max: int) -> list[Row]:
-    """Rows for `COLUMNS`. Plain filters need no SQL, except on nodes before 0.5.0."""
+    """Fetch the newest invocations of the selection, as rows for `COLUMNS`.
+
+    Plain filters need no SQL, except on nodes before 0.5.0.
+    """
     nodes = (await session.cluster.nodes_configuration()).all_nodes()
     known = min(format_of(node.binary_version) for node in nodes)
     if not selection.where and rows_max <= SELECTED_MAX:

@@ -285,7 +285,7 @@ async def _each(
 async def _at_last_segment(
     session: Session, log: LogId, chain: Chain, act: Callable[[LogId, Chain], Awaitable[Outcome]]
 ) -> Outcome:
-    """Call `act`, and again if it was refused because the log has got a new segment."""
+    """Call `act` on the log's chain, and retry if it is refused because of a new segment."""
     for _ in range(EDIT_ATTEMPTS_MAX - 1):
         try:
             return await act(log, chain)

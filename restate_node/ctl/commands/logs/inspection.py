@@ -228,7 +228,7 @@ async def _print(
 
 
 def list_report(logs: Logs) -> Report:
-    """Header and the newest segment of each log."""
+    """The report of `logs list`: a header, and the newest segment of each log."""
     newest = newest_segments(logs)
     return Report(_document(logs, LOGS.documents(newest)), (*header(logs), LOGS.table(newest)))
 
@@ -253,7 +253,10 @@ def _document(logs: Logs, rows: list[Json]) -> Json:
 
 @dataclass(frozen=True, slots=True)
 class SegmentRange:
-    """Which segments of a chain are shown; `tail` None means all that are left."""
+    """The options that select which segments of a chain to show.
+
+    Without `head` and `tail`, all segments that the other options leave are shown.
+    """
 
     from_segment: int | None = None
     skip: int = 0
@@ -278,7 +281,10 @@ def describe_report(
     *,
     overview: bool,
 ) -> Report:
-    """Header, the list if all logs are described, then a table per log."""
+    """The report of `logs describe`: a header, then a table of segments for each log.
+
+    With `overview`, the list of all logs comes before the tables.
+    """
     blocks: list[Block] = [*header(logs)]
     if overview:
         blocks.append(LOGS.table(newest_segments(logs)))
@@ -325,7 +331,7 @@ def tails_report(
     found: dict[LogId, FindTailResponse | CtlError],
     unknown: str | None,
 ) -> Report:
-    """One row per log that was asked for; failures are rows and problems."""
+    """Report the tail of each requested log. A failure gets both a row and a problem line."""
     rows = [ResultRow(log, found.get(log, CtlError("Unknown log-id"))) for log in ids]
     problems = [unknown] if unknown else []
     problems += [

@@ -107,7 +107,7 @@ async def recover(
 async def _find(
     cluster: ClusterClient, wanted: PlainNodeId
 ) -> tuple[NodeClient, RecoverMetadataResponse]:
-    """The connection to the voter, and its plan for a recovery."""
+    """Find the voter `wanted`. Returns its client, and its plan for a recovery."""
     node_clients = [cluster.node_client(address) for address in cluster.addresses]
     try:
         node = (await cluster.nodes_configuration()).node(wanted)
@@ -135,7 +135,7 @@ async def _find(
 
 
 def recovery_report(response: RecoverMetadataResponse, accept_loss: bool) -> Report:
-    """The result of a recovery. A mere plan makes the command fail."""
+    """Report a metadata recovery. If it was only planned or was refused, the command fails."""
     name = plain_text(PlainNodeId(response.node_id))
     lost = _names([node for node in response.members if node != response.node_id])
     if response.done:

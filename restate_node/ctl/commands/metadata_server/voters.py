@@ -171,9 +171,11 @@ def voters_report(outcomes: Sequence[tuple[PlainNodeId, str]]) -> Report:
 async def _remove(
     session: Session, configuration: NodesConfiguration, node: PlainNodeId, lost: list[CallFailed]
 ) -> None:
-    """Remove a voter. Only the leader can, and no node knows it for certain: so ask all voters.
+    """Remove a voter from the metadata cluster.
 
-    `lost` collects the requests of all rounds that may have been executed without an answer.
+    Only the Raft leader can do that, and no node knows the leader for certain, so the voters are
+    asked in turn. Across retries, `lost` collects the requests that may have been executed without
+    an answer.
     """
     cluster, name = session.cluster, plain_text(node)
     request = RemoveNodeRequest(plain_node_id=node)

@@ -62,7 +62,7 @@ def roles_text(roles: Iterable[str]) -> str:
 
 
 def status_text(name: str) -> str:
-    """`Starting Up` for `WS_STARTING_UP`; the prefixes of the wire are left out."""
+    """Format a protobuf enum name without its prefix: `Starting Up` for `WS_STARTING_UP`."""
     words = name.split("_")
     if len(words[0]) == 2 and words[0].endswith("S"):
         words = words[1:]
@@ -71,7 +71,7 @@ def status_text(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class NodeRow:
-    """A node of the configuration, and what the cluster or the node itself says of it."""
+    """A row of `nodes list`: a configured node, whether it is alive, and its own report."""
 
     node: Node
     alive: bool | None = None
@@ -275,7 +275,7 @@ def list_report(configuration: NodesConfiguration, alive: Liveness) -> Report:
 
 
 def extra_report(configuration: NodesConfiguration, idents: Idents) -> Report:
-    """The list, with what the nodes say about themselves."""
+    """The report of `nodes list --extra`, which adds what each node says about itself."""
     rows = [NodeRow(node, ident=idents.get(node.id)) for node in configuration.all_nodes()]
     table = IDENTIFIED.table(rows, extra=True)
     return _report(configuration, IDENTIFIED.documents(rows), table)

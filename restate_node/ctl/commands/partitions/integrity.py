@@ -38,7 +38,7 @@ app = part()
 
 @dataclass(frozen=True, slots=True)
 class ComparisonRow:
-    """The verdict on a partition. With an error, no comparison took place."""
+    """The result of comparing a partition's replicas. With an `error`, no comparison took place."""
 
     partition: PartitionId
     verdict: Verdict
@@ -46,14 +46,14 @@ class ComparisonRow:
 
     @property
     def problem(self) -> str | None:
-        """Why answers are missing."""
+        """The comparison's error, or why some replicas did not answer. None if all did."""
         silent = sorted(self.verdict.silent.items())
         return self.error or "; ".join(f"N{node}: {reason}" for node, reason in silent) or None
 
 
 @dataclass(frozen=True, slots=True)
 class RowDifference:
-    """A row that differs."""
+    """A stored row that differs between the replicas of a partition."""
 
     partition: PartitionId
     row: DifferingKey
@@ -195,7 +195,7 @@ def _error_text(error: CtlError) -> str:
 
 
 def verify_report(compared: Sequence[ComparisonRow]) -> Report:
-    """A row for each partition, and one for each key that differs."""
+    """The report of `partitions verify`: a row per partition, and one per differing key."""
     differences = [
         RowDifference(one.partition, row) for one in compared for row in one.verdict.keys
     ]

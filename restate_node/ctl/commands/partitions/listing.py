@@ -69,7 +69,7 @@ class ProcessorRow:
         return self.status.effective_mode == RunMode.LEADER
 
     def key(self, sort: SortOrder) -> tuple[int, ...]:
-        """The sort key of its row."""
+        """The key that sorts this processor's row in the order `sort`."""
         node_order = (self.node.id, self.node.generation)
         match sort:
             case SortOrder.PARTITION:
@@ -89,7 +89,10 @@ class DeadNode:
 
 
 def mode_text(status: PartitionProcessorStatus) -> str:
-    """`Leader`, or `Candidate->Leader` while the effective mode differs from the planned one."""
+    """Format a processor's mode, such as `Leader`.
+
+    While the effective mode differs from the planned one, both are shown: `Candidate->Leader`.
+    """
     planned = _MODE_TEXT.get(status.planned_mode, "Unknown")
     effective = _DETAILED_TEXT.get(
         status.detailed_effective_mode, _MODE_TEXT.get(status.effective_mode, "Unknown")
@@ -98,7 +101,10 @@ def mode_text(status: PartitionProcessorStatus) -> str:
 
 
 def status_text(status: PartitionProcessorStatus) -> str:
-    """`Active`, `Starting`, `Catching Up(120)`, `Receiving(40 % from N2)`, or why it is broken."""
+    """Format a processor's replay status, or the reason why it is broken.
+
+    Examples are `Active`, `Starting`, `Catching Up(120)` and `Receiving(40 % from N2)`.
+    """
     if status.HasField("transfer") and status.replay_status == ReplayStatus.STARTING:
         return f"Receiving({transfer_text(status.transfer)})"
     if status.broken_reason == BrokenReason.BR_AHEAD_OF_LOG:
@@ -121,7 +127,7 @@ def node_text(node: NodeId) -> str:
 
 
 def lag(status: PartitionProcessorStatus) -> int | None:
-    """Records between what is applied and the tail; None unless both are known."""
+    """The number of log records that a processor has yet to apply. None if it is unknown."""
     if not (status.HasField("target_tail_lsn") and status.HasField("last_applied_log_lsn")):
         return None
     return max(0, status.target_tail_lsn.value - status.last_applied_log_lsn.value - 1)
@@ -239,7 +245,7 @@ def partitions_report(
     *,
     extra: bool = False,
 ) -> Report:
-    """The rows of all nodes that are alive, and the nodes that are not."""
+    """The report of `partitions list`: the processors of living nodes, then the dead nodes."""
     found = sorted(processors(state), key=lambda processor: processor.key(sort))
     nodes = sorted(state.nodes.items())
     dead = [DeadNode(node, known.dead) for node, known in nodes if known.HasField("dead")]

@@ -123,7 +123,7 @@ def _document(name: str, progress: RepairProgress) -> dict[str, Json]:
 
 
 def progress_line(name: str, progress: RepairProgress) -> str:
-    """The progress bar."""
+    """Format the progress of a log server's repair as a progress bar."""
     title = f"{PHASES.get(progress.phase, 'Ending')} {name}"
     megabytes = progress.bytes_copied / 1_000_000
     detail = f"records, {progress.records_copied} copied ({megabytes:.1f} MB)"

@@ -46,7 +46,7 @@ app = part()
 
 @dataclass(frozen=True, slots=True)
 class LogServerRow:
-    """A log server, and how many loglets name it."""
+    """A log server, and the numbers of loglets whose nodeset includes it."""
 
     node: Node
     historical: int
@@ -153,7 +153,7 @@ async def loglet_digest(
 
 
 def servers_report(configuration: NodesConfiguration, logs: Logs) -> Report:
-    """Two lines of versions and a row per log server."""
+    """Report the log servers, one per row, below the versions of the metadata."""
     rows = [
         LogServerRow(node, *loglet_counts(node.id, logs)) for node in configuration.log_servers()
     ]
@@ -178,7 +178,7 @@ def loglet_counts(node: PlainNodeId, logs: Logs) -> tuple[int, int]:
 
 
 def effective_nodes(found: LogletLocation, configuration: NodesConfiguration) -> list[Node]:
-    """Nodes of the nodeset that may hold records of it."""
+    """The log servers of the loglet's nodeset that may hold its records."""
     nodes = [configuration.node(node) for node in found.params.nodeset]
     return [
         node
@@ -208,7 +208,10 @@ async def _found(session: Session, text: str) -> tuple[LogletLocation, Infos]:
 async def _runs(
     session: Session, found: LogletLocation, infos: Infos, offsets: range
 ) -> list[OffsetRange]:
-    """Ask the log servers that have answered before which of the offsets they have."""
+    """Fetch digests, and divide the offsets into ranges by which log servers have them.
+
+    Only the log servers that have answered in `infos` are asked.
+    """
     if not offsets:
         return []
     nodes = known_nodes(list(successes(infos)), await session.cluster.nodes_configuration())
@@ -220,7 +223,7 @@ async def _runs(
 
 
 def _silence(infos: Infos) -> tuple[str, ...]:
-    """A problem line if no log server answers at all. That only some are down is no problem."""
+    """A problem line if no log server answers. It is no problem if only some are down."""
     if not infos or successes(infos):
         return ()
     return ("no log server of the nodeset answers: see `restatectl nodes list --extra`",)
