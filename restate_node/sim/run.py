@@ -2,7 +2,8 @@
 
     boot ─▶ trouble (nemesis and clients) ─▶ heal ─▶ V1, V2 ─▶ writers stop ─▶ read it all ─▶ check
 
-A run is a function of its options: same options, same trace hash, in any process.
+A run is a function of its options: on one version of Python, the same options give the same trace
+hash in any process.
 """
 
 from __future__ import annotations

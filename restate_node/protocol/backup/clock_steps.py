@@ -134,10 +134,10 @@ def united(ranges: Iterable[TimeRange], without: Sequence[TimeRange] = ()) -> li
 
 
 def running_ms(at_ms: int, number: int, steps: Sequence[ClockStep]) -> int:
-    """The time of an increment, shifted by the forward leaps of the clock since then.
+    """The time of an increment, shifted by the net amount that the clock has jumped ahead since.
 
     An increment thus ages only while the cluster runs, and a clock that jumps ahead lets nothing
-    expire.
+    expire. If the clock has jumped back by more than it has jumped ahead, the time is unchanged.
     """
     moved_ms = sum(step.after_ms - step.before_ms for step in steps if step.number > number)
     return at_ms + max(0, moved_ms)

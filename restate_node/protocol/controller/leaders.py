@@ -169,7 +169,7 @@ class _Election:
     def _leader(self, partition: PartitionId, epoch: EpochMetadata) -> PlainNodeId | None:
         """The living node that leads or is about to lead.
 
-        If several do, the node with the latest epoch.
+        If several do, the owner of the current epoch wins, or else the lowest node id.
         """
         claimed = epoch.leader if epoch.leader in self._view.alive else None
         if claimed is not None and self._leads(claimed.id, partition):

@@ -16,7 +16,7 @@ _SLOT_BYTES: Final = 8
 
 
 def create_slots(count: int) -> int:
-    """Create shared memory for the request counters of `count` processes. Linux only.
+    """Create shared memory for the request counters of `count` processes.
 
     Returns its file descriptor.
     """

@@ -15,7 +15,7 @@ def keep_alive(connected: socket.socket, interval_ms: int, timeout_ms: int) -> N
     """Enable TCP keep-alive: probe after `interval_ms` of silence, give up after `timeout_ms`.
 
     The times are rounded to whole seconds, at least one. Connections inherit this setting from a
-    listening socket.
+    listening socket. On macOS, the system's default times apply.
     """
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sys.platform == "darwin" or not hasattr(socket, "TCP_KEEPIDLE"):
