@@ -102,7 +102,10 @@ class _Clock:
 
 
 def _note(duration_ms: int) -> int:
-    """Record the duration of a sleep or delay, and return a placeholder for the SDK to use."""
+    """Record the duration of a sleep or delay, and return a placeholder for the SDK to use.
+
+    If no durations are being recorded, return the duration itself.
+    """
     durations = _noted.get()
     if durations is None:
         return duration_ms

@@ -92,7 +92,7 @@ class DrainState:
         """Whether an invocation with this replay verdict must be paused.
 
         A worker that dies during a replay looks like a handler with explicit recovery. So a skipped
-        replay leads to a pause only in the second drain pass.
+        replay leads to a pause only if the previous pass has postponed this handler, too.
         """
         if isinstance(verdict, ReplaySkipped):
             is_final = (f"{service}/{handler}", is_idle) in self._repeated

@@ -219,7 +219,8 @@ class ReclaimResult(msgspec.Struct, frozen=True):
 class RestoreSpec(msgspec.Struct, frozen=True):
     """An operator's parameters for a restore.
 
-    `to_ms=None` means the newest time. Other fields that are None take their value from the backup.
+    None means the newest time for `to_ms`, the newest history for `history`, and the backup's
+    number for `partitions`. For `replication`, it leaves the choice to `replication_for`.
     """
 
     source: str

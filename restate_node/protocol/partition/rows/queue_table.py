@@ -39,7 +39,7 @@ _NO_INVOCATION: Final = b""
 
 
 class StatePatch(msgspec.Struct, frozen=True, array_like=True):
-    """A queued replacement of an object's state. It applies only at the expected version."""
+    """A queued replacement of an object's state. It applies only at `expected_version`, if set."""
 
     new_state: dict[str, bytes]
     expected_version: str | None = None
