@@ -105,7 +105,10 @@ def _forward_package(former: ModuleType, moved: ModuleType) -> None:
 
 
 class _Package(ModuleType):
-    """One of our packages. Python sets each module as an attribute of it, after the import."""
+    """A package that adds the former names to each of its modules, once that is imported.
+
+    It learns of the import because Python then sets the module as an attribute of its package.
+    """
 
     def __setattr__(self, name: str, value: object) -> None:
         super().__setattr__(name, value)

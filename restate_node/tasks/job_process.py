@@ -105,7 +105,10 @@ def _order(function: TaskFunction, attempt: JobAttempt, may_stay: bool) -> Order
 
 
 class _JobProcess:
-    """A guard, and its child that runs one job at a time. The owner MUST call `end`."""
+    """A process that runs one job at a time, and its parent (`guard`), which can kill it.
+
+    The owner MUST call `end`.
+    """
 
     def __init__(self) -> None:
         self._lifeline, its_lifeline = socket.socketpair()

@@ -399,8 +399,10 @@ class ApplyBatchControl(StrictStruct, frozen=True, tag="operate-in-batch"):
 
 
 class JoinCall(StrictStruct, frozen=True, tag="join-call"):
-    """Answer a Call that a restart has kept, with the outcome of the former callee `invocation`.
-    `waiter_seed` is as in `Respond`.
+    """Deliver the outcome of the existing callee `invocation` to the restarted caller `waiter`.
+
+    The restart has kept the call in the journal, so the callee does not run again. `waiter_seed`
+    tells the caller from a later invocation with the same id.
     """
 
     since = Feature.OPEN_RESTARTS.since

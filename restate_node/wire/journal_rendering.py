@@ -136,7 +136,10 @@ _UNKNOWN: Final = CalleeInfo()
 
 
 def describe(entry: Entry, called: CalleeInfo = _UNKNOWN) -> RenderedEntry:
-    """Describe an entry. `called` is used only for a call. Never raises."""
+    """Decode a journal entry for display. Never raises.
+
+    For the entry of a call, `called` adds facts about the callee.
+    """
     if entry.kind >= FIRST_CUSTOM:
         return _command(entry, "Custom", {}, {})
     try:

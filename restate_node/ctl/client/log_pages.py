@@ -36,7 +36,10 @@ async def tail_of(cluster: ClusterClient, log: int) -> int:
 async def pages(
     cluster: ClusterClient, log: int, first: int, last: int
 ) -> AsyncIterator[ReadLogResponse]:
-    """Read at least one page, up to `last` or to the first tail that a node has found."""
+    """Read a log in pages, from `first` to `last`. Yields at least one page.
+
+    It stops earlier at the first tail that a page reports, so it does not follow new appends.
+    """
     while True:
         page = await read_page(cluster, log, first, last)
         yield page

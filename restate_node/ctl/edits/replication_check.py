@@ -56,10 +56,10 @@ async def log_shortage(
 async def partition_shortage(
     cluster: ClusterClient, checked: NodesConfiguration, replication: ReplicationProperty | None
 ) -> str | None:
-    """Why too few workers are active for the stored partition replication, or None.
+    """Check the partition replication again after a write. Returns why it cannot be met, or None.
 
-    An active worker counts even if it is down. As in `log_shortage`, the result is also None if
-    nothing has changed since the check before the write.
+    An active worker counts even if it is down. The command has already accepted `replication` for
+    the nodes of `checked`, so the result is None if nothing has changed since.
     """
     with unless_unreadable():
         nodes, table = await read(cluster, NODES), await read(cluster, PARTITION_TABLE)

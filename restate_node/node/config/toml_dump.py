@@ -32,7 +32,10 @@ def toml_text(options: NodeOptions, header: str = "") -> str:
 
 
 def _values(options: Any, defaults: Any, prefix: str = "") -> Iterator[str]:
-    """Lines of the values of one class, those of prefixed classes included."""
+    """The TOML lines for the options of one class.
+
+    A nested class that has a key prefix is written into the same table.
+    """
     for entry in entries(options.__class__):
         value, default = getattr(options, entry.name), getattr(defaults, entry.name)
         if isinstance(entry.about, Setting):

@@ -51,7 +51,7 @@ logger = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class NodeComponents:
-    """The parts of a ready node that serve the links of an embedded application."""
+    """The parts of a ready node that answer the requests of an embedded application."""
 
     apis: LinkApis
     code: VersionManager

@@ -247,7 +247,7 @@ class ClusterAnalysis:
     # ------------------------------------------------------------ inside
 
     def _waiting(self) -> set[int]:
-        """The stopped partitions, except those that their own replicas block (`is_blocked`)."""
+        """The partitions that are stopped by a cause outside their replicas, like an outage."""
         stopped = self.outage.logs | self.outage.partitions | self.stalled | self.unwritten
         return {n for n in stopped if not self.is_blocked(n)}
 

@@ -160,7 +160,7 @@ class BacklogAppended(msgspec.Struct, frozen=True, gc=False):
 
 
 class BacklogDrained(msgspec.Struct, frozen=True, gc=False):
-    """A `DrainBacklog` of the leader was applied."""
+    """The leader's command to start the oldest calls of a producer's backlog was applied."""
 
 
 class OperationApplied(msgspec.Struct, frozen=True, gc=False):

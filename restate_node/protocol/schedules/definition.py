@@ -243,8 +243,8 @@ def _encoded_body(body: object) -> bytes:
 
 
 def _shown_body(argument: bytes) -> object:
-    """A schedule's argument as its view shows it.
+    """Decode a schedule's argument for display, without the levels beyond the depth limit.
 
-    Releases up to 0.9.0 stored bodies of any depth.
+    Releases up to 0.9.0 had no such limit, so a stored argument can exceed it.
     """
     return msgspec.json.decode(pruned(argument, BODY_LEVELS_MAX)) if argument else msgspec.UNSET

@@ -45,7 +45,7 @@ Program: TypeAlias = frozenset[str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VersionPolicy:
-    """The rules for versions that differ between embedded and connected workers."""
+    """How code versions are treated. Embedded and connected workers each have their own policy."""
 
     left_s: float
     crashed_s: float

@@ -102,7 +102,10 @@ class Incarnation:
             self.life = ProcessState.BUSY
 
     def resume(self, after: ProcessState) -> list[asyncio.Handle]:
-        """Continue. Returns the held callbacks, which the loop runs."""
+        """Let the process run again if it is in the state `after`.
+
+        Returns the callbacks that were held back meanwhile, for the loop to run.
+        """
         if self.life is not after:
             return []
         self.life = ProcessState.RUNNING

@@ -242,7 +242,7 @@ Service = Callable[[ServiceCall], Coroutine[Any, Any, None]]
 
 
 class SimExchange:
-    """The `Exchange` port of one simulated process."""
+    """One simulated HTTP request to a service, with its response. It implements `Exchange`."""
 
     def __init__(self, address: EndpointAddress, request: _Pipe, response: _Pipe) -> None:
         self._address = address

@@ -25,7 +25,7 @@ class ReplicationRequested(Event, frozen=True):
 
 
 class TrimRequested(Event, frozen=True):
-    """An operator ordered that a log be trimmed up to the LSN, whatever the mode says."""
+    """An operator requested a trim of a log up to `lsn`, regardless of the durability mode."""
 
     log: int
     lsn: int

@@ -81,9 +81,9 @@ RecordProbe = Callable[[AppliedRecord], None]
 
 
 class Probes:
-    """The probes of one simulation run.
+    """Wraps functions of the nodes, to record Raft logs and applied records for the checkers.
 
-    It passes each applied record on to the probes in `others`.
+    It also passes each applied record to the probes in `others`.
     """
 
     def __init__(self, recorder: Recorder, others: Sequence[RecordProbe]) -> None:

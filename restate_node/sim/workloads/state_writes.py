@@ -32,7 +32,7 @@ BURST_SECONDS: Final = 0.008
 
 
 class StateWriter:
-    """The state writer of one node process. It remembers the leaders of the partitions."""
+    """A client on one node that writes random state keys. It caches the partitions' leaders."""
 
     def __init__(self, life: NodeIncarnation) -> None:
         self._life = life

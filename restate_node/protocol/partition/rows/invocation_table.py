@@ -52,7 +52,7 @@ class Waiter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One invocation. Times are unix ms, by the records that caused them."""
+    """The stored state of one invocation. Its times are the unix ms of the log records."""
 
     stage: Stage
     target: Target

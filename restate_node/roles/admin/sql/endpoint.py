@@ -46,7 +46,7 @@ Result = TypeVar("Result")
 def query_endpoint(
     engine: QueryEngine, rate: QueryRateLimit | None = None
 ) -> Callable[[Request], Awaitable[Response]]:
-    """The endpoint, for a route that takes POST."""
+    """Create the handler of `POST /query`, which runs an SQL query and returns its rows."""
 
     async def answer(request: Request) -> Response:
         is_page = "origin" in request.headers  # only browsers send it

@@ -166,10 +166,10 @@ def _comment_end(sql: str, start: int) -> int:
 
 
 def left_operand(nodes: Sequence[SyntaxNode], end: int) -> int:
-    """The start of the operand that ends before `end`. `end` itself if there is none.
+    """Find the index at which the left operand of the operator at `end` begins.
 
-    Operators such as `->` and `||` have equal precedence and group from the left. Arithmetic binds
-    tighter.
+    Returns `end` if there is no operand. The operand includes earlier operators that bind at least
+    as tightly, such as `->`, `||` and arithmetic.
     """
     at = end
     while at and nodes[at - 1].is_operand:
