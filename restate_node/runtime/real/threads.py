@@ -39,8 +39,10 @@ async def in_own_thread(work: Callable[[], Result], name: str) -> Result:
         except Exception as error:
             outcome.set_exception(error)
 
+    # Before the start: for work that has already ended, Python 3.14 would give the loop no turn.
+    waiting = asyncio.wrap_future(outcome)
     threading.Thread(target=run, name=name, daemon=True).start()
-    return await asyncio.wrap_future(outcome)
+    return await waiting
 
 
 async def finish(work: Awaitable[Result]) -> Result:

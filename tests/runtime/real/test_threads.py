@@ -1,12 +1,13 @@
-"""A cancelled caller waits for its work, and the error of that work goes to nobody."""
+"""What a cancellation means for a caller whose work runs on a thread."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
 
 import pytest
 
-from restate_node.runtime.real.threads import finish
+from restate_node.runtime.real.threads import finish, in_own_thread
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
@@ -27,3 +28,17 @@ async def test_an_error_reaches_only_a_caller_that_still_waits(
     with pytest.raises(asyncio.CancelledError if is_cancelled else OSError):
         await caller
     assert caplog.messages == []
+
+
+async def test_a_caller_of_quick_work_can_be_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the loop gets a turn on each version of Python. How: the work ends within `start`."""
+
+    class JoinedThread(threading.Thread):
+        def start(self) -> None:
+            super().start()
+            self.join()
+
+    monkeypatch.setattr(threading, "Thread", JoinedThread)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await in_own_thread(lambda: None, "quick work")
