@@ -86,10 +86,7 @@ class MismatchError(TypeError):
         super().__init__(f" {predicate}")
 
     def within(self, place: str) -> MismatchError:
-        """Prefix the message with the value's place in its container, such as `[3]`.
-
-        Returns self.
-        """
+        """Prefix the message with the value's place, such as `[3]`, and return this error."""
         self.args = (f"{place}{self}",)
         return self
 

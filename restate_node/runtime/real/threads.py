@@ -39,7 +39,8 @@ async def in_own_thread(work: Callable[[], Result], name: str) -> Result:
         except Exception as error:
             outcome.set_exception(error)
 
-    # Before the start: for work that has already ended, Python 3.14 would give the loop no turn.
+    # Wrap the future before the thread starts. If it were done already, Python 3.14 would return
+    # its result without suspending, and the caller could not be cancelled.
     waiting = asyncio.wrap_future(outcome)
     threading.Thread(target=run, name=name, daemon=True).start()
     return await waiting

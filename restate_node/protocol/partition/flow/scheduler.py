@@ -1,11 +1,11 @@
 """Decides which waiting invocation of a scope starts next: round robin on each level of a `tree`.
 
-    a ticket   is in the line of its queue     while it waits for slots
-    a queue    is in the line of its counter   while its own line is not empty, unless it is paused
-    a counter  is in the line of its parent    while its own line is not empty, and it has room
+    a ticket   is in its queue's wait list     while it waits for slots
+    a queue    is in its counter's wait list   while its own list is not empty, unless it is paused
+    a counter  is in its parent's wait list    while its own list is not empty, and it has room
 
-So the first rows of the lines lead from the root to an invocation that may start. Each row on that
-path then goes to the end of its line. No step looks at a row that has to wait.
+So the first rows of the lists lead from the root to an invocation that may start. Each row on that
+path then goes to the end of its list. No step looks at a row that has to wait.
 
 A scope lives on one partition and all of this is rows, so limits hold across leaders (F1, F2), and
 each invocation keeps its place (F3). One record takes at most `STEPS_MAX` steps; a timer continues.
@@ -160,7 +160,7 @@ class Scheduler:
             counters, queue, ticket = self._first_in_line()
             if not self._is_timer and any(self._limits(counter).rate for counter in counters):
                 break
-            self._update(counters)  # A limit may be lower than when they got in line.
+            self._update(counters)  # A limit may be lower than when they joined their lists.
             if all(counter.is_in_line for counter in counters):
                 self._start(counters, queue, ticket)
                 admitted.append(ticket.id)
@@ -170,10 +170,10 @@ class Scheduler:
         self._rows.put(self._tree.mutations())
         return admitted
 
-    # ------------------------------------------------------------ lines
+    # ------------------------------------------------------------ wait lists
 
     def _join(self, queue: Queue, ticket: QueueEntry, *, has_returned: bool) -> None:
-        """Put an invocation's ticket in the waiting line of its queue.
+        """Put an invocation's ticket in the wait list of its queue.
 
         An invocation that has run before is older than those that have not begun, so it goes ahead
         of them. Otherwise all calls of a long queue would begin before the first one ends.
@@ -219,7 +219,7 @@ class Scheduler:
                 self._tree.set_in_line(parent, row, True)
 
     def _update_queue(self, queue: Queue, slots: int = 0) -> None:
-        """Add a queue to its counter's waiting line or remove it, and update the counters.
+        """Add a queue to its counter's wait list or remove it, and update the counters.
 
         `slots` is the number of concurrency slots that the queue has taken, or negative if freed.
         """
@@ -236,7 +236,7 @@ class Scheduler:
     def _update(self, counters: list[Counter]) -> None:
         """Update the counters of a path from the bottom up.
 
-        A counter is in its parent's waiting line only if an invocation below it can start.
+        A counter is in its parent's wait list only if an invocation below it can start.
         """
         parents = (self._root, *counters[:-1])
         for parent, counter in zip(reversed(parents), reversed(counters), strict=True):

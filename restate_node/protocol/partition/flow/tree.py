@@ -1,4 +1,4 @@
-"""Rows of flow control. They form a tree, in which each row has a line of children.
+"""Rows of flow control. They form a tree, in which each row has a wait list of children.
 
     qt                    Root       the partition
     qc | id               Counter    └─ stripe ─ stripe/tenant-7 ─ …    up to three levels
@@ -7,9 +7,12 @@
 
     qd | queue id | unix ms u64 | invocation         a ticket that waits for a time
 
-An id is partition key u64 | digest of the names (16 bytes). A line is a doubly linked list of rows.
-To join or leave it takes a few reads by key and no scan, so the cost depends neither on its length
-nor on the deleted rows that the store still has. Invocations without a scope have no rows here.
+An id is partition key u64 | digest of the names (16 bytes). Invocations without a scope have no
+rows here.
+
+A wait list (`line` in identifiers) is a doubly linked list of rows. To join or leave it takes a few
+reads by key and no scan, so the cost depends neither on its length nor on the deleted rows that the
+store still has.
 """
 
 from __future__ import annotations
@@ -61,9 +64,9 @@ class PhaseStatistics(msgspec.Struct, array_like=True, gc=False):
 
 
 class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """A row of the flow control tree, whose waiting children form a doubly linked *line*.
+    """A row of the flow control tree, whose waiting children form a doubly linked wait list.
 
-    The row links to its neighbours in its parent's line, and to both ends of its own line.
+    The row links to its neighbours in its parent's list, and to both ends of its own list.
     """
 
     key: bytes
@@ -84,7 +87,7 @@ class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 class Root(TreeNode):
-    """The root of the flow control tree. Its line has the scopes that can start an invocation."""
+    """The root of the tree. Its wait list has the scopes that can start an invocation."""
 
     rules_version: int = 0
     review_from: bytes | None = None
@@ -136,7 +139,7 @@ class Queue(TreeNode):
     end_to_end_ms: int = 0
     """The total duration of the invocations that have finished."""
     returned: PhaseStatistics = msgspec.field(default_factory=PhaseStatistics)
-    """The front of its line: tickets that have returned from a suspension or a pause."""
+    """The front of its wait list: tickets that have returned from a suspension or a pause."""
     last_returned: bytes | None = None
 
     @property
@@ -150,7 +153,7 @@ class QueueEntry(TreeNode):
     queue: bytes = b""
     phase: Phase | None = None
     number: int = 0
-    """The ticket's sequence number. It rises along the front of the line, and again along the
+    """The ticket's sequence number. It rises along the front of the list, and again along the
     rest."""
     due_ms: int | None = None
     """Until when the invocation is delayed or backs off."""
@@ -161,7 +164,7 @@ class QueueEntry(TreeNode):
     """Commands in the journal at the back-off. More mean that the invocation has made progress."""
     has_returned: bool = False
     """Whether the ticket has returned from a suspension or a pause, and so is in the front of the
-    line."""
+    wait list."""
 
     @property
     def is_needed(self) -> bool:
@@ -224,9 +227,9 @@ class QueueTree:
         return [self.ensure(Counter(COUNTER + row_id(partition_key, *p), path=p)) for p in paths]
 
     def set_in_line(self, parent: TreeNode, row: TreeNode, is_in_line: bool) -> None:
-        """Append `row` to its parent's waiting line, or remove it from that line.
+        """Append `row` to its parent's wait list, or remove it from that list.
 
-        A row that is already in the line keeps its place.
+        A row that is already in the list keeps its place.
         """
         if is_in_line and not row.is_in_line:
             self.insert(parent, row, after=parent.last)
@@ -235,7 +238,7 @@ class QueueTree:
             row.is_in_line, row.before, row.behind = False, None, None
 
     def insert(self, parent: TreeNode, row: TreeNode, after: bytes | None) -> None:
-        """Insert `row` into its parent's waiting line behind `after`, or first if that is None."""
+        """Insert `row` into its parent's wait list behind `after`, or first if that is None."""
         behind = self.following(parent, after)
         self._link(parent, after, row.key)
         self._link(parent, row.key, behind)
@@ -249,7 +252,7 @@ class QueueTree:
         return parent.first if key is None else self.get(TreeNode, key).behind
 
     def _link(self, parent: TreeNode, before: bytes | None, behind: bytes | None) -> None:
-        """Make two rows neighbours. None stands for an end of the line."""
+        """Make two rows neighbours. None stands for an end of the wait list."""
         if before is None:
             parent.first = behind
         else:
