@@ -167,7 +167,9 @@ async def test_no_step_runs_twice(tmp_path):
     assert undone and all("/undo" in line for line in late)
 
 
-@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
+@pytest.mark.parametrize(
+    "earlier", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+)
 async def test_nodes_and_workers_are_upgraded_under_load(tmp_path, earlier):
     """Goal: each accepted job succeeds, and afterwards a restart repeats no step. How: nodes and
     workers of that release are replaced one by one, first the nodes.
