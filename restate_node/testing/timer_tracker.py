@@ -1,9 +1,9 @@
 """Tracks the tasks that wait for the wall clock: timers of partitions, and invocations that wait
 for a retry.
 
-    Timers.run ─┐ a probe records the tasks     earliest ─▶ how far time may jump
-    Run.drive  ─┘ and drops those that ended    wakeup   ─▶ check the clock again
-                                                are_late ─▶ time must not jump
+    Timers.run       ─┐ a probe records the tasks     earliest ─▶ how far time may jump
+    Run.run_attempts ─┘ and drops those that ended    wakeup   ─▶ check the clock again
+                                                      are_late ─▶ time must not jump
 
 These tasks sleep by the monotonic clock until a time of the wall clock. A jump does not change the
 monotonic clock, so they would sleep too long. That concerns not only tasks that are due at the end
@@ -52,7 +52,7 @@ class TimerTracker:
         return [
             replaced(timers, "EXPIRY_STEP_MS", 1),  # A test may advance time by just a retention.
             Patch(TimerService, "run", self._watch),
-            Patch(InvocationRun, "drive", self._watch),
+            Patch(InvocationRun, "run_attempts", self._watch),
             around(Throttle, "wait", self._note_throttle),
         ]
 

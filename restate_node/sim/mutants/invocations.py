@@ -167,7 +167,7 @@ def reference_without_value(*_: object) -> list[bytes]:
     return []
 
 
-@mutant(LeaderRequests, "take")
+@mutant(LeaderRequests, "append")
 def start_before_durable(
     inner: Original, requests: Any, key: int, command: wal.Command, committed: object
 ) -> None:

@@ -358,7 +358,10 @@ class Invoker:
         run = InvocationRun(invocation, number, self._context, self._observer)
         run.is_inherited = is_inherited
         task = self._context.tasks.spawn(
-            TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
+            TaskKind.PARTITION_PROCESSOR,
+            "invocation",
+            run.run_attempts(),
+            partial(self._ended, run),
         )
         self._runs[invocation], self._tasks[invocation] = run, (task, holder)
         has_token = self._slots.take(holder)

@@ -79,7 +79,7 @@ class ScheduleRunner:
 
         command = ChangeSchedule(ticket, request.name, request.change)
         try:
-            self._term.take(SCHEDULES_KEY, command, committed)
+            self._term.append_for_client(SCHEDULES_KEY, command, committed)
         except RecordTooLarge as error:
             raise RpcFailure(RpcCode.FORBIDDEN, f"too large for the log: {error}") from None
         self._answer(ticket, RpcFailure(RpcCode.TIMEOUT, "the request was repeated"))

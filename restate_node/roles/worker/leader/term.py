@@ -1,8 +1,9 @@
 """The appender and record numbers of one leadership term, from the candidacy to the term's end.
 
-    propose   the leader's own records, numbered by its epoch: dropped once another node leads
-    take      records of clients, numbered by a producer of this term: once they are in the log
-              they take effect, even if another node leads when they are read
+    propose             the leader's own records, numbered by its epoch: dropped once another node
+                        leads
+    append_for_client   records of clients, numbered by a producer of this term: once they are in
+                        the log they take effect, even if another node leads when they are read
 
 The leader's own records must not have a gap, so the first one that cannot be written ends the term.
 The appender keeps the order of the records, and thus of their numbers.
@@ -71,7 +72,7 @@ class Term:
         self._submit(number, key, command, partial(self._own_committed, written))
         self._own_sequence = number.sequence
 
-    def take(self, key: int, command: wal.Command, on_committed: OnCommitted) -> None:
+    def append_for_client(self, key: int, command: wal.Command, on_committed: OnCommitted) -> None:
         """Append a client's command. `on_committed` is called once, later.
 
         Raises RecordTooLarge.

@@ -43,11 +43,12 @@ def submit(leader: LeaderRequests, request: SubmitInvocation, reply: Reply) -> N
     """Submit an invocation, and answer through `reply`. Raises RpcFailure."""
     call = request.invocation
     record = read_invocation(leader.store, call.id)
+    # A duplicate needs no append. So it is answered even when the log is overloaded.
     if record is not None and record.stands_for(call.random_seed):
         _join(leader, call, record, request.wait, reply)
         return
     key = partition_key_of_id(call.id)
-    leader.admit(key)
+    leader.check_can_append(key)
     if leader.invoker.is_full_for(call):
         text = f"too many calls of {call.target.service} wait for their turn; retry"
         raise RpcFailure(RpcCode.OVERLOADED, text)
@@ -55,18 +56,19 @@ def submit(leader: LeaderRequests, request: SubmitInvocation, reply: Reply) -> N
     leader.submissions.submitted(call.id, call.random_seed, reply, request.wait, joins)
 
     def committed(result: Lsn | AppendFailed) -> None:
+        # Only the applied record shows whether the call is new, so a commit sends no reply.
         if isinstance(result, AppendFailed):
             failure = failure_of(result)
             leader.submissions.failed(call.id, call.random_seed, failure)
 
-    leader.take(key, wal.Invoke(call), committed)
+    leader.append(key, wal.Invoke(call), committed)
 
 
 def keep_piece(leader: LeaderRequests, request: SubmitPiece, reply: Reply) -> None:
     """Write a piece of a large value; reply when it is in the log. Raises RpcFailure."""
     key = partition_key_of_id(request.invocation)
-    leader.admit(key)
-    leader.write(key, wal.StorePiece(request.piece), reply)
+    leader.check_can_append(key)
+    leader.append_and_reply(key, wal.StorePiece(request.piece), reply)
 
 
 def read_value_piece(leader: LeaderRequests, request: ReadPiece, reply: Reply) -> None:
@@ -85,26 +87,26 @@ def attach(leader: LeaderRequests, request: AttachInvocation, reply: Reply) -> N
     """
     if _find(leader, request) is None:
         key = partition_key_of_id(request.invocation)
-        leader.ask_the_log(key, lambda: _attach(leader, request, reply), reply)
+        leader.append_barrier(key, lambda: _attach(leader, request, reply), reply)
     else:
-        leader.check_questions()
+        leader.check_waiting_callers()
         _attach(leader, request, reply)
 
 
 def notify(leader: LeaderRequests, request: NotifyInvocation, reply: Reply) -> None:
     """Write a signal; reply when it is in the log. Raises RpcFailure."""
     key = partition_key_of_id(request.invocation)
-    leader.admit(key)
-    leader.write(key, wal.Notify(request.invocation, request.signal), reply)
+    leader.check_can_append(key)
+    leader.append_and_reply(key, wal.Notify(request.invocation, request.signal), reply)
 
 
 def notify_in_pieces(leader: LeaderRequests, request: NotifyInPieces, reply: Reply) -> None:
     """Write a signal with a large value; reply when it is applied. Raises RpcFailure."""
     key = partition_key_of_id(request.invocation)
-    leader.admit(key)
-    ticket, committed = leader.ticket(reply)
+    leader.check_can_append(key)
+    ticket, committed = leader.track_operation(reply)
     notify = wal.Notify(request.invocation, request.signal)
-    leader.take(key, wal.NotifyInPieces(notify, request.pieces, ticket), committed)
+    leader.append(key, wal.NotifyInPieces(notify, request.pieces, ticket), committed)
 
 
 def store_step_result(leader: LeaderRequests, request: StoreStepResult, reply: Reply) -> None:
@@ -115,8 +117,9 @@ def store_step_result(leader: LeaderRequests, request: StoreStepResult, reply: R
         return run is not None and run.is_in_flight
 
     key = partition_key_of_id(request.invocation)
-    leader.admit(key)
+    leader.check_can_append(key)
     entry = completion_for(request, leader.store, leader.context.services)
+    # A running attempt gets this result from its worker, and reports it itself.
     if entry is None or has_attempt() or leader.unknown.is_full:
         reply(StepResultStored(False))
         return
@@ -125,10 +128,11 @@ def store_step_result(leader: LeaderRequests, request: StoreStepResult, reply: R
         resume()
         reply(outcome)
 
-    leader.take(key, wal.Notify(request.invocation, entry), lambda _: None)
+    leader.append(key, wal.Notify(request.invocation, entry), lambda _: None)
+    # An attempt that begins before the result is applied would run the step again.
     resume = leader.invoker.storing_result(request.invocation)
     applied = leader.unknown.ask(lambda: answer(StepResultStored(not has_attempt())), answer)
-    leader.take(key, wal.NOTHING, applied)
+    leader.append(key, wal.NOTHING, applied)
 
 
 def _join(
@@ -153,7 +157,7 @@ def _join(
             )
         )
     else:
-        leader.check_questions()
+        leader.check_waiting_callers()
         leader.submissions.wait(call.id, reply, is_new, leader.loop.time())
 
 

@@ -100,16 +100,19 @@ class LeaderRequests:
 
     # ------------------------------------------------------------ steps of the handlers
 
-    def admit(self, partition_key: int) -> None:
+    def check_can_append(self, partition_key: int) -> None:
         """Raise RpcFailure if the partition does not own the key, or the leader is overloaded."""
+        # The rows would be stored in a partition to which no lookup of this key is routed.
         if partition_key not in self.partition.key_range:
             text = f"partition {self.partition.id} does not own the key {partition_key}"
             raise RpcFailure(RpcCode.FORBIDDEN, text)
+        # Under a slow log, the appender would reach its hard limit and fail the leader's own
+        # records, which ends the term.
         if self.term.is_full:
             raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
-        self.check_questions()
+        self.check_waiting_callers()
 
-    def check_questions(self) -> None:
+    def check_waiting_callers(self) -> None:
         """Raise RpcFailure if too many callers already wait for an answer."""
         if self.submissions.is_full:
             raise RpcFailure(RpcCode.OVERLOADED, "too many callers wait for answers; retry")
@@ -119,24 +122,25 @@ class LeaderRequests:
         if self.patches_waiting >= self.context.options.internal_queue_length:
             raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
 
-    def take(self, key: int, command: wal.Command, committed: OnCommitted) -> None:
+    def append(self, key: int, command: wal.Command, committed: OnCommitted) -> None:
         """Append a command to the log. Raises RpcFailure if it is too large."""
+        # Otherwise this record could queue behind large portions of due timers or of a fan-out.
         self.context.services.portions.note_request(self.loop.time())
         try:
-            self.term.take(key, command, committed)
+            self.term.append_for_client(key, command, committed)
         except RecordTooLarge as error:
             raise RpcFailure(RpcCode.FORBIDDEN, f"too large for the log: {error}") from None
 
-    def write(self, key: int, command: wal.Command, reply: Reply) -> None:
+    def append_and_reply(self, key: int, command: wal.Command, reply: Reply) -> None:
         """Append a command, and reply when it is in the log. Raises RpcFailure."""
 
         def committed(result: Lsn | AppendFailed) -> None:
             failed = isinstance(result, AppendFailed)
             reply(failure_of(result) if failed else ProposeReply(result))
 
-        self.take(key, command, committed)
+        self.append(key, command, committed)
 
-    def ticket(self, reply: Reply) -> tuple[bytes, OnCommitted]:
+    def track_operation(self, reply: Reply) -> tuple[bytes, OnCommitted]:
         """Create a ticket: a random id that matches a command with its reply once it is applied.
 
         Also returns the callback for the command's append.
@@ -150,16 +154,16 @@ class LeaderRequests:
 
         return ticket, committed
 
-    def ask_the_log(self, key: int, answer: Callable[[], None], reply: Reply) -> None:
+    def append_barrier(self, key: int, answer: Callable[[], None], reply: Reply) -> None:
         """Append an empty barrier record, and call `answer` when it is applied.
 
         Raises RpcFailure.
         """
-        self.admit(key)
+        self.check_can_append(key)
         if self.unknown.is_full:
             text = "too many callers ask for unknown invocations; retry"
             raise RpcFailure(RpcCode.OVERLOADED, text)
-        self.take(key, wal.NOTHING, self.unknown.ask(answer, reply))
+        self.append(key, wal.NOTHING, self.unknown.ask(answer, reply))
 
     async def confirm(self) -> None:
         """Append an empty record, and return when it is applied. That proves that this node still
@@ -168,10 +172,11 @@ class LeaderRequests:
         done: asyncio.Future[object] = self.loop.create_future()
 
         def resolve(failure: object = None) -> None:
+            # The caller may have been cancelled, and its future with it.
             if not done.done():
                 done.set_result(failure)
 
-        self.ask_the_log(self.partition.key_range.start, resolve, resolve)
+        self.append_barrier(self.partition.key_range.start, resolve, resolve)
         if isinstance(failure := await done, RpcFailure):
             raise failure
 

@@ -42,10 +42,12 @@ from restate_node.types.partition_keys import partition_key_of_key
 def control(leader: LeaderRequests, request: ControlInvocation, reply: Reply) -> None:
     """Write an operation on an invocation; reply when it is applied. Raises RpcFailure."""
     key = partition_key_of_id(request.invocation)
-    leader.admit(key)
+    leader.check_can_append(key)
+    # Behind the pause, the reports of running steps would be dropped, and their results would have
+    # no place in the journal.
     if request.control is ControlAction.PAUSE:
         leader.invoker.prepare_pause(request.invocation)
-    ticket, committed = leader.ticket(reply)
+    ticket, committed = leader.track_operation(reply)
     fields = (
         ticket,
         request.invocation,
@@ -56,14 +58,14 @@ def control(leader: LeaderRequests, request: ControlInvocation, reply: Reply) ->
         request.protocol_version,
     )
     if not isinstance(request, ControlInvocationAs):
-        leader.take(key, wal.ApplyControl(*fields), committed)
+        leader.append(key, wal.ApplyControl(*fields), committed)
         return
     command = wal.ApplyControlAs(*fields, request.by)
     if isinstance(request, RestartInvocation) and request.control is ControlAction.RESTART_AS_NEW:
         command = wal.Restart(*fields, request.by, request.key)
     if isinstance(request, ControlInBatch):
         command = wal.ApplyBatchControl(command, request.batch)
-    leader.take(key, command, committed)
+    leader.append(key, command, committed)
 
 
 def preview_restart(leader: LeaderRequests, request: PreviewRestart, reply: Reply) -> None:
@@ -84,7 +86,7 @@ def move(leader: LeaderRequests, request: MoveInvocation, reply: Reply) -> None:
     """
     change = request.change
     key = partition_key_of_id(change.invocation)
-    leader.admit(key)
+    leader.check_can_append(key)
     run = leader.invoker.find(change.invocation)
     attempt = run.attempt if run is not None and run.is_in_flight else None
     is_working = attempt is not None and not attempt.machine.is_idle
@@ -92,8 +94,8 @@ def move(leader: LeaderRequests, request: MoveInvocation, reply: Reply) -> None:
     if (is_working or leader.invoker.may_run_step(change.invocation)) and not has_moved:
         reply(ControlReply(ControlStatus.PIN_FIXED))
         return
-    ticket, committed = leader.ticket(reply)
-    leader.take(key, wal.Repin(ticket, change), committed)
+    ticket, committed = leader.track_operation(reply)
+    leader.append(key, wal.Repin(ticket, change), committed)
 
 
 def strand(leader: LeaderRequests, request: PauseStrandedInvocation, reply: Reply) -> None:
@@ -103,38 +105,40 @@ def strand(leader: LeaderRequests, request: PauseStrandedInvocation, reply: Repl
     """
     invocation, context = request.change.invocation, leader.context
     key = partition_key_of_id(invocation)
-    leader.admit(key)
+    leader.check_can_append(key)
     run, record = leader.invoker.find(invocation), find_invocation(leader.store, invocation)
     is_working = (run is not None and run.is_in_flight) or leader.invoker.may_run_step(invocation)
+    # A pause ends the attempt, and its running step would be repeated. Only an operator may do so.
     if is_working and request.by == RECONCILER:
         reply(ControlReply(ControlStatus.PIN_FIXED))
         return
     hook = None if record is None else hook_of(record.target, context.services, context.rng)
-    ticket, committed = leader.ticket(reply)
+    ticket, committed = leader.track_operation(reply)
     fields = ticket, request.change, run and run.machine.last_wait, hook
     is_named = request.by != RECONCILER
     command = wal.PauseIncompatible(*fields, request.by) if is_named else wal.PauseStranded(*fields)
-    leader.take(key, command, committed)
+    leader.append(key, command, committed)
 
 
 def pause_queue(leader: LeaderRequests, request: PauseQueue, reply: Reply) -> None:
     """Pause or resume a queue; reply when that is in the log. Raises RpcFailure."""
     key = partition_key_of_id(RawInvocationId(request.queue))
-    leader.admit(key)
-    leader.write(key, wal.PauseQueue(request.queue, request.is_paused), reply)
+    leader.check_can_append(key)
+    leader.append_and_reply(key, wal.PauseQueue(request.queue, request.is_paused), reply)
 
 
 def patch_state(leader: LeaderRequests, request: PatchState, reply: Reply) -> None:
     """Write a state patch; reply when it is in the log. Raises RpcFailure."""
     key = partition_key_of_key(request.key, request.scope)
-    leader.admit(key)
+    leader.check_can_append(key)
     leader.check_patches()
 
     def answer(result: msgspec.Struct | RpcFailure | None) -> None:
         leader.patches_waiting -= 1
         reply(result)
 
-    leader.write(key, _patch_of(leader, request), answer)
+    leader.append_and_reply(key, _patch_of(leader, request), answer)
+    # Only after the append: if that raises, `answer` is never called to count down.
     leader.patches_waiting += 1
 
 

@@ -18,7 +18,7 @@ from restate_node.types.messages.ingestion import (
 def ingest(leader: LeaderRequests, request: IngestBatch, reply: Reply) -> None:
     """Write a producer's batch; reply when it is in the log. Raises RpcFailure."""
     key = leader.partition.key_range.start
-    leader.admit(key)
+    leader.check_can_append(key)
     command = leader.backlogs.admit(request)
     if command is None:
         reply(IngestReply(is_backlog_full=True))
@@ -27,7 +27,7 @@ def ingest(leader: LeaderRequests, request: IngestBatch, reply: Reply) -> None:
     def committed(result: Lsn | AppendFailed) -> None:
         reply(failure_of(result) if isinstance(result, AppendFailed) else IngestReply())
 
-    leader.take(key, command, committed)
+    leader.append(key, command, committed)
 
 
 def read_last_records(leader: LeaderRequests, request: ReadLastRecords, reply: Reply) -> None:
@@ -41,4 +41,4 @@ def read_last_records(leader: LeaderRequests, request: ReadLastRecords, reply: R
         found = (read_last_record(leader.store, number, each) for each in request.producers)
         reply(LastRecords(tuple(filter(None, found))))
 
-    leader.ask_the_log(leader.partition.key_range.start, answer, reply)
+    leader.append_barrier(leader.partition.key_range.start, answer, reply)

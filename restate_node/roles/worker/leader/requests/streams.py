@@ -20,9 +20,11 @@ def write_stream(leader: LeaderRequests, request: SubmitWrite, reply: Reply) -> 
     """Write to the stream of a running attempt; reply when that is in the log. Raises
     RpcFailure.
     """
-    leader.admit(partition_key_of_id(request.invocation))
+    leader.check_can_append(partition_key_of_id(request.invocation))
 
     def answer(status: WriteStatus) -> None:
+        # A report calls back even if its append has failed, which ends the term. The writer must
+        # not take that for a success.
         reply(WriteReply(WriteStatus.STALE if leader.term.over.is_set() else status))
 
     if (run := leader.invoker.find(request.invocation)) is None:
@@ -43,6 +45,6 @@ def read_stream(leader: LeaderRequests, request: ReadStream, reply: Reply) -> No
     if (page := readers.page(request)).status is ReadStatus.FOUND:
         readers.answer(request, page, reply)
     else:
-        leader.ask_the_log(
+        leader.append_barrier(
             key, lambda: readers.answer(request, readers.page(request), reply), reply
         )
