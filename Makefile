@@ -26,7 +26,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-quick test-sources test-medium test-slow test-long coverage sim chaos bench protos config docs screenshots dist audit clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-quick test-sources test-medium test-slow test-mutation test-long coverage sim chaos bench protos config docs screenshots dist audit clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -83,6 +83,9 @@ check-rules: style
 
 test-slow: $(VENV)/installed-docs ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
+
+test-mutation: $(VENV)/installed-dev ## plant faults in the durable drivers, for one module: ARGS=bifrost.appender
+	@exec $(BIN)/python -m tests.mutation $(ARGS)
 
 test-long: $(VENV)/installed-docs ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
 	@exec $(BIN)/python -m tests.long_run --seeds $(SEEDS) --minutes $(MINUTES) $(ARGS)

@@ -57,6 +57,7 @@ def all_steps(seeds: int, minutes: float) -> dict[str, list[str]]:
         command = [sys.executable, "-m", "restate_node.sim", name, "--seeds", f"1-{seeds}"]
         steps[f"seeds-{name}"] = command
     steps["mutants"] = [*pytest, "-n", "auto", MUTANTS]
+    steps["mutation"] = [sys.executable, "-m", "tests.mutation"]
     steps["chaos"] = [sys.executable, "-m", "tests.chaos", "--minutes", f"{minutes:g}"]
     return steps
 
