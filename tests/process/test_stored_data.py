@@ -24,6 +24,15 @@ and deleted values, the index of objects, and the starts of steps.
 
 `stored/format-8-killed.tar.gz` was written by 227a9e98. It holds jobs in each status, with the
 limits and the schedule of their tasks.
+
+`stored/format-9-killed.tar.gz` was written by 01dc7d54. It holds jobs of unregistered tasks, and
+the headers of jobs.
+
+`stored/format-10-killed.tar.gz` was written by 63f249c8. It holds the due times of long retries,
+jobs that were cancelled without a slot, and the rules that tasks have declared.
+
+`stored/format-11-killed.tar.gz` was written by d0393870. It holds invocations with caps on their
+attempts and retention, and conditional updates of schedules.
 """
 
 from __future__ import annotations
@@ -33,14 +42,17 @@ import shutil
 import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 from urllib.request import Request, urlopen
 
 import pytest
 
+from restate_node.types.data_format import Format
 from restate_node.wire.journal_files import read_journals
 from tests.process.node_processes import NodeProcess, end, eventually, http
+from tests.process.released import RELEASES
 from tests.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.process
@@ -159,7 +171,7 @@ def check_format_2(node: NodeProcess, expected: dict[str, Any]) -> None:
     assert (code, json.loads(large)) == (200, "".join(parts))
 
 
-@pytest.mark.slow
+@pytest.mark.medium
 def test_everything_of_format_3_is_there(tmp_path: Path) -> None:
     """Goal: the same for release 0.3.0. How: as above, with both members."""
     keys = ('cluster-name = "data-v3"', "members = 2", "worker.disable-scheduler = true")
@@ -183,7 +195,8 @@ def check_format_3(node: NodeProcess, expected: dict[str, Any]) -> None:
         assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
 
 
-@pytest.mark.slow
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", "data/embedded/db"])
 def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.4.0, from its stores, and from its log. How: as above."""
@@ -205,7 +218,8 @@ def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
         assert [str(journal.target) for journal in read_journals(file)] == ["Fragile/change"]
 
 
-@pytest.mark.slow
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", "data/one/db"])
 def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.5.0. How: as above."""
@@ -222,7 +236,8 @@ def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
         assert deployments >= {version["deployment"] for version in expected["versions"]}
 
 
-@pytest.mark.slow
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
 @pytest.mark.parametrize("without", ["", "data/one/db"])
 def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.6.0. How: as above."""
@@ -239,8 +254,9 @@ def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
             assert any(former.items() <= version.items() for version in versions), former
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
+@pytest.mark.parametrize("without", ["", "data/one/db"])
 def test_everything_of_format_7_is_there(tmp_path: Path, without: str) -> None:
     """Goal: the same for release 0.7.0. How: as above."""
     with started("format-7-killed", tmp_path, without=without, node_name="one") as node:
@@ -271,3 +287,71 @@ def test_everything_of_format_8_is_there(tmp_path: Path, without: str) -> None:
         (schedule,) = expected["schedules"]
         found = json.loads(http(f"{node.admin}/schedules/{schedule['name']}")[1])
         assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
+
+
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
+@pytest.mark.parametrize("without", ["", "data/one/db"])
+def test_everything_of_format_9_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.9.0. How: as above."""
+    held = "worker.disable-scheduler = true"
+    with started("format-9-killed", tmp_path, held, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        assert rows.keys() >= {*expected["invocations"], *expected["children"]}
+        for name, status in expected["statuses"].items():
+            path = f"/restate/invocation/{expected['ids'][name]}/status?job=true"
+            assert json.loads(http(node.ingress + path)[1])["job"] == status, name
+        assert all(job.items() <= rows[job["id"]].items() for job in expected["early"])
+        assert rows[expected["ids"]["django"]]["job_name"] == "shop.mail"
+
+
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
+@pytest.mark.parametrize("without", ["", "data/one/db"])
+def test_everything_of_format_10_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.10.0. How: as above, but the node runs its invocations."""
+    with started("format-10-killed", tmp_path, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        ids = expected["ids"]
+
+        def rows_with_retries() -> dict[str, dict[str, Any]] | None:
+            """A run shows its due time once the leader has started it."""
+            rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+            is_shown = all(rows[ids[name]].get("next_retry_at") for name in expected["due"])
+            return rows if is_shown else None
+
+        rows = eventually(rows_with_retries, 60, "the due times", [node])
+        assert rows.keys() >= set(expected["invocations"])
+        for name, due_s in expected["due"].items():
+            shown = datetime.fromisoformat(rows[ids[name]]["next_retry_at"])
+            assert shown.timestamp() == pytest.approx(due_s, abs=1), name
+        for name, end_of_job in expected["ends"].items():
+            row = rows[ids[name]]
+            assert [row["status"], row["stop_reason"], row["completed_at"]] == end_of_job, name
+        rules = {row["pattern"]: row for row in query(node, "SELECT * FROM sys_rules")}
+        assert all(rule.items() <= rules[name].items() for name, rule in expected["rules"].items())
+
+
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
+@pytest.mark.parametrize("without", ["", "data/one/db"])
+def test_everything_of_format_11_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.11.0. How: as above."""
+    held = "worker.disable-scheduler = true"
+    with started("format-11-killed", tmp_path, held, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        for invocation, former in expected["rows"].items():
+            if former["status"] not in ("paused", "completed"):
+                del former["status"]  # It depends on what the leader has started so far.
+            assert former.items() <= rows[invocation].items()
+        for name, schedule in expected["schedules"].items():
+            found = json.loads(http(f"{node.admin}/schedules/{name}")[1])
+            assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
+
+
+def test_each_released_format_has_a_directory() -> None:
+    """Goal: no release is left without the tests above. How: compare releases and archives."""
+    stored = {int(path.name.split("-")[1]) for path in STORED.glob("format-*-killed.tar.gz")}
+    assert stored == set(list(Format)[: len(RELEASES)])
