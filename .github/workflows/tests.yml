@@ -15,7 +15,7 @@ jobs:
   test:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 40
     strategy:
       fail-fast: false
       matrix:
@@ -31,7 +31,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - if: matrix.python != '3.11' # the work of a call is recorded, and compared, on one Python
         run: echo PYTEST_ADDOPTS=--deselect=tests/benchmarks/test_benchmark_work.py::test_no_count_has_risen >> "$GITHUB_ENV"
-      - run: .ci/run
+      - run: PATH="$PATH:$CONDA/condabin" .ci/run # conda installs the S3 server
 
   macos:
     if: github.event_name == 'push' || github.event_name == 'pull_request'

@@ -99,7 +99,6 @@ def test_reads_go_on_without_a_majority(nodes: list[NodeProcess]) -> None:
     check_reads(nodes[0])
 
 
-@pytest.mark.slow
 def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Path) -> None:
     """Goal: the cluster recovers from one voter, but only with --accept-loss. It then accepts
     writes and new voters, and a returning old voter does no harm. How: kill two, wipe one of

@@ -20,7 +20,7 @@ from tests.process.node_processes import NodeProcess, end, eventually, with_memb
 from tests.process.test_three_nodes import trio
 from tests.process.volatile_disk import VolatileDisk, cut_power
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.needs("block-devices")]
+pytestmark = [pytest.mark.process, pytest.mark.medium, pytest.mark.needs("block-devices")]
 
 CALLS_BETWEEN_CUTS = 60
 FILE_BYTES = 256 * 1024
@@ -75,6 +75,7 @@ def start(nodes: list[NodeProcess]) -> None:
         node.wait_ready()
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
     "cuts", [[(0,)] * 5, [(0, 1, 2), (1,), (0, 1, 2), (0, 2), (0, 1, 2)]], ids=["one", "three"]
 )
@@ -91,6 +92,7 @@ def test_a_power_loss_loses_no_confirmed_call(tmp_path: Path, cuts: list[tuple[i
         eventually(lambda: nodes[0].ctl("partitions", "verify").code == 0, 60, "equal", nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 2])
 def test_a_power_loss_after_a_failed_write(tmp_path: Path, members: int) -> None:
     """Goal: the node exits, and its next start relies on no page that only the kernel has. How:
@@ -108,6 +110,7 @@ def test_a_power_loss_after_a_failed_write(tmp_path: Path, members: int) -> None
         load.wait_for_calls(CALLS_BETWEEN_CUTS)
 
 
+@pytest.mark.slow
 async def test_an_embedded_node_is_restarted_after_a_failed_write(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -17,7 +17,7 @@ from tests.process.test_three_nodes import PARTITIONS, identity, leaders, trio
 from tests.runtime.contracts.s3_servers import BUCKET, SERVERS, s3_server
 from tests.waiting import whole_lines
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 URL = f"s3://{BUCKET}/backup"
 
@@ -36,6 +36,7 @@ def access(
         yield access
 
 
+@pytest.mark.slow_after(1)
 @pytest.mark.usefixtures("access")
 def test_backup_drill_and_restore(tmp_path: Path) -> None:
     """Goal: all values come back. How: snapshots, a backup, and the loss of the only node."""
@@ -61,6 +62,7 @@ def test_backup_drill_and_restore(tmp_path: Path) -> None:
         end([old, new])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("access")
 def test_a_large_round_beside_the_previous_release(tmp_path: Path) -> None:
     """Goal: a leader uploads its share, and the uploader that of a leader which cannot. How:
