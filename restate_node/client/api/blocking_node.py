@@ -30,7 +30,7 @@ from restate_node.client.connection.reconnecting_client import CLOSED
 from restate_node.client.errors import (
     ConfigurationError,
 )
-from restate_node.client.host.graceful_shutdown import GracefulShutdown, interruptible
+from restate_node.client.host.graceful_shutdown import interruptible
 from restate_node.client.host.loop_thread import LoopThread
 from restate_node.client.host.stop_signals import Interrupts
 from restate_node.client.steps.attempt import CURRENT
@@ -240,7 +240,7 @@ class StartedNode(BlockingNode):
     """The node that runs this program's handlers, for each destination."""
 
     def __init__(self, config: ClientConfig) -> None:
-        super().__init__(config)
+        super().__init__(replace(config, has_block=False))
         self._handlers = config.handlers
 
     def take_over(self) -> None:
@@ -276,7 +276,7 @@ class StartedNode(BlockingNode):
         thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive and not thread.calls:
             with interruptible():
-                thread.run(lambda _: GracefulShutdown.leave(thread.link))
+                thread.run(lambda _: thread.link.leave())
             self._has_wound_down = True
 
     def retire(self) -> None:
@@ -285,6 +285,6 @@ class StartedNode(BlockingNode):
         with self._locks.setdefault(os.getpid(), threading.Lock()):
             thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive:
-            thread.run(lambda _: GracefulShutdown.leave(thread.link))
+            thread.run(lambda _: thread.link.leave())
             if not thread.calls:
                 self._threads.pop(os.getpid()).close()

@@ -48,6 +48,8 @@ class ClientConfig:
     """Computes the version of the code. None if the offer of the handlers has it already."""
     is_lazy: bool = False
     request_timeout_s: float | None = None
+    has_block: bool = field(default=True, kw_only=True)
+    """Whether a `with` block keeps the node open. False after `start()`."""
 
     @property
     def cluster(self) -> object:
@@ -133,8 +135,12 @@ class ClientConfig:
                 is_urgent or GracefulShutdown.is_left_to_program()
             )
 
+        # Without a block, the cause of the end is unknown. A host such as uWSGI or Flask hides its
+        # signal, and Python's exit itself fails jobs: it refuses new pools.
+        may_be_signalled = link.is_interrupted or GracefulShutdown.is_left_to_program()
+        link.ends_by_itself = self.has_block and not may_be_signalled
         try:
-            await GracefulShutdown.leave(link)
+            await link.leave()
             link.is_block_waiting = True
             while link.in_threads and may_wait():
                 await wait_at_most(END_POLL_S, link.outlast_threads())

@@ -134,8 +134,8 @@ class ReconnectingClient:
         """Whether the program's `with` block stays open after `leave`, for the steps that still
         run."""
         self.ends_by_itself = False
-        """Whether the program has begun to stop by itself: it has no signal handler that may have
-        caused the stop."""
+        """Whether the program leaves its `with` block by itself: it has no signal handler that may
+        have caused the stop."""
         self.node_pid = 0
 
     async def open(self) -> None:

@@ -101,12 +101,6 @@ class GracefulShutdown:
         is_ours = cls._latest is not None and cls._latest._is_installed()
         return callable(signal.getsignal(signal.SIGTERM)) and not is_ours
 
-    @classmethod
-    async def leave(cls, link: ReconnectingClient) -> None:
-        """Call `link.leave` when the program leaves its `with` block or ends, for any reason."""
-        link.ends_by_itself = not (link.is_interrupted or cls.is_left_to_program())
-        await link.leave()
-
     def _is_installed(self) -> bool:
         return signal.getsignal(signal.SIGTERM) is self._installed
 
