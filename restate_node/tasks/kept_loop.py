@@ -19,8 +19,9 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, TypeAlias
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from restate_node.tasks.node_access import is_virtual
 
@@ -47,30 +48,41 @@ class ProcessLoop:
     def run(self, work: Work) -> object:
         """Run a job as `asyncio.run` does, and end its threads.
 
-        The loop is kept for the next job, unless this job leaves tasks behind.
+        It also waits for the threads that the job has given up: only the job's time limit can end
+        them. The loop is kept for the next job, unless this job leaves tasks behind.
         """
         try:
-            return self._runner.run(complete(work), context=copy_context())
+            return self._runner.run(complete(work, ends_threads=True), context=copy_context())
         finally:
             if _has_left_tasks(self._runner.get_loop()):
                 self.is_closed = True
                 self._runner.close()
 
 
-async def complete(work: Work) -> object:
+async def complete(work: Work, *, ends_threads: bool = False) -> object:
     """Await a job on a kept loop, and end it as `asyncio.run` would: cancel and await the tasks
     that it leaves, and wait for its work in the executor.
+
+    Only with `ends_threads` does it wait for work that the job has given up, as at a timeout.
     """
-    asyncio.get_running_loop().set_default_executor(threads := _JobExecutor())
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(threads := _JobExecutor())
     await _catch_up()  # A peer may have closed a connection since the last job.
     try:
         return await work
     finally:
+        given_up = set[Future[Any]]()
         with suppress(asyncio.CancelledError):  # A `SystemExit` in another task closes the loop.
+            if threads.unfinished:
+                await _catch_up()  # The job's last cancellations reach the executor.
+            if not ends_threads:  # Read it now: the tasks that we cancel give up their work, too.
+                given_up = set(threads.given_up)
             await _cancel_other_tasks()
-        if threads.unfinished:
-            await asyncio.wait(map(asyncio.wrap_future, list(threads.unfinished)))
-        threads.shutdown()
+        if awaited := threads.unfinished - given_up:
+            await asyncio.wait(map(asyncio.wrap_future, awaited))
+        threads.shutdown(wait=not given_up)
+        if given_up:  # A loop that is not kept would join the threads of its executor.
+            loop.set_default_executor(ThreadPoolExecutor())
 
 
 def run_on_kept_loop(work: Work) -> object:
@@ -139,11 +151,23 @@ class _JobExecutor(ThreadPoolExecutor):
     def __init__(self) -> None:
         super().__init__(thread_name_prefix="asyncio")
         self.unfinished = set[Future[Any]]()
+        self.given_up = WeakSet[Future[Any]]()
+        """The work that had begun when its waiter was cancelled."""
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         self.unfinished.add(work := super().submit(fn, *args, **kwargs))
         work.add_done_callback(self.unfinished.discard)
+        # A running future ignores `cancel`, and keeps no trace of it. The reference is weak,
+        # because a cycle would keep the result in memory.
+        work.cancel = partial(self._cancel, ref(work))
         return work
+
+    def _cancel(self, reference: ref[Future[Any]]) -> bool:
+        work = reference()
+        assert work is not None, "the caller holds it"
+        if not (is_cancelled := Future[Any].cancel(work)):
+            self.given_up.add(work)
+        return is_cancelled
 
 
 async def _catch_up() -> None:

@@ -7,11 +7,13 @@ import socket
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from restate_node.tasks import kept_loop
 from restate_node.tasks.kept_loop import complete, kept_loop_in_thread, run_on_kept_loop
+from tests.waiting import until
 
 
 def run_as_django(work):
@@ -118,6 +120,64 @@ def test_a_job_ends_after_its_work_in_the_executor(run_any) -> None:
         loop.run_in_executor(None, lambda: is_due.wait(60) and has_ended.set())
 
     run_any(job())
+    assert has_ended.is_set()
+
+
+async def time_out(work) -> None:
+    with suppress(TimeoutError):
+        await asyncio.wait_for(work, 0)
+
+
+async def cancel_last(work) -> None:
+    work.cancel()
+
+
+@each_way
+@pytest.mark.parametrize("give_up", [time_out, cancel_last])
+@pytest.mark.parametrize("leaves_task", [False, True], ids=["kept loop", "closed loop"])
+def test_a_job_does_not_wait_for_a_thread_that_it_has_given_up(run, give_up, leaves_task) -> None:
+    """Goal: its timeout holds, and the thread ends later. How: the thread waits for the job's end.
+    Another thread is only left behind, with the task that awaits it.
+    """
+    has_returned, is_due, threads, ended = threading.Event(), threading.Event(), [], []
+
+    def block(event: threading.Event) -> None:
+        threads.append(threading.current_thread())
+        event.wait(20)
+        ended.append(event)
+
+    async def job() -> list[asyncio.Task]:
+        events = [has_returned, *[is_due] * leaves_task]
+        tasks = [asyncio.create_task(asyncio.to_thread(block, event)) for event in events]
+        await until(lambda: len(threads) == len(events))
+        await give_up(tasks[0])
+        asyncio.get_running_loop().call_later(0.05, is_due.set)
+        return tasks
+
+    run(job())
+    assert ended == [is_due] * leaves_task
+    has_returned.set()
+    for thread in threads:
+        thread.join()
+
+
+def test_a_job_in_a_process_waits_for_a_thread_that_it_has_given_up() -> None:
+    """Goal: its time limit covers that thread. How: the thread waits for the job's loop."""
+    has_begun, is_due, has_ended = (threading.Event() for _ in range(3))
+
+    def block() -> None:
+        has_begun.set()
+        is_due.wait(60)
+        has_ended.set()
+
+    async def job() -> None:
+        work = asyncio.get_running_loop().run_in_executor(None, block)
+        has_begun.wait()
+        await time_out(work)
+        asyncio.get_running_loop().call_later(0.05, is_due.set)
+
+    (process := kept_loop.ProcessLoop()).run(job())
+    process._runner.close()
     assert has_ended.is_set()
 
 
