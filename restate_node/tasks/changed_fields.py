@@ -6,7 +6,8 @@ The worker builds a dataclass anew. `__post_init__` and validators then run agai
 which the copy differs. They travel in a header, so the keys of children do not depend on them.
 
 A *derived* field is one with `init=False`. It is not sent if it would lose the behaviour of its
-type, as a `defaultdict` would, or if it is a `parent` that the class links anew.
+type, as a `defaultdict` would, or if it is a `parent` that the class links anew. The caller
+gets a warning if a container thus loses or gains items.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import dataclasses
 import json
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set, Sized
 from contextlib import suppress
 from functools import cache
 from inspect import getattr_static, ismemberdescriptor
@@ -31,6 +32,7 @@ Changes: TypeAlias = dict[str, dict[Field, object]]
 
 _ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
 _SEQUENCES: Final = frozenset[type]((list, tuple, set, frozenset))
+_CONTAINERS: Final = (Mapping, Sequence, Set)
 _ABSENT: Final = object()
 
 
@@ -113,6 +115,8 @@ class _Comparer:
                 change = _change(record, copy, field)
             else:
                 change = self._derived_change(record, copy, field)
+                if change is _ABSENT:
+                    _warn_of_lost_items(record, copy, field.name)
             if change is not _ABSENT:
                 yield field, change
 
@@ -144,6 +148,29 @@ def _change(record: object, copy: object, field: Field) -> object:
     rebuilt = _json_of(copy, field.name) if type(copy) is type(record) else _ABSENT
     travels = sent != rebuilt and (field.init or _keeps_types(record, field.name, sent))
     return sent if travels else _ABSENT
+
+
+def _warn_of_lost_items(record: object, copy: object, field: str) -> None:
+    """Warn if a derived field that is not sent is a container, and the copy's has another length.
+
+    Only lengths are compared, because the items may be locks or other objects without equality.
+    """
+    length = _length(getattr(record, field, None))
+    if length is not None and length != (_length(getattr(copy, field, None)) or 0):
+        kind = type(record)
+        warn_once(
+            f"the field {kind.__module__}.{kind.__qualname__}.{field} has init=False and cannot be "
+            "sent, so jobs get it as its class builds it: use plain dicts and lists in it, or pass "
+            "its items as an argument"
+        )
+
+
+def _length(value: object) -> int | None:
+    """The length of a container. None for any other value, whose `len` might run a query."""
+    if type(value) not in _ATOMS and issubclass(type(value), _CONTAINERS):
+        with suppress(Exception):  # A warning must not fail the call.
+            return len(cast("Sized", value))
+    return None
 
 
 def _keeps_types(record: object, field: str, sent: object) -> bool:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import threading
-from collections import Counter, OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import InitVar, dataclass, field, fields, make_dataclass
 from datetime import datetime
 from http import HTTPMethod
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 import pydantic
@@ -156,6 +156,32 @@ def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bo
     sent = kind()
     sent.index = value
     assert arrived(kind, sent).index == (value if arrives else "built anew")
+
+
+@pytest.mark.parametrize(
+    ("build", "value", "warns"),
+    [
+        (lambda: defaultdict(int), defaultdict(int, lamp=2), True),
+        (dict, {"user": "ada", "form": OrderedDict(gift=True)}, True),
+        (list, [threading.Lock()], True),
+        (lambda: None, deque("a"), True),
+        (lambda: Counter("a"), Counter(), True),
+        (lambda: defaultdict(int), defaultdict(int), False),
+        (lambda: [threading.Lock()], [threading.Lock()], False),
+        (lambda: None, Counter(), False),
+        (dict, {"lamp": 2}, False),
+        (threading.Lock, threading.Lock(), False),
+    ],
+)
+def test_items_that_stay_behind_get_one_warning(build, value, warns: bool, caplog) -> None:
+    """Goal: no derived container arrives silently with other items. How: send two carts twice."""
+    warn_once.cache_clear()
+    kind = make_dataclass("Cart", [("index", Any, field(init=False, default_factory=build))])
+    sent = kind()
+    sent.index = value
+    for _ in range(2):
+        arrived(list[kind], [sent, sent])
+    assert [".Cart.index has init=False" in one for one in caplog.messages] == [True] * warns
 
 
 def test_a_tuple_does_not_hold_a_derived_field_back() -> None:
