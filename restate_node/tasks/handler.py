@@ -53,6 +53,7 @@ from restate_node.types.workers.link import CHECK_HEADER
 
 FIRST_RETRY: Final = timedelta(seconds=1)
 RETRY_MAX: Final = timedelta(minutes=10)
+"""A task's `retry_delay_s` scales both."""
 CODE_CHANGED_PAUSE_S: Final = 10.0
 """How long a task declines its jobs after a `CodeChangedError`, instead of starting processes."""
 _NOT_STARTED: Final = b""
@@ -69,11 +70,12 @@ class TaskHandler:
         self._options = options
         self._recorder = TaskName(self._task.service, f"{self._task.handler}__started")
         self._paused_until_s, self._pause_reason = 0.0, ""
+        scale = options.retry_delay_s or 1
         self._step_options = restate.RunOptions[bytes](
             serde=_RAW,
             max_attempts=options.retries + 1,
-            initial_retry_interval=FIRST_RETRY,
-            max_retry_interval=RETRY_MAX,
+            initial_retry_interval=FIRST_RETRY * scale,
+            max_retry_interval=RETRY_MAX * scale,
         )
 
     def add_to(self, service: restate.Service) -> None:

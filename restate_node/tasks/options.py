@@ -15,6 +15,9 @@ from restate_node.tasks.records import Json, Limits, TaskName
 from restate_node.types.execution.jobs import rule_of, scope_of
 
 LIMIT_MAX: Final = (1 << 32) - 1
+RETRY_DELAY_S_MIN: Final = 0.001
+"""The SDK counts whole milliseconds."""
+RETRY_DELAY_S_MAX: Final = 365 * 86400
 _RATE: Final = re.compile(r"([1-9][0-9]*)/(second|minute|hour|day)")
 
 
@@ -30,6 +33,7 @@ class TaskOptions:
     time_zone: str | tzinfo | None = None
     rerun_after_crash: bool = True
     reuse_process: bool = False
+    retry_delay_s: float | None = None
 
     def __post_init__(self) -> None:
         _check_count("retries", self.retries, least=0)
@@ -44,6 +48,10 @@ class TaskOptions:
             raise ValueError(f"concurrency= and rate= allow up to {LIMIT_MAX}: leave the limit out")
         if self.retries and not self.rerun_after_crash:
             raise ValueError("rerun_after_crash=False allows one attempt: leave out retries=")
+        if self.retry_delay_s is not None:
+            _check_retry_delay(self.retry_delay_s)
+            if not self.retries:
+                raise ValueError("retry_delay_s= is for a task with retries: add retries=")
 
     @property
     def declaration(self) -> dict[str, Any]:
@@ -79,6 +87,14 @@ def checked_seconds(name: str, given: float, above: float = 0) -> float:
 
 def _given(**fields: Json) -> dict[str, Json]:
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def _check_retry_delay(given: float) -> None:
+    if not RETRY_DELAY_S_MIN <= checked_seconds("retry_delay_s", given) <= RETRY_DELAY_S_MAX:
+        raise ValueError(
+            f"retry_delay_s={given!r} is out of range: give seconds from {RETRY_DELAY_S_MIN} to "
+            f"{RETRY_DELAY_S_MAX}, which is a year"
+        )
 
 
 def _check_count(name: str, given: int | None, least: int) -> None:

@@ -84,6 +84,7 @@ class Tasks:
         time_zone: str | tzinfo | None = None,
         rerun_after_crash: bool = True,
         reuse_process: bool = False,
+        retry_delay_s: float | None = None,
     ) -> TaskDecorator: ...
     def task(
         self,
@@ -99,6 +100,7 @@ class Tasks:
         time_zone: str | tzinfo | None = None,
         rerun_after_crash: bool = True,
         reuse_process: bool = False,
+        retry_delay_s: float | None = None,
     ) -> Task[..., object, object] | TaskDecorator:
         """Make a function a task, as `@jobs.task` or `@jobs.task(…)`.
 
@@ -112,6 +114,8 @@ class Tasks:
             time_zone: The time zone of `cron`. By default UTC.
             rerun_after_crash: If false, a job fails when a crash or a stop interrupts it.
             reuse_process: With `time_limit_s`, let a process run further jobs after this one.
+            retry_delay_s: With `retries`, the wait before the first retry. By default a second.
+                Each further wait is twice as long, up to 600 times the first.
 
         Raises:
             ValueError: An option is wrong, or the name is taken.
@@ -125,6 +129,7 @@ class Tasks:
             time_zone,
             rerun_after_crash,
             reuse_process,
+            retry_delay_s,
         )
         decorator = TaskDecorator(partial(self._add, name, options))
         return decorator if function is None else decorator(function)

@@ -23,6 +23,8 @@ class TaskService(restate.Service):
     def __init__(self, name: str, **options: Any) -> None:
         super().__init__(name, **options)
         self._declared: dict[str, dict[str, Json]] = {}
+        self._modules: dict[str, str] = {}
+        """The module that defines each task."""
         self._retention = Retention(
             options.get("idempotency_retention"), options.get("journal_retention")
         )
@@ -33,9 +35,11 @@ class TaskService(restate.Service):
         Raises ValueError.
         """
         task = function.task
-        if not _NAME.fullmatch(task.handler) or task.handler in self._declared:
+        if not _NAME.fullmatch(task.handler):
+            raise ValueError(f"the name {task.handler!r} is no ASCII identifier: give name=")
+        if (module := self._modules.get(task.handler)) is not None:
             raise ValueError(
-                f"the name {task.handler!r} is taken, or is no ASCII identifier: give name="
+                f"the name {task.handler!r} is taken by a task in the module {module}: give name="
             )
         if options.cron is not None:
             try:
@@ -45,6 +49,7 @@ class TaskService(restate.Service):
         request = JobRequest(task, options.limits_of(task), self._retention)
         TaskHandler(function, options).add_to(self)
         self._declared[task.handler] = options.declaration
+        self._modules[task.handler] = str(function.function.__module__)
         return request
 
     async def __restate_node_set_up__(self, node: EmbeddedNode) -> None:

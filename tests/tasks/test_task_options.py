@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext
+from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from restate.exceptions import RetryableError
 
 import restate_node
 from restate_node import Tasks, testing
 from restate_node.tasks import JobFailedError
+from restate_node.tasks.node_access import now_s
+from restate_node.tasks.options import RETRY_DELAY_S_MAX
 from tests.waiting import until
 
 
@@ -34,6 +39,27 @@ async def test_a_crash_repeats_only_a_job_that_allows_it(
     with nullcontext() if reruns else pytest.raises(JobFailedError):
         await job.aresult()
     assert len(starts) == 1 + reruns
+
+
+@pytest.mark.parametrize("delay_s", [None, 0.25, 60, RETRY_DELAY_S_MAX])
+async def test_the_retry_delay_scales_the_waits(restate: testing.Cluster, delay_s) -> None:
+    """Goal: they double up to 600 times the first, and `retry_after` wins. How: a job fails twelve
+    times, and then asks for an hour.
+    """
+    jobs, starts_s = Tasks("Jobs"), []
+
+    @jobs.task(retries=13, retry_delay_s=delay_s)
+    async def fetch() -> None:
+        starts_s.append(now_s())
+        if len(starts_s) == 13:
+            raise RetryableError("busy", retry_after=timedelta(hours=1))
+        if len(starts_s) < 13:
+            raise OSError("the provider is down")
+
+    await restate.register(jobs)
+    await fetch.delay().aresult()
+    expected = [min(2**number, 600) * (delay_s or 1) for number in range(12)] + [3600]
+    assert [b - a for a, b in pairwise(starts_s)] == pytest.approx(expected, rel=1e-3, abs=0.05)
 
 
 @pytest.mark.process

@@ -7,6 +7,7 @@ import functools
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from math import inf, nan
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
@@ -299,6 +300,11 @@ async def test_eager_jobs_of_async_code() -> None:
         {"cron": "@daily"},
         {"reuse_process": True},
         {"retries": 1, "rerun_after_crash": False},
+        {"retry_delay_s": 1},
+        *(
+            {"retry_delay_s": wrong, "retries": 1}
+            for wrong in (0, -1, 1e-4, 1e300, 10**400, nan, inf, True, "60", timedelta(minutes=1))
+        ),
     ],
 )
 def test_a_wrong_option_fails_at_the_definition(options: dict[str, Any]) -> None:
@@ -316,3 +322,11 @@ def test_a_decorator_with_other_names_for_its_parameters() -> None:
 
     locked = functools.wraps(bill)(lambda key, *_, **__: key)
     assert Tasks("Jobs", eager=True).task(locked).delay(customer=7).result() == 7
+
+
+def test_a_taken_name_is_reported_with_its_module() -> None:
+    """Goal: the error leads to the other task. How: two functions of different modules."""
+    jobs = Tasks("Jobs")
+    jobs.task(name="send")(echo_of(int).__wrapped__)
+    with pytest.raises(ValueError, match=f"'send' is taken by a task in the module {__name__}:"):
+        jobs.task(name="send")(pytest.approx)
