@@ -10,6 +10,7 @@ from collections import Counter
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from itertools import pairwise
 
 import pytest
 import restate
@@ -94,6 +95,26 @@ async def test_a_retry_keeps_its_time(world, node):
     await restart(world)
     await asyncio.gather(*(node.result(id, 10) for id in ids))
     assert set(runs.values()) == {2}
+
+
+@with_caller
+async def test_a_retry_delay_holds_through_a_deploy(world, node):
+    """Goal: the waits still double. How: replace the worker during each wait."""
+    starts_s = []
+
+    async def fetch() -> None:
+        starts_s.append(world.loop.time())
+        raise OSError("the provider is down")
+
+    jobs, task = release(fetch, limits={"retries": 2, "retry_delay_s": 20})
+    worker = await world.connect(jobs)
+    job = await task.adelay()
+    for version in ("v2", "v3"):
+        await asyncio.sleep(15)
+        worker = await deploy(world, worker, jobs, version)
+    with pytest.raises(JobFailedError, match="provider"):
+        await job.aresult(60)
+    assert [round(b - a) for a, b in pairwise(starts_s)] == [20, 40]
 
 
 @LIMITS
@@ -327,6 +348,56 @@ async def test_a_signal_long_before_the_stop(world, node, monkeypatch):
     with pytest.raises(JobFailedError, match="vat"):
         await (await task.adelay()).aresult(30)
     assert len(runs) == 2
+
+
+@pytest.mark.parametrize("then", ["stop", "cancel"])
+@with_caller
+async def test_an_excused_job_waits_for_the_stop(world, node, monkeypatch, then):
+    """Goal: it does not begin again in the stopping process, and can be cancelled meanwhile.
+    How: a server's last request delays the stop for seconds after the signal.
+    """
+    runs = []
+
+    async def convert() -> int:
+        runs.append(None)
+        if len(runs) == 1:
+            monkeypatch.setattr(StopSignals, "has_come", lambda: True)
+            raise OSError("the converter has got the signal")
+        return await mail()
+
+    jobs, task = release(convert)
+    worker = await world.connect(jobs)
+    job = await task.adelay()
+    await asyncio.sleep(5)
+    if then == "cancel":
+        await job.acancel()
+        with pytest.raises(JobCancelledError):
+            await job.aresult(1)
+    stopped_s = world.loop.time()
+    await worker.stop()
+    assert len(runs) == 1 and world.loop.time() < stopped_s + 1
+    if then == "stop":
+        await world.connect(jobs)
+        assert await job.aresult(3) == 1
+
+
+@with_caller
+async def test_an_excused_step_does_not_wait_for_the_stop(world, node, monkeypatch):
+    """Goal: a server's last request gets its answer. How: its handler's step fails once."""
+    runs, orders = [], restate.Service("Orders")
+
+    async def charge() -> None:
+        runs.append(None)
+        if len(runs) == 1:
+            monkeypatch.setattr(StopSignals, "has_come", lambda: True)
+            raise OSError("busy")
+
+    @orders.handler()
+    async def ship(ctx: restate.Context) -> None:
+        await ctx.run_typed("charge", charge)
+
+    await world.connect(restate.app([orders]))
+    await asyncio.wait_for(node.request("POST", "/Orders/ship"), 3)
 
 
 @pytest.mark.parametrize("kind", [OSError, restate.TerminalError])

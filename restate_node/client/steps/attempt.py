@@ -26,6 +26,10 @@ from restate_node.sdk import python_sdk
 from restate_node.sdk.step_host import StepCall
 from restate_node.types.execution.step_codes import STEP_ERROR_MESSAGE, StepError
 
+ANNOUNCED_STOP_S_MAX: Final = 10.0
+"""How long an excused job waits for the stop that a signal has announced. That stop may never
+begin: a program can ignore its signal, and a web server's last request can wait for this very job.
+"""
 STOP_POLL_S: Final = 0.05
 STOP_WARNING_S: Final = 10.0
 SLOW_STOP: Final = (
@@ -53,6 +57,10 @@ class AttemptOwner(Protocol):
 
         Any thread may call this.
         """
+        ...
+
+    def is_job(self, execution: Execution) -> bool:
+        """Whether the execution's handler is a task."""
         ...
 
     def has_time_for(self, handler: str) -> bool:
@@ -157,6 +165,8 @@ class Attempt:
                 if not self._excuse(step, step.error):
                     raise step.error
                 execution.forget(step)  # The stop may have caused it, so it uses up no attempt.
+                if self._owner.is_job(execution):
+                    await self._until_stop_begins()
                 while not stream.is_over:
                     await self._hand_back_soon()
         raise asyncio.CancelledError
@@ -240,6 +250,14 @@ class Attempt:
         for step in steps:
             if step.is_running and not self.execution.is_released:
                 await asyncio.wait([step.ended(), released], return_when=asyncio.FIRST_COMPLETED)
+
+    async def _until_stop_begins(self) -> None:
+        """Keep the attempt until this process takes no more, or the node would send it back."""
+        end_s = self._now_s() + ANNOUNCED_STOP_S_MAX
+        while self._now_s() < end_s:
+            if self._owner.is_ending or self.stream.is_over:
+                return
+            await asyncio.sleep(STOP_POLL_S)
 
     async def _hand_back_soon(self) -> None:
         """Return the attempt to the node after a short pause, unless other steps still run."""

@@ -196,6 +196,10 @@ class AttemptRunner:
         """Implements `AttemptOwner.note_step`."""
         self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
 
+    def is_job(self, execution: Execution) -> bool:
+        """Implements `AttemptOwner.is_job`."""
+        return execution.handler in self._task_paths
+
     def may_have_failed(self, execution: Execution, step: StepTask) -> bool:
         """Whether the shutdown of this process may have caused the step's error.
 
@@ -208,7 +212,7 @@ class AttemptRunner:
         if is_given_up or execution in self._without_callee:
             return True
         is_early = self._now_s() < self._began_s + SIGNAL_S
-        if execution.handler not in self._task_paths:
+        if not self.is_job(execution):
             return is_early
         if self._tasks.ends_by_itself and not StopSignals.has_come():
             return is_early and step.has_child_in_group  # The program may have caught a Ctrl-C.
@@ -349,7 +353,7 @@ class AttemptRunner:
 
     def _running_jobs(self) -> list[Execution]:
         working = (one for one in self.runner.executions.values() if one.is_working)
-        return [one for one in working if one.handler in self._task_paths]
+        return [one for one in working if self.is_job(one)]
 
     @cached_property
     def _task_paths(self) -> frozenset[str]:
