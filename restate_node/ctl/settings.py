@@ -225,4 +225,10 @@ def _sockets_in(directory: Path) -> tuple[Address, ...]:
             f"no node of this user runs in {directory}: start the application, or correct "
             "--data-dir"
         )
+    if all("," in str(path) for path in paths):
+        # gRPC splits the address of a socket at each comma, even at an escaped one.
+        raise CtlError(
+            "restatectl cannot reach a socket with a comma in its path: rename the directory, or "
+            f"run it in {paths[0].parent} with --address unix:{FABRIC_SOCKET}"
+        )
     return tuple(Address(f"unix:{path}", f"unix:{quote(str(path))}") for path in paths)

@@ -6,6 +6,7 @@ it does not know. Headers with credentials are hidden, as in `sys_journal`.
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Annotated, BinaryIO, Final, Literal
 
@@ -113,7 +114,8 @@ def read_journals(file: BinaryIO) -> Iterator[Journal]:
         if len(line) > LINE_BYTES_MAX:
             limit = f"longer than {LINE_BYTES_MAX >> 20} MiB, which no exported journal is"
             raise BadJournalFile(f"line {number} is {limit}: export it again")
-        if not line.isspace():
+        line = line.lstrip(BOM_UTF8)  # Each of several concatenated files may have that mark.
+        if line and not line.isspace():
             is_empty = False
             yield _decoded(line, number)
     if is_empty:
@@ -145,6 +147,9 @@ def _decoded(line: bytes, number: int) -> Journal:
         if version <= VERSION:
             return _journal(msgspec.json.decode(line, type=_Line))
     except (*UNDECODABLE, ValueError) as error:
+        if line.strip() == b"{":
+            remedy = "put each journal on one line, as `jq -c .` does"
+            raise BadJournalFile(f"line {number} begins indented JSON: {remedy}") from None
         reason = " ".join(str(error).split())[:200]
         raise BadJournalFile(f"line {number} is no journal ({reason}): export it again") from None
     known = f"this release reads versions up to {VERSION}: upgrade restate-node"

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
+import sys
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -122,6 +124,24 @@ async def test_a_caller_starts_the_node_of_the_last_run(directory: Path, tmp_pat
         async with restate_node.embedded(new_app(), directory) as node:
             await node.idle()
             assert await caller.client.object_call(handlers.items, "k", None) == ["early"]
+
+
+@pytest.mark.slow
+async def test_restatectl_explains_a_comma_in_the_path(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    """Goal: its advice works. How: follow it. The path is short, so the socket is no link."""
+    directory, ctl = tmp_path_factory.mktemp("a") / "b,c", ("-m", "restate_node.ctl")
+    try:
+        async with restate_node.embedded(new_app(), directory):
+            code, printed = await output_of(*ctl, "--data-dir", directory, "status")
+            advice = re.search(r"comma.* run it in (\S+) with --address (\S+)", printed)
+            assert code != 0 and advice, printed
+            command = sys.executable, *ctl, "--address", advice[2], "status"
+            status = await asyncio.create_subprocess_exec(*command, cwd=advice[1])
+            assert await status.wait() == 0
+    finally:
+        await end_node(directory)
 
 
 @pytest.mark.slow

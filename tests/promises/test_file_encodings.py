@@ -56,6 +56,16 @@ def test_texts(tmp_path: Path, reader: str, encoding: str) -> None:
     assert read(path) == expected
 
 
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_concatenated_journals(tmp_path: Path, encoding: str) -> None:
+    """Goal: each part may have a byte-order mark. How: join a file with itself."""
+    (path := tmp_path / "file").write_bytes(line())
+    expected = list(journals_in(path))
+    saved_on_windows(path, encoding)
+    path.write_bytes(2 * path.read_bytes())
+    assert list(journals_in(path)) == 2 * expected
+
+
 @pytest.mark.parametrize("reader", READERS)
 def test_another_encoding_gets_advice(tmp_path: Path, reader: str) -> None:
     """Goal: not the words of Python's codec. How: UTF-16 that ends within a character."""

@@ -51,6 +51,7 @@ BAD = {
     "empty": (b"\n", "it has no journal"),
     "binary": (b"\xff\xfe\x00\x1b[2J", "line 1 is no journal"),
     "cut": (line() + line()[:-30], "line 2 is no journal"),
+    "indented": (json.dumps(VERSION_1, indent=2).encode(), "line 1 begins indented JSON.*jq -c"),
     "nested": (b'{"a":' + b"[" * 100_000, "line 1 is no journal"),
     "other JSON": (b'{"rows": []}', "line 1 is no journal"),
     "newer": (line(version=2, entries=1), "upgrade restate-node"),

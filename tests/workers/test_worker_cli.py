@@ -98,6 +98,16 @@ def test_bad_flags(flags: list[str], expected: str, capsys: pytest.CaptureFixtur
     assert expected in line
 
 
+def test_an_exit_at_import_is_reported(tmp_path: Path, monkeypatch, capsys) -> None:
+    """Goal: the worker does not end without a word. How: the module is a script without a guard."""
+    (tmp_path / "unguarded.py").write_text("import sys\nsys.exit()\n")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    with pytest.raises(SystemExit):
+        worker_cli.main(["unguarded:app", "--data-dir", "data"])
+    assert "the import of unguarded has called sys.exit(None)" in capsys.readouterr().err
+
+
 @pytest.mark.process
 def test_a_worker_imports_only_the_standard_library() -> None:
     """Goal: the slim installation needs no dependencies. How: a Python without site-packages."""

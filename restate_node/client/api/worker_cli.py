@@ -124,6 +124,11 @@ def _block(given: argparse.Namespace) -> Embedding:
         if error.name == "restate" and (reason := Extra.SDK.why_missing("a worker")):
             raise ConfigurationError(reason) from None
         raise
+    except SystemExit as error:
+        text = f"the import of {target.module} has called sys.exit({error.code!r})"
+        remedy = 'if it is also a script, put that code below `if __name__ == "__main__":`'
+        print(f"{PROGRAM}: {visible(text)}: {remedy}", file=sys.stderr)
+        raise
     if python_sdk.lacks_services(application):
         raise ConfigurationError(f"{target} has no services: give them to restate.app([…])")
     if given.stop_timeout is None and task_paths(application):
