@@ -40,7 +40,9 @@ async def serve() -> None:
 
     The wait for the next job blocks the event loop, which has no other task.
     """
-    disk, requests = RealDisk(Path(os.environ[DIRECTORY_VARIABLE])), SimpleQueue[bytes]()
+    # The parent has set the directory's mode, which may let a proxy reach the sockets.
+    disk = RealDisk(Path(os.environ[DIRECTORY_VARIABLE]), keeps_mode=True)
+    requests = SimpleQueue[bytes]()
     threading.Thread(target=_receive, args=(requests,), daemon=True).start()
     with os.fdopen(os.dup(sys.stdin.fileno()), "wb") as sending:
 

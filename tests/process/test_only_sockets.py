@@ -104,6 +104,33 @@ def test_a_node_serves_on_its_sockets_with_the_same_tokens(nodes: list[SocketNod
     assert "open to anybody" not in node.log.read_text("utf-8")
 
 
+@pytest.mark.medium
+def test_a_group_reaches_the_socket_and_no_data(nodes: list[SocketNode]) -> None:
+    """Goal: a proxy gets in after each start, but only with `listen-mode = "unix"`. How: open the
+    directory before two starts, and let a child process read the stores.
+    """
+    node = nodes[0]
+    directory = node.data / node.name
+
+    def open_to_group() -> dict[str, int]:
+        modes = {
+            path.name: path.stat().st_mode & 0o77 for path in (directory, *directory.iterdir())
+        }
+        return {name: mode for name, mode in modes.items() if mode}
+
+    directory.mkdir(parents=True)
+    directory.chmod(0o750)
+    node.keys = ["default-num-partitions = 1", f'backup.destination = "file://{node.directory}/b"']
+    assert node.start().wait_ready().terminate().code == 0
+    assert node.name not in open_to_group()
+    directory.chmod(0o750)
+    node.keys.append('ingress.listen-mode = "unix"')
+    node.start().wait_until_healthy()
+    for command in ("backup create", "backup drill"):
+        assert node.ctl(*command.split()).code == 0
+    assert open_to_group() == {node.name: 0o10, "ingress.sock": 0o66}
+
+
 @pytest.mark.slow
 def test_nodes_and_members_of_one_machine_form_a_cluster(nodes: list[SocketNode]) -> None:
     """Goal: they reach each other on their sockets. How: a node with data gives up TCP, gets a

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from restate_node.node.process.errors import StartError
+from restate_node.runtime.real.host.group_access import keep_group_access
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.types.options.choices import ListenMode
@@ -30,6 +31,18 @@ def unix_sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
     if modes and ListenMode.UNIX not in modes.values():  # Else clients rely on the path.
         directory = socket_directory(directory, resources)
     return {name: directory / f"{name}.sock" for name in modes}
+
+
+def group_sockets(options: NodeOptions) -> tuple[Path, ...]:
+    """The sockets that the group of the data directory may use. Prepares that directory for it.
+
+    They are those of the ports that have no other way in, if the group may enter the directory.
+    """
+    directory = (Path(options.base_dir) / str(options.node_name)).absolute()
+    names = [name for name, mode in options.listen_modes.items() if mode is ListenMode.UNIX]
+    if not names or not keep_group_access(directory):
+        return ()
+    return tuple(directory / f"{name}.sock" for name in names)
 
 
 def socket_directory(data_directory: Path, resources: ExitStack) -> Path:

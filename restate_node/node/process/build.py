@@ -44,6 +44,8 @@ def build_node(
     memory_bytes: int,
     inferred: InferredOptions = NOTHING_INFERRED,
     numbers_file: int | None = None,
+    *,
+    admits_group: bool = False,
 ) -> Node:
     """A node with real ports. Members share `numbers_file`. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
@@ -52,6 +54,7 @@ def build_node(
         directory,
         StoreMemory(shares.block_cache, shares.write_buffers),
         direct_io=not options.log_server.rocksdb_disable_direct_io_for_flush_and_compactions,
+        keeps_mode=admits_group,
     )
     seed = int.from_bytes(os.urandom(16), "big")
     rng = random.Random(seed)

@@ -22,7 +22,7 @@ from restate_node.node.members.launcher import (
     why_not_started,
 )
 from restate_node.node.node import Node
-from restate_node.node.process.addresses import check_free, unix_sockets
+from restate_node.node.process.addresses import check_free, group_sockets, unix_sockets
 from restate_node.node.process.build import build_node, name_in_log
 from restate_node.node.process.errors import CANNOT_BUILD, StartError, exit_code
 from restate_node.node.process.fabric_port import serve_fabric_port
@@ -42,6 +42,7 @@ from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
 from restate_node.node.start.summary import start_summary
 from restate_node.runtime.real.host.cpu_load import CpuLoad
+from restate_node.runtime.real.host.group_access import open_sockets
 from restate_node.runtime.real.host.systemd import SystemdNotifier
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.processes import RealProcesses
@@ -74,6 +75,8 @@ class ProcessHooks:
     is_embedded: bool = False
     """Whether the node is embedded. Its terminal then belongs to its application, and its socket is
     only for `restatectl`."""
+    group_sockets: tuple[Path, ...] = ()
+    """The sockets that the group of the data directory may use."""
     listening: asyncio.Event = field(default_factory=asyncio.Event)
     serving: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -97,12 +100,20 @@ async def run_process(
             raise StartError(obstacle)
     if obstacle := why_not_started(options, members):
         raise StartError(obstacle)
+    for_group = group_sockets(options)
     try:
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         further = member_processes(options, data_plane, members)
         numbers_file = further and further.numbers_file
-        node = build_node(options, data_plane, members.first_bytes, inferred, numbers_file)
+        node = build_node(
+            options,
+            data_plane,
+            members.first_bytes,
+            inferred,
+            numbers_file,
+            admits_group=bool(for_group),
+        )
     except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
     if further is not None:
@@ -113,7 +124,14 @@ async def run_process(
     with ExitStack() as resources:
         sockets = unix_sockets(options, resources)
         hosting = ProcessHooks(
-            data_plane, security, addresses, sockets, file, ends_with_terminal, further
+            data_plane,
+            security,
+            addresses,
+            sockets,
+            file,
+            ends_with_terminal,
+            further,
+            group_sockets=for_group,
         )
         return exit_code(await host_node(node, hosting), options.log_format)
 
@@ -130,6 +148,7 @@ async def host_node(node: Node, hosting: ProcessHooks) -> ShutdownCause:
     await serve_fabric_port(
         node, hosting.data_plane, addresses, hosting.sockets, security, watchdog
     )
+    open_sockets(hosting.group_sockets)
     follow_signals(hosting.on_signal or node.tasks.request_shutdown)
     keep_diagnosing(node, security, addresses, watchdog)
     clients = _client_ports(node, hosting, has_keys)
@@ -173,6 +192,7 @@ def _client_ports(node: Node, hosting: ProcessHooks, has_keys: asyncio.Event) ->
 async def _finish_start(node: Node, hosting: ProcessHooks, opened: asyncio.Event) -> None:
     """When the ports for clients are open, open the port for workers, and report readiness."""
     await opened.wait()
+    open_sockets(hosting.group_sockets)
     addresses, sockets, security = hosting.addresses, hosting.sockets, hosting.security
     if "workers" in addresses:
         from restate_node.node.serving.workers_port import serve_workers

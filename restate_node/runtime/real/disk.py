@@ -63,12 +63,13 @@ class RealDisk:
         throttle: IoThrottle | None = None,
         *,
         direct_io: bool = True,
+        keeps_mode: bool = False,
     ) -> None:
         """Open the data directory `base`, and create it if it is missing.
 
         The stores of this disk share `memory`, and its file transfers share `throttle`. Several
         disks of one process should get the same two objects. Without `direct_io`, all stores use
-        the page cache.
+        the page cache. The directory becomes private, unless `keeps_mode`.
         """
         self._base = base.absolute()
         self._direct_io = direct_io
@@ -78,8 +79,9 @@ class RealDisk:
         self._stores: WeakValueDictionary[str, RocksStore] = WeakValueDictionary()
         with _mapped_errors(f"create data directory {base}"):
             make_directory(self._base)
-        with suppress(OSError):  # the file system has no permissions, or another user owns this
-            self._base.chmod(0o700)
+        if not keeps_mode:
+            with suppress(OSError):  # the file system has no permissions, or another user owns this
+                self._base.chmod(0o700)
 
     def lock(self) -> None:
         """Claim the directory until the process ends; raises StoreLocked. Idempotent."""
