@@ -162,6 +162,38 @@ def test_the_cap_on_attempts_leads_to_the_policys_own_end(then: str, stage: str)
     run(story)
 
 
+def test_the_cap_leaves_an_unlimited_policy_alone() -> None:
+    """Goal: as in Restate; a call that is stored with the cap keeps it, and so does a job. How: the
+    default policy becomes unlimited between two calls.
+    """
+    bank, jobs, attempts = restate.Service("Bank"), Tasks("Jobs"), Counter[str]()
+
+    @bank.handler()
+    async def charge(ctx: restate.Context) -> None:
+        attempts[ctx.request().id] += 1
+        raise OSError("the bank is down")
+
+    @jobs.task(retries=10)
+    async def export() -> None:
+        attempts["job"] += 1
+        raise OSError("again")
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(retry_attempts_max=3)
+        process = await world.connect(restate.app([bank, jobs.service]))
+        before = (await post(process, "/Bank/charge/send?delay=5s"))["invocationId"]
+        policy = replace(world.nodes["node-1"].options.default_retry_policy, attempts_max=None)
+        await set_caps(world, "node-1", default_retry_policy=policy)
+        after = await send(process, "/Bank/charge")
+        await process.run(process.node.request("POST", "/Jobs/export/send", {}))
+        await until(lambda: attempts[after] == 8, 200)
+        assert (attempts[before], attempts["job"]) == (3, 3)
+        shown = await process.run(process.node.admin("GET", "/services/Bank"))
+        assert shown["retry_policy"].get("max_attempts") is None
+
+    run(story)
+
+
 def test_a_new_or_lower_cap_spares_stored_invocations() -> None:
     """Goal: setting the key kills no call that is retrying. How: one call before the cap, one under
     it, and one after it is lowered.

@@ -55,9 +55,11 @@ class HandlerCaps(Durations[int | None]):
         return {**durations, **{f"{name}_ms": self._caps_ms[name] for name in exceeded}}
 
     def capped_attempts(self, attempts: int | None) -> int | None:
-        """The maximum number of attempts after applying the cap. None means unlimited."""
-        cap = self.attempts_max
-        return attempts if cap is None else min(cap, attempts or cap)
+        """The maximum number of attempts after applying the cap.
+
+        None means unlimited, and stays so, as in Restate: only an operator can choose that.
+        """
+        return attempts and min(attempts, self.attempts_max or attempts)
 
     def attempts_of_stored(self, accepted: int | None) -> int | None:
         """The cap on attempts for a stored invocation that was accepted under the cap `accepted`.

@@ -445,7 +445,8 @@ class Schema:
         """
         new = Service(name=service, type=ServiceType.SERVICE, handlers={})
         expected = Handler(name=handler, kind=TargetKind.SERVICE, overrides=declared)
-        return _resolve(_NO_DEPLOYMENT, self.service(service) or new, expected, defaults)
+        resolved = _resolve(_NO_DEPLOYMENT, self.service(service) or new, expected, defaults)
+        return replace(resolved, attempts_cap=defaults.caps.attempts_max)  # Only jobs come early.
 
     def service(self, name: str) -> Service | None:
         """The latest revision of a service."""
@@ -481,6 +482,10 @@ def _resolve(
 ) -> ResolvedHandler:
     own, around, caps = handler.overrides, service.overrides, defaults.caps
     asked = applied_durations(deployment, own, around, defaults)
+    retry = own.retry.apply(around.retry.apply(defaults.retry))
+    is_task = TASK_KEY in handler.metadata
+    # The cap leaves an unlimited policy alone. But a job always has a limit: its `retries`.
+    has_limit = retry.attempts_max is not None or is_task
     return ResolvedHandler(
         service=service.name,
         handler=handler.name,
@@ -489,7 +494,7 @@ def _resolve(
         deployment=deployment.id,
         revision=service.revision,
         is_session=service.is_session,
-        is_task=TASK_KEY in handler.metadata,
+        is_task=is_task,
         has_timeouts=defaults.has_timeouts or _sets_timeouts(own) or _sets_timeouts(around),
         on_failure=handler.metadata.get(
             ON_FAILURE, service.metadata.get(ON_FAILURE, defaults.on_failure)
@@ -500,8 +505,8 @@ def _resolve(
         capped=caps.exceeded_by(asked),
         preload=(own if own.tells_preload else around).preload,
         tells_preload=own.tells_preload or around.tells_preload,
-        retry=own.retry.apply(around.retry.apply(defaults.retry)),
-        attempts_cap=caps.attempts_max,
+        retry=retry,
+        attempts_cap=caps.attempts_max if has_limit else None,
     )
 
 

@@ -254,7 +254,7 @@ def _retry_overrides(retry: RetryOverrides, caps: HandlerCaps) -> HandlerRetryPo
     return HandlerRetryPolicy(
         initial_interval=_text(retry.initial_interval_ms),
         exponentiation_factor=retry.exponentiation_factor,
-        max_attempts=retry.attempts_max and caps.capped_attempts(retry.attempts_max),
+        max_attempts=caps.capped_attempts(retry.attempts_max),
         max_interval=_text(retry.interval_max_ms),
         on_max_attempts=None if kind is None else kind.value.title(),
     )
