@@ -104,6 +104,8 @@ class DispatchInfo(msgspec.Struct, frozen=True):
     """
     is_resumed: bool = False
     """Whether the invocation has begun earlier. Such attempts take turns with the oldest ones."""
+    is_throttled: bool = False
+    """Whether the attempt waits for `invocation-throttling`, also if it is cancelled."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):

@@ -78,7 +78,7 @@ class WorkerPool:
         self.local = LocalWorkers(self._refresh)
         self.leases: LeaseManager | None = None
         self.throttle: StartThrottle | None = None
-        """The throttle of starts. Each attempt needs a token, unless it is cancelled."""
+        """The throttle of starts. Each attempt needs a token, except for some cancelled ones."""
         self.versions = VersionStates(schema, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
@@ -361,7 +361,7 @@ def _wanted_by(address: EndpointAddress, head: RequestHead) -> SlotRequest:
         return SlotRequest(address.uri, service, needs_slot=False)
     if (dispatch := head.dispatch) is None:
         return SlotRequest(address.uri, service, True, head.path)
-    path = "" if dispatch.is_cancelled else head.path
+    path = "" if dispatch.is_cancelled and not dispatch.is_throttled else head.path
     return SlotRequest(address.uri, service, True, path, dispatch.holder, dispatch.is_isolated)
 
 

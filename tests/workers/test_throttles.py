@@ -11,10 +11,12 @@ from typing import Any
 
 import pytest
 import restate
+from restate.exceptions import RetryableError
 
 from restate_node import Tasks, testing
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.ctl.output.wait_reasons import explanation
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
 from restate_node.types.execution.jobs import SIGNATURE_HEADER
 from restate_node.types.options.invoker import InvokerOptions
@@ -122,6 +124,12 @@ class Shop:
 
         await until(has_ended, within_s)
         return (await self.explained(invocation)).chain[0].status
+
+    async def findings(self) -> list[str]:
+        """What `doctor` says about the calls."""
+        facts = await self.world.run("node-1", self.world.nodes["node-1"].doctor.collect())
+        codes = ("backlog-grows", "handler-fails")
+        return [one.summary for one in judge(facts).findings if one.code in codes]
 
     def gaps(self, what: str) -> list[float]:
         return [later - earlier for earlier, later in pairwise(self.times[what])]
@@ -237,6 +245,133 @@ async def test_cancel_and_kill_do_not_wait_for_a_start(shop):
     assert outcomes == ["cancelled", "killed", "cancelled"]
     assert shop.times["undone"] and not shop.times["order"]
     assert STARTS in await shop.why(last)
+
+
+@pytest.mark.parametrize("over_http", [False, True], ids=["worker", "service"])
+@pytest.mark.parametrize("doubt", ["restart", "pause"])
+def test_cancelled_calls_that_may_have_run_keep_to_the_rate(doubt: str, over_http: bool) -> None:
+    """Goal: each handler can undo its work, but not all at once, and `why` names `kill`. How: after
+    a restart or a pause, the node cannot know that a queued call has never run.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        await (shop := Shop(world)).open(over_http=over_http, invocation="2/m")
+        first, *sent = [await shop.send("order", key) for key in range(5)]
+        assert await shop.outcome(first, 1) == "succeeded"
+        if doubt == "restart":
+            world.kill("node-1")
+            await world.restart("node-1")
+            await asyncio.sleep(10)
+            del shop.times["order"][0]  # A new process has a full bucket.
+        waiting = [one for one in sent if records(world, one)[0].stage.name == "INVOKED"]
+        for invocation in waiting:
+            for action in ("cancel",) if doubt == "restart" else ("pause", "cancel"):
+                await shop.operate(invocation, action)
+        said = explanation(await shop.explained(waiting[-1]), TimeStyle(TimeFormat.HUMAN, 0))
+        assert STARTS in said[0] and "A kill ends it at once" in said[1]
+        for invocation in sent:
+            await shop.outcome(invocation, 130)
+        assert len(shop.gaps("order")) >= 3 and min(shop.gaps("order")) > 29
+
+    run(story)
+
+
+@in_shop
+async def test_cancelled_calls_that_wait_for_a_worker_keep_to_the_rate(shop):
+    """Goal: the worker's return causes no burst. How: a new leader has given them slots."""
+    await shop.open(invocation="1/s")
+    await shop.worker.stop()
+    sent = [await shop.send("order", key) for key in range(5)]
+    shop.world.kill("node-1")
+    await shop.world.restart("node-1")
+    await asyncio.sleep(20)
+    for invocation in sent:
+        await shop.operate(invocation, "cancel")
+    await asyncio.sleep(20)
+    await shop.world.connect(shop._app())
+    await until(lambda: len(shop.times["order"]) == 5, 60)
+    assert min(shop.gaps("order")) > 0.9
+
+
+@in_shop
+async def test_a_cancelled_job_needs_no_token(shop):
+    """Goal: it does not begin, so it ends at once. How: cancel it while it is paused."""
+    jobs = Tasks("Jobs")
+
+    @jobs.task
+    async def mail() -> None:
+        shop.note("mail")
+
+    await shop.open(jobs, invocation="1/h")
+    for _ in range(2):
+        job = await shop.caller.run(shop.caller.node.request("POST", "/Jobs/mail/send", {}))
+    for action in ("pause", "cancel"):
+        await shop.operate(job["invocationId"], action)
+    assert await shop.outcome(job["invocationId"], 1) == "cancelled"
+    assert len(shop.times["mail"]) == 1
+
+
+@pytest.mark.parametrize("pause_s", [1, 5], ids=["during the pause", "after the pause"])
+@pytest.mark.parametrize("action", ["resume", "cancel"])
+def test_an_operator_starts_no_retry_beyond_the_rate(action: str, pause_s: int) -> None:
+    """Goal: the retry of a call without a step waits for its token. How: act twice on it."""
+
+    async def story(world: WorkerWorld) -> None:
+        await (shop := Shop(world)).open(invocation="6/m")
+        invocation = await shop.send("flaky")
+        await asyncio.sleep(pause_s)
+        for _ in range(2):
+            await shop.operate(invocation, action)
+        await shop.outcome(invocation, 10)
+        assert shop.gaps("flaky") == [pytest.approx(10, abs=0.2)]
+
+    run(story)
+
+
+@in_shop
+async def test_doctor_names_the_throttle_of_a_backlog(shop):
+    """Goal: it advises no further capacity. How: two calls wait for over a minute."""
+    await shop.open(invocation="1/h")
+    for key in range(3):
+        await shop.send("order", key)
+    await shop.findings()
+    await asyncio.sleep(61)
+    [finding] = await shop.findings()
+    assert "wait for the throttle worker.invoker.invocation-throttling: 1 per hour" in finding
+
+
+@pytest.mark.parametrize("cause", ["a quick retry", "a long pause", "a killed worker"])
+def test_why_and_doctor_name_the_rate_for_which_a_retry_waits(cause: str) -> None:
+    """Goal: neither promises that `resume` starts it. How: a task of two jobs an hour."""
+    jobs = Tasks("Jobs")
+
+    @jobs.task(rate="2/hour", retries=3)
+    async def report() -> None:
+        if cause == "a killed worker":
+            await asyncio.sleep(100)
+        if cause == "a long pause":
+            raise RetryableError("busy", retry_after=5 * SECOND)
+        raise OSError("a short outage")
+
+    async def story(world: WorkerWorld) -> None:
+        await (shop := Shop(world)).open(jobs)
+        sending = shop.caller.node.request(
+            "POST", "/restate/scope/Jobs.report/send/Jobs/report", {}
+        )
+        job = (await shop.caller.run(sending))["invocationId"]
+        await asyncio.sleep(1)
+        if cause == "a killed worker":
+            shop.worker.kill()
+            await world.connect(jobs)
+        for pause_s in (30, 120):  # `doctor` forgets a failure a minute after the retry was due.
+            await asyncio.sleep(pause_s)
+            said = explanation(await shop.explained(job), TimeStyle(TimeFormat.HUMAN, 0))
+            assert "waits for rate limit `Jobs.report`: 2 per hour" in said[0]
+            assert "resume" not in " ".join(said)
+            [finding] = await shop.findings()
+            assert "for the rate limit of 2 per hour" in finding
+
+    run(story)
 
 
 @in_shop

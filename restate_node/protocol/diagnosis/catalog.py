@@ -251,9 +251,11 @@ class FindingCode(Enum):
         "[`restatectl deployments check`](changing-code.md) also finds those that still wait.",
     )
     HANDLER_FAILS = (
-        "Invocations have been retried without progress for ten seconds or more.",
+        "Invocations have been retried without progress for ten seconds or more. As a note: a "
+        "retry is due, and waits for a [rate limit](flow-control.md#rates).",
         "Fix the handler, or what it calls. The invocations continue at their next attempt, or at "
-        "once with `restatectl invocations resume --status retrying`. If "
+        "once with `restatectl invocations resume --status retrying`, unless a rate limit holds "
+        "them back. If "
         "workers crash, see [A job that kills its process](steps.md#a-job-that-kills-its-process).",
     )
     KEY_HELD = (
@@ -279,6 +281,7 @@ class FindingCode(Enum):
         "Accepted calls wait for their turn, and their number has not fallen for a minute.",
         "Give the service more capacity, or send less; "
         "see [Overload](operations.md#overload-and-backpressure). "
+        "If the finding names a [throttle](limits.md#throttles), raise its rate instead. "
         "With `worker.disable-scheduler` no handler runs.",
     )
     SCHEDULE_MISSES_RUNS = (

@@ -272,6 +272,7 @@ def mismatches(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def handlers(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    limited = {one.handler: one for work in _work(cluster) for one in work.rate_limited}
     for group in _lasting(cluster, FailureSource.HANDLER, lambda one: one.handler):
         first, count = group[0], _count(group)
         waits = by_number(count, "waits", "wait")
@@ -293,16 +294,28 @@ def handlers(cluster: ClusterAnalysis) -> Iterator[Finding]:
                 f"({_why(first)}): {counted(count, 'call')} {waits} for a retry."
             )
             service, _, handler = first.handler.partition("/")
-            action = (
-                "Fix the handler, or what it calls. To retry at once, run `restatectl invocations "
-                f"resume --service {service} --handler {handler} --status retrying`."
-            )
+            action = "Fix the handler, or what it calls."
+            if first.handler not in limited:
+                action += (
+                    " To retry at once, run `restatectl invocations "
+                    f"resume --service {service} --handler {handler} --status retrying`."
+                )
+        if (retry := limited.pop(first.handler, None)) is not None:
+            text += f" Retries wait for the rate limit of {retry.rate}."
         yield FindingCode.HANDLER_FAILS.finding(
             Severity.WARNING,
             (first.handler, first.example),
             text,
             _examples(group),
             _inspect(first.example, action),
+        )
+    for retry in list(limited.values())[:FINDINGS_MAX]:
+        yield FindingCode.HANDLER_FAILS.finding(
+            Severity.NOTE,
+            (retry.handler, retry.invocation),
+            f"A retry of {retry.handler} waits for the rate limit of {retry.rate}.",
+            [f"the next attempt of {retry.invocation} is due"],
+            _inspect(retry.invocation, "It starts at its turn, or when you raise the rate."),
         )
 
 
@@ -404,14 +417,17 @@ def backlogs(cluster: ClusterAnalysis) -> Iterator[Finding]:
     work = {node: one for node, one in work.items() if one.backlog >= one.earlier_backlog > 0}
     if work and not _is_stopped(cluster):
         count = sum(one.backlog for one in work.values())
+        effect = "new calls of these services wait behind it"
+        action = "Give the services more capacity"
+        if throttle := max(one.throttle for one in work.values()):
+            effect, action = f"calls wait for {throttle}", "Raise that rate and restart the nodes"
         yield FindingCode.BACKLOG_GROWS.finding(
             Severity.WARNING,
             node_ids(work),
-            f"A backlog of {counted(count, 'call')} has not shrunk for a minute: new calls of "
-            "these services wait behind it.",
+            f"A backlog of {counted(count, 'call')} has not shrunk for a minute: {effect}.",
             (f"N{n} has {w.backlog:,}, and had {w.earlier_backlog:,}" for n, w in work.items()),
             Remediation(
-                "Give the services more capacity, or send less. To see the calls, run",
+                f"{action}, or send less. To see the calls, run",
                 "restatectl invocations list --status ready",
             ),
         )

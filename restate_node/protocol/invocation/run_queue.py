@@ -42,7 +42,7 @@ def resumed_line(name: HandlerName) -> HandlerName:
 
 
 def cancelled_line(name: HandlerName) -> HandlerName:
-    """The name of the handler's separate queue for cancelled invocations. It is not throttled."""
+    """The name of the handler's separate queue for cancelled invocations that pass the throttle."""
     service, handler = name
     return service, f"/{handler}"
 

@@ -89,12 +89,14 @@ class WorkerFacts:
         if not facts.backlog:
             self._backlog = Trend[int](BACKLOG_SPAN_S)
         self._backlog.note(facts.backlog, clock.monotonic())
+        starts = self._context.services.throttles.starts
         return replace(
             facts,
             retried=tuple(map(self._with_address, facts.retried)),
             earlier_backlog=self._backlog.earlier(clock.monotonic()) or 0,
             hook_problems=self._hook_problems(),
             awaited_workers=tuple(islice(self._awaited_workers(), FACTS_MAX)),
+            throttle=starts.cause if starts and starts.has_waiters else "",
         )
 
     def _awaited_workers(self) -> Iterator[AwaitedWorkers]:

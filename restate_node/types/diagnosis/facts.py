@@ -111,6 +111,15 @@ class FailureGroup(_Facts, frozen=True):
     """Whether the example invocation has run on several workers when they crashed."""
 
 
+class RateLimitedRetry(_Facts, frozen=True):
+    """An invocation whose next attempt is due, and waits for a rate limit."""
+
+    handler: str
+    invocation: str
+    rate: str
+    """Such as "2 per hour"."""
+
+
 class AwaitedWorkers(_Facts, frozen=True):
     """The attempts of one service that wait for a worker of one version."""
 
@@ -187,6 +196,9 @@ class WorkFacts(_Facts, frozen=True):
     hook_problems: tuple[str, ...] = ()
     """Why hooks cannot be used, one line for each."""
     awaited_workers: tuple[AwaitedWorkers, ...] = ()
+    throttle: str = ""
+    """The throttle of invocations with its rate, if calls wait for it."""
+    rate_limited: tuple[RateLimitedRetry, ...] = ()
 
 
 # ---------------------------------------------------------------- the backup

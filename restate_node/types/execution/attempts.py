@@ -27,6 +27,10 @@ PYTHON_SDK: Final = "restate-sdk-python"
 
 THROTTLED: Final = "the throttle worker.invoker."
 """How the column `waits_for` begins while an invocation waits for its node's rate limit."""
+RATE_LIMITED: Final = "rate limit `"
+CONCURRENCY_LIMITED: Final = "limit `"
+HELD_BY_LIMIT: Final = (THROTTLED, RATE_LIMITED, CONCURRENCY_LIMITED)
+"""How that column begins while a limit holds an invocation back, even if its attempt is due."""
 
 JOURNAL_MISMATCH: Final = 570
 """The SDK found that the journal does not match its code."""

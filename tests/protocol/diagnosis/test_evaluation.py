@@ -127,6 +127,9 @@ def failing(blame: FailureSource, for_ms: int, code: str = "RT0010") -> tuple[f.
     )
 
 
+LIMITED = (f.RateLimitedRetry("Cart/add", "inv_1", "2 per hour"),)
+
+
 def held(status: str, for_ms: int) -> Change:
     return work(held_keys=(f.LockedKey("Cart", "inv_1", status, for_ms, for_ms, SECRET),))
 
@@ -369,6 +372,17 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([work(outboxes=(f.UndeliveredMessage(0, 60_000),))], "error outbox-stuck", "partition 0"),
     ([work(backlog=9000, earlier_backlog=10)], "warning backlog-grows", "9,000 calls"),
     ([work(backlog=9, earlier_backlog=10)], "", ""),
+    (
+        [work(backlog=90, earlier_backlog=10, throttle="the throttle x: 1 per second")],
+        "warning backlog-grows",
+        "calls wait for the throttle x: 1 per second",
+    ),
+    ([work(rate_limited=LIMITED)], "note handler-fails", "the rate limit of 2 per hour"),
+    (
+        [work(retried=failing(FailureSource.HANDLER, 60_000), rate_limited=LIMITED)],
+        "warning handler-fails",
+        "Retries wait for the rate limit of 2 per hour",
+    ),
     (
         [work(schedules=(f.MissedRuns("night", 1, "inv_1"),))],
         "warning schedule-misses-runs",

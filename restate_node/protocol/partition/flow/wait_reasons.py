@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import RuleMatch, find_rule
@@ -11,8 +13,9 @@ from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.queue_table import read_lock
 from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.types.execution.attempts import CONCURRENCY_LIMITED, RATE_LIMITED
 from restate_node.types.execution.invocations import RawInvocationId, id_text
-from restate_node.types.execution.rules import queue_id_text
+from restate_node.types.execution.rules import Limits, queue_id_text
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
@@ -26,10 +29,19 @@ class Bottleneck(msgspec.Struct, frozen=True):
         return self.counter.is_full(self.rule.limits)
 
     def __str__(self) -> str:
-        name, limits = "/".join(self.counter.path), self.rule.limits
-        if self.is_full or limits.rate is None:
-            return f"limit `{name}`: {self.counter.running} of {limits.concurrency} run"
-        return f"rate limit `{name}`: {limits.rate.count} per {limits.rate.per}"
+        return limit_text("/".join(self.counter.path), self.rule.limits, self.counter.running)
+
+
+def limit_text(name: str, limits: Limits, running: int) -> str:
+    """Name the limit that holds an invocation back, while `running` others have a slot."""
+    if limits.rate is None or running >= (limits.concurrency or inf):
+        return f"{CONCURRENCY_LIMITED}{name}`: {running} of {limits.concurrency} run"
+    return f"{RATE_LIMITED}{name}`: {limits.rate.count} per {limits.rate.per}"
+
+
+def rate_in(cause: str) -> str | None:
+    """The rate in the cause of a wait, without the user's scope. None for any other cause."""
+    return cause.rpartition("`: ")[2].partition(",")[0] if cause.startswith(RATE_LIMITED) else None
 
 
 def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:

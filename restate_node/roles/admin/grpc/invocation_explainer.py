@@ -17,7 +17,7 @@ import msgspec
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.roles.admin.grpc.invocation_waits import JOURNAL_COLUMNS, PendingSteps, Row
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.attempts import THROTTLED
+from restate_node.types.execution.attempts import HELD_BY_LIMIT
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.execution.schema import Schema
 from restate_node.types.introspection import (
@@ -143,7 +143,7 @@ class InvocationExplainer:
             standing.deployment_scheme = own.uri.partition(":")[0]
         if not has_ended and 0 < row["journal_size"] <= ENTRIES_MAX:
             await self._add_waits(standing, row)
-        if standing.waits_for.startswith(THROTTLED):  # All its other waits come after this one.
+        if standing.waits_for.startswith(HELD_BY_LIMIT):  # Its other waits come after this one.
             for field in ("next_attempt_at_ms", "waits", "waits_total"):
                 standing.ClearField(field)
         return standing

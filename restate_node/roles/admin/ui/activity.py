@@ -25,9 +25,10 @@ from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import QueryFailed
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.runtime.ports import Clock
+from restate_node.types.execution.attempts import THROTTLED
 from restate_node.types.execution.batches import BatchAction
 from restate_node.types.execution.failure_messages import headline
-from restate_node.types.execution.invocation_filters import Status, stopped_sql
+from restate_node.types.execution.invocation_filters import Status, literals, stopped_sql
 from restate_node.types.texts.timestamps import moment_text
 
 Row: TypeAlias = dict[str, Any]
@@ -38,6 +39,7 @@ BUCKETS: Final = 30
 COMPLETIONS_MAX: Final = 1000
 FAILURES_MAX: Final = 200
 MESSAGE_CHARACTERS_MAX: Final = 200
+THROTTLE_SAMPLES_MAX: Final = 8
 FRESH_S: Final = 1.5
 IDLE_FACTOR: Final = 4
 
@@ -57,6 +59,7 @@ _FAILURES: Final = """
         left(coalesce(completion_failure, last_failure), 2000) as message, invoked_by_id,
         invoked_as, idempotency_key, target_service_name, target_service_key, scope, next_retry_at
     from sys_invocation where {condition} order by modified_at desc limit {limit}"""
+_CAUSES: Final = "select waits_for from sys_vqueues where entry_id in {ids}"
 
 
 class ActivitySummary:
@@ -94,18 +97,29 @@ class ActivitySummary:
         sql = _COMPLETIONS.format(stopped=stopped, since=since, limit=COMPLETIONS_MAX)
         completions = await self._rows(sql)
         stuck = await self._failures("status in ('backing-off', 'paused')")
+        throttle = None
         if any(row["status"] == "ready" for row in counts):
             # The index cannot tell retries from a backlog, so only the newest rows are read.
             ready = await self._failures("status = 'ready'")
             retrying = [row | {"status": "backing-off"} for row in ready if "next_retry_at" in row]
             counts, stuck = _recounted(counts, retrying), stuck + retrying
+            throttle = await self._throttle_of(ready[:THROTTLE_SAMPLES_MAX])
         failed = await self._failures(
             f"{Status.FAILED.condition(self._formats()).sql} and completed_at >= '{since}'"
             " and restarted_as is null"
         )
         failures = failure_groups(stuck)
         failures += failure_groups(await self._unrepaired(failed), len(failed) >= FAILURES_MAX)
-        return {"counts": counts, "failures": failures, "traffic": traffic(completions, now_ms)}
+        figures = traffic(completions, now_ms)
+        return {"counts": counts, "failures": failures, "traffic": figures, "throttle": throttle}
+
+    async def _throttle_of(self, ready: list[Row]) -> str | None:
+        """The throttle with its rate, if one of these invocations waits for it."""
+        if not ready:
+            return None
+        rows = await self._rows(_CAUSES.format(ids=literals(row["id"] for row in ready)))
+        causes = (row.get("waits_for") or "" for row in rows)
+        return next((cause for cause in causes if cause.startswith(THROTTLED)), None)
 
     async def _failures(self, condition: str) -> list[Row]:
         return await self._rows(_FAILURES.format(condition=condition, limit=FAILURES_MAX))

@@ -7,9 +7,8 @@ import sys
 
 from restate_node.protocol.invocation.next_attempt import AwaitCode, Retry
 from restate_node.protocol.invocation.run_state import SLOT_KEPT_MS_MAX
-from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.start_token import StartToken
+from restate_node.roles.worker.invoker.start_token import StartToken, passes_throttle
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId
@@ -24,6 +23,7 @@ class BackOff:
         self._invocation = invocation
         self._context = context
         self._is_over = asyncio.Event()
+        self._awaits_token = False
         self.wait = wait
         self.awaits_code = isinstance(wait, AwaitCode)
         """Whether a registration should end the wait. False once the run only waits for a token."""
@@ -45,8 +45,10 @@ class BackOff:
         return self.wait.frees_slots and not (leases and self._invocation in leases.unreleased)
 
     def end(self) -> None:
-        """End the wait, so that the next attempt begins now."""
-        self._is_over.set()
+        """End the wait, so that the next attempt begins as soon as the throttle allows."""
+        # Otherwise a resume of many calls would start them all at once.
+        if not self._awaits_token or passes_throttle(self._invocation, self._context):
+            self._is_over.set()
 
     async def spend(self, service: str, token: StartToken | None) -> bool:
         """Wait for the next attempt.
@@ -71,10 +73,10 @@ class BackOff:
         return True
 
     async def _take_token(self, token: StartToken) -> None:
-        if self.awaits_code and self._is_over.is_set():
+        if has_new_code := self.awaits_code and self._is_over.is_set():
             self.awaits_code = False
-            if not has_cancel_signal(self._context.store, self._invocation):
-                self._is_over.clear()
-                await token.take(self._is_over)
-        elif isinstance(self.wait, Retry) and self.wait.delay_ms > SLOT_KEPT_MS_MAX:
+        was_long = isinstance(self.wait, Retry) and self.wait.delay_ms > SLOT_KEPT_MS_MAX
+        if (has_new_code or was_long) and not passes_throttle(self._invocation, self._context):
+            self._awaits_token = True
+            self._is_over.clear()
             await token.take(self._is_over)

@@ -32,6 +32,7 @@ from restate_node.roles.worker.invoker.failures import FailureTracker
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.reports import RunReporter
 from restate_node.roles.worker.invoker.run_journal import RunJournal
+from restate_node.roles.worker.invoker.start_token import passes_throttle
 from restate_node.runtime.services import (
     DispatchInfo,
     Exchange,
@@ -198,6 +199,7 @@ class Dispatcher:
         has_waited, self._was_declined = self._was_declined, False
         # Workers before 0.8.0 hand a cancelled one back, too, if it needs a thread.
         needs_thread = has_waited and self._dispatch.is_cancelled
+        has_throttle = self._context.services.throttles.starts is not None
         self._dispatch = replace(
             self._leases.dispatch,
             holder=holder,
@@ -205,6 +207,7 @@ class Dispatcher:
             has_waited=has_waited,
             is_resumed=record.entries > 1,
             is_cancelled=not needs_thread and self._leases.is_cancelled(self._invocation),
+            is_throttled=has_throttle and not passes_throttle(self._invocation, self._context),
         )
         return destination
 

@@ -35,11 +35,10 @@ from restate_node.protocol.partition.rows.invocation_table import (
     read_invocation,
     running,
 )
-from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
 from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
-from restate_node.roles.worker.invoker.start_token import StartToken
+from restate_node.roles.worker.invoker.start_token import StartToken, passes_throttle
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.task_center import TaskKind
 from restate_node.types.data_format import Feature
@@ -152,6 +151,19 @@ class Invoker:
     def is_queued(self, invocation: RawInvocationId) -> bool:
         """Whether the invocation is queued for a concurrency slot."""
         return self._queue.find(invocation) is not None
+
+    def awaited_limit(self, invocation: RawInvocationId, scope: str | None) -> str | None:
+        """Name the limit of its task for which a job with a concurrency slot waits, if any."""
+        if scope is None or invocation not in self._tasks:
+            return None
+        return self._context.pacer.cause_of_wait(self._tasks[invocation][0], scope)
+
+    def paced_retries(self) -> Iterator[RawInvocationId]:
+        """The jobs that have had an attempt, and now wait for a limit of their task."""
+        if delayed := self._context.pacer.delayed:
+            for invocation, run in self._runs.items():
+                if self._tasks[invocation][0] in delayed and (run.last_start_ms or run.retry_count):
+                    yield invocation
 
     def has_proposed(self, invocation: RawInvocationId) -> bool:
         """Whether an attempt of the invocation runs, and has sent an entry."""
@@ -271,18 +283,20 @@ class Invoker:
     def _cancel_throttled(self, invocation: RawInvocationId) -> None:
         """Handle the cancellation of a queued invocation while the throttle is active.
 
-        End the invocation if it has nothing to undo. Otherwise let it start without a throttle
-        token.
+        End the invocation if it has nothing to undo. Otherwise it starts without a throttle token
+        if it `passes_throttle`, or else keeps its place in the queue.
         """
         context, queued = self._context, self._queue.find(invocation)
         record = read_invocation(context.store, invocation)
         if record is None or queued is None or record.stage is not Stage.INVOKED:
             return
-        self.stop(invocation)
         is_needless = job_gate.is_job(invocation, record, context) or (
             not queued.is_inherited and _is_first_run(record)
         )
-        if not (is_needless and self._end_cancelled(invocation, record)):
+        if is_needless and self._end_cancelled(invocation, record):
+            self.stop(invocation)
+        elif passes_throttle(invocation, context):
+            self.stop(invocation)
             handler = record.target.service, record.target.handler
             self._add(invocation, queued.number, handler, queued.is_inherited)
 
@@ -327,7 +341,7 @@ class Invoker:
             return
         if (record := read_invocation(self._context.store, invocation)) is None:
             return
-        if self._slots.throttle and has_cancel_signal(self._context.store, invocation):
+        if self._slots.throttle and passes_throttle(invocation, self._context):
             handler = cancelled_line(handler)
         elif record.entries > 1:
             handler = resumed_line(handler)

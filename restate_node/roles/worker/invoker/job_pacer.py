@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.jobs import StartWindow
 from restate_node.protocol.partition.flow.rule_table import find_rule
+from restate_node.protocol.partition.flow.wait_reasons import limit_text
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.protocol.workers.declarations import NO_LIMITS, declared_limits, stricter
 from restate_node.runtime.ports import Clock
@@ -131,6 +132,12 @@ class JobPacer:
         """Give up the calling run's turn, because it waits for a retry or for other code."""
         if (line := self._lines.get(scope or "")) is not None:
             self._leave(asyncio.current_task(), line)
+
+    def cause_of_wait(self, run: _Run, scope: str) -> str | None:
+        """Name the limit for which a run of this scope waits. None unless it is `delayed`."""
+        if run not in self.delayed:
+            return None
+        return limit_text(scope, self._limits(scope), self._lines[scope].count)
 
     def follow_limits(self) -> set[_Run]:
         """Read the limits again after a change of the registry or the rules. Returns the runs of

@@ -5,7 +5,8 @@
     the run has none ─────▶ the pool of workers takes one with the slot; for a service, the run does
 
 A run gets a token with its slot (`slots`), and after a long pause (`back_off`). A quick retry needs
-none, unless it has to wait for a worker. A cancelled invocation never needs one.
+none, unless it has to wait for a worker. Some cancelled invocations need none: see
+`passes_throttle`.
 """
 
 from __future__ import annotations
@@ -14,10 +15,25 @@ import asyncio
 
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.fair_share import SlotOwner
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.journal_table import has_cancel_signal
+from restate_node.roles.worker.invoker import job_gate
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.worker_pool.held_tokens import Token
+
+
+def passes_throttle(invocation: RawInvocationId, context: RunContext) -> bool:
+    """Whether the invocation is cancelled, and may start without a token.
+
+    A handler that has stored a command must undo its work promptly, and a cancelled job does not
+    begin. Any other handler may never have run: a cancelled backlog would then start all at once.
+    """
+    if not has_cancel_signal(context.store, invocation):
+        return False
+    record = read_invocation(context.store, invocation)
+    # The first command is the input.
+    return record is None or record.commands > 1 or job_gate.is_job(invocation, record, context)
 
 
 class StartToken:
@@ -100,7 +116,7 @@ class StartToken:
 
     @property
     def _is_free(self) -> bool:
-        return not self._is_owed or has_cancel_signal(self._context.store, self._invocation)
+        return not self._is_owed or passes_throttle(self._invocation, self._context)
 
     def _has_workers(self, destination: Destination) -> bool:
         pool = self._context.services.pool

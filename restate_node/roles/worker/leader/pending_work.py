@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 
 from restate_node.protocol.invocation.failure_counter import blame_of, is_suspect, shortened
 from restate_node.protocol.partition.flow.tree import Queue, QueueTree, read_ticket
+from restate_node.protocol.partition.flow.wait_reasons import rate_in, waits_for
 from restate_node.protocol.partition.invocation_groups import InvocationGroup, SortOrder, in_order
 from restate_node.protocol.partition.invocations.journal_events import failure_of_pause
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
@@ -26,12 +27,14 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock
 from restate_node.protocol.partition.rows.schedule_table import read_schedule, schedules_from
 from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
+from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.duties import LeaderDuties
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import (
     FailureGroup,
     LockedKey,
     MissedRuns,
+    RateLimitedRetry,
     UndeliveredMessage,
     WorkFacts,
 )
@@ -74,6 +77,7 @@ class PendingWorkCollector:
         self._schedules: list[MissedRuns] = []
         self._backlog = 0
         self._paused_queues: dict[str, int] = {}
+        self._rate_limited: dict[str, RateLimitedRetry] = {}
 
     def facts(self) -> WorkFacts:
         """The waiting work that `read` has found, with the longest waits first."""
@@ -85,6 +89,7 @@ class PendingWorkCollector:
             tuple(self._schedules),
             self._backlog,
             paused_queues=dict(islice(self._paused_queues.items(), FACTS_MAX)),
+            rate_limited=tuple(islice(self._rate_limited.values(), FACTS_MAX)),
         )
 
     def read(self, store: PartitionStore, work: LeaderDuties) -> None:
@@ -93,6 +98,7 @@ class PendingWorkCollector:
         if (made_ms := work.outbox.oldest_ms()) is not None:
             self._outboxes.append(UndeliveredMessage(store.partition, self._now_ms - made_ms))
         self._read_schedules(store)
+        self._read_rate_limited(store, work.invoker)
         suspects = [*self._read_paused(store), *self._failing]
         if inboxed := [group for groups in _groups(store, Stage.INBOXED) for group in groups[1]]:
             waiting = _oldest(store, inboxed)
@@ -135,6 +141,25 @@ class PendingWorkCollector:
                     )
                 )
                 yield oldest
+
+    def _read_rate_limited(self, store: PartitionStore, invoker: Invoker) -> None:
+        """Find an example of each handler's retries that wait for a rate limit.
+
+        After a short pause, a retry has kept its slot. After a long one, it is in its queue again.
+        """
+        retries = list(islice(invoker.paced_retries(), EXAMPLES_MAX))
+        for _, groups in _groups(store, Stage.READY)[:EXAMPLES_MAX]:
+            tickets = filter(None, (read_ticket(store, one) for one in _oldest(store, groups)))
+            retries += (ticket.id for ticket in tickets if ticket.backoff is not None)
+        for retry in retries:
+            if (record := read_invocation(store.summaries, retry)) is None:
+                continue
+            target = record.target
+            cause = invoker.awaited_limit(retry, target.scope) or waits_for(store, retry, record)
+            if rate := rate_in(cause or ""):
+                handler = f"{target.service}/{target.handler}"
+                found = RateLimitedRetry(handler, id_text(retry), rate)
+                self._rate_limited.setdefault(handler, found)
 
     def _read_queue(self, store: PartitionStore, invocation: RawInvocationId) -> None:
         ticket, record = (

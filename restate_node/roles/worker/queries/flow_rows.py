@@ -117,7 +117,8 @@ def _waits_for(
             return "`restatectl release`: the cluster is on hold"
         status = status_of_run(run)
         worker = _awaited_worker(view, record, run) if status == "ready" else None
-        return worker or _throttle(view, invocation) or _IN_THE_INVOKER.get(status)
+        limit = view.invoker.awaited_limit(invocation, record.target.scope)
+        return worker or limit or _throttle(view, invocation) or _IN_THE_INVOKER.get(status)
     return waits_for(view.store, invocation, record)
 
 

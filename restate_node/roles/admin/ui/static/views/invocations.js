@@ -35,8 +35,8 @@ const COLUMNS = sql`id, target, job_name, status, scope, limit_key, created_at, 
 /** The offered values of the filter `status`, each with the statuses that it counts. */
 export const GROUPS = {
   unfinished: UNFINISHED,
-  running: ["ready", "running"],
-  waiting: ["pending", "suspended", "scheduled"],
+  running: ["running"],
+  waiting: ["ready", "pending", "suspended", "scheduled"],
   retrying: ["backing-off"],
   paused: ["paused"],
   failed: ["completed"],

@@ -76,7 +76,7 @@ function tiles() {
   return h(
     ".tiles",
     group("running", "Running", "in a handler now"),
-    group("waiting", "Waiting", "for a key, call or time"),
+    group("waiting", "Waiting", `for ${activity?.throttle ?? "a turn, key, call or time"}`),
     group("retrying", "Retrying", "after a failure", "warn"),
     group("paused", "Paused", "until you resume", "bad"),
     tile("completed", "Completed / min", all && perMinute(all), period()),
