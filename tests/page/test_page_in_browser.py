@@ -207,6 +207,35 @@ def test_an_action_takes_all_that_match(page: Page, node: NodeProcess) -> None:
     see(page, "No invocation matches")
 
 
+def test_an_action_spares_a_call_that_was_resumed_meanwhile(page: Page, node: NodeProcess) -> None:
+    """Goal: it counts as changed. How: resume one of two paused calls while the dialog is open."""
+    faults["hal"] = "no such card"
+    sent = [send(node, "Payment/charge", "hal") for _ in range(2)]
+    assert node.ctl_json("invocations", "pause", *sent)["done"] == 2
+    auth(page, node, "invocations?status=paused&service=Payment")
+    press(page, "Kill…")
+    see(page, "This changes 2 invocations")
+    assert node.ctl_json("invocations", "resume", sent[0])["done"] == 1
+    confirm(page, "Kill all")
+    see(page, "Killed 1 of 2 invocations. 1 had changed meanwhile.")
+    assert node.ctl_json("invocations", "kill", sent[0])["done"] == 1
+
+
+def test_a_throttled_backlog_shows_as_waiting(page: Page, tmp_path: Path) -> None:
+    """Goal: the overview names the option. How: one start an hour, and three calls."""
+    with cluster(tmp_path, 1, 'worker.invoker.invocation-throttling.rate = "1/h"') as [node]:
+        register(node)
+        call(node, "Greeter/greet", "first")
+        for _ in range(2):
+            send(node, "Greeter/greet", "later")
+        page.goto(node.admin)
+        cause = "the throttle worker.invoker.invocation-throttling: 1 per hour"
+        expect(page.locator(".tile").filter(has_text="Waiting")).to_have_text(
+            f"Waiting2for {cause}"
+        )
+        expect(page.locator(".tile").filter(has_text="Running")).to_contain_text("Running0")
+
+
 def scheduled_guests(node: NodeProcess) -> int:
     query = "select count(*) as n from sys_invocation where target_service_key = 'guest'"
     request = Request(f"{node.admin}/query", json.dumps({"query": query}).encode(), JSON)

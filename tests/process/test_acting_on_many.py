@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import restate
 
+from restate_node.ctl.command import Session
 from tests.access.guarded_node import wait_for_line
 from tests.ctl.ctl_operable import Ctl, ctl
 from tests.page import shop
@@ -48,6 +49,13 @@ async def remind(ctx: restate.Context) -> None:
         await ctx.sleep(timedelta(hours=1))  # A second cancel would end this compensation.
 
 
+@mail.handler(
+    invocation_retry_policy=restate.InvocationRetryPolicy(initial_interval=timedelta(minutes=1))
+)
+async def bounce(ctx: restate.Context) -> None:
+    raise OSError("the server is down")
+
+
 @mail.handler()
 async def fan_out(ctx: restate.Context, count: int) -> int:
     for _ in range(count):
@@ -68,10 +76,21 @@ async def ship(ctx: restate.WorkflowContext) -> None:
     await ctx.run_typed("post", post)
 
 
+letter = restate.Workflow("Letter")
+
+
+@letter.main()
+async def sign(ctx: restate.WorkflowContext) -> str:
+    runs["sign", ctx.key()] += 1
+    if runs["sign", ctx.key()] == 1:
+        raise restate.TerminalError("no pen")
+    return "signed"
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     with shop.cluster(tmp_path_factory.mktemp("many"), 1) as [started]:
-        shop.register(started, serve_here(mail, parcel, shop.greeter, shop.payment))
+        shop.register(started, serve_here(mail, parcel, letter, shop.greeter, shop.payment))
         yield started
 
 
@@ -229,3 +248,34 @@ def test_an_interrupted_command_is_continued(invocations: Invocations, node: Nod
     assert said is not None and int(said[1]) + rest["done"] == 100
     assert rest["done"] >= 98 - (time.monotonic() - began) and not rest["errors"]
     invocations.wait_for(0, *chosen)
+
+
+def test_a_purge_spares_a_newer_run_of_a_workflow(
+    invocations: Invocations, node: NodeProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: it counts as changed, and the other one is purged. How: during the question, one key is
+    purged and runs again, with success.
+    """
+    ids = [send(node, f"Letter/{key}/sign") for key in ("again", "once")]
+    chosen = ("--service", "Letter", "--status", "failed")
+    invocations.wait_for(2, *chosen)
+
+    def confirm(*_: object) -> bool:
+        assert node.ctl_json("invocations", "purge", ids[0])["done"] == 1
+        call(node, "Letter/again/sign")
+        return True
+
+    monkeypatch.setattr(Session, "confirm", confirm)
+    said = invocations.text("purge", *chosen).stdout
+    assert "Purged 1 of 2 invocations. 1 had changed meanwhile." in said
+    assert [row["id"] for row in invocations.wait_for(1, "--service", "Letter")] == ids[:1]
+
+
+def test_resume_names_the_rate(invocations: Invocations, node: NodeProcess) -> None:
+    """Goal: the operator learns why nothing starts. How: the first attempt has used up the rate."""
+    shop.limit(node, "slow", rate={"count": 2, "per": "hour"})
+    id = call(node, "restate/scope/slow/send/Mail/bounce")["invocationId"]
+    invocations.wait_for(1, id, "--status", "retrying")
+    said = invocations.text("resume", id, "--yes").stdout
+    assert f"{id} waits for rate limit `slow`: 2 per hour" in said
+    assert invocations("kill", id)["done"] == 1

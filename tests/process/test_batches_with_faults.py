@@ -66,6 +66,32 @@ def test_older_nodes_work_or_refuse_in_one_line(tmp_path: Path) -> None:
         end(nodes)
 
 
+def test_a_part_with_a_filter_reaches_a_node_of_0_11(tmp_path: Path) -> None:
+    """Goal: during an upgrade, that node acts as before. How: a new node plans, and stops."""
+    nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.11.0")
+    try:
+        for node in nodes:
+            node.release = None if node is nodes[0] else release
+            node.start()
+        first, second, _ = [node.wait_ready() for node in nodes]
+        shop.register(first, serve_here(mail))
+        assert first.ctl_json("invocations", "pause", send(first, "Mail/remind"))["done"] == 1
+        command = ["restatectl", "--address", first.address, "invocations", "kill"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(guarded([*command, "--status", "paused"]), **pipes) as killing:
+            said = b""
+            while b"(y/n)" not in said:
+                said += (piece := killing.stdout.read1())
+                assert piece, said
+            assert first.terminate().code == 0
+            assert b"Killed 1 of 1" in killing.communicate(b"y\n")[0]
+        assert (
+            len(second.ctl_json("invocations", "list", "--status", "stopped")["invocations"]) == 1
+        )
+    finally:
+        end(nodes)
+
+
 async def test_a_relayed_request_needs_the_role_of_its_route(tmp_path: Path) -> None:
     """Goal: without the cluster secret, the port for nodes does not give the role admin."""
     with running(tmp_path, write_tokens(tmp_path), 'auth.mode = "require"') as node:

@@ -22,6 +22,8 @@ APPLY_PATH: Final = "/internal/batches/apply"
 releases must keep it."""
 SUBJECTS_MAX: Final = 100
 """The most invocations in one part. The audit trail names them all."""
+NO_RECHECK: Final = "unknown field `recheck`"
+"""A part of the error with which nodes before 0.12.0 refuse `BatchPart.recheck`."""
 BATCH_BITS: Final = 53
 """The size of a batch's random id. Browsers round larger numbers."""
 
@@ -90,15 +92,22 @@ class BatchPlan(msgspec.Struct, frozen=True):
     """Sentences that the operator must read before confirming."""
     warnings: list[str] = []
     """Why the selection may be a mistake."""
+    recheck: Selection | None = None
+    """The filter, with the ids of the subjects that it has selected while they were paused or
+    completed. Others move on by themselves, so they need not match it any more."""
 
 
-class BatchPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class BatchPart(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """Some subjects of a plan."""
 
     action: BatchAction
     batch: Annotated[int, msgspec.Meta(ge=0, lt=1 << BATCH_BITS)]
     subjects: Annotated[list[BatchItem], msgspec.Meta(max_length=SUBJECTS_MAX)]
     deployment: str | None = None
+    recheck: Selection | None = None
+    """The plan's `recheck`, with only the ids of this part. The action skips those that no longer
+    match. Nodes before 0.12.0 answer `NO_RECHECK`, and the client then sends the part without it.
+    """
 
 
 class PartResults(msgspec.Struct):
@@ -112,8 +121,8 @@ class PartResults(msgspec.Struct):
     changed: int = 0
     """The number of invocations that no longer needed the action."""
     gone: int = 0
-    """The number of invocations that no longer existed, if the action may delete. An earlier copy
-    of the part may have deleted them."""
+    """The number of invocations that no longer matched `recheck`, or no longer existed if the
+    action may delete. An earlier copy of the part may be the cause."""
     refusals: list[ItemRejection] = []
     restarts: dict[str, str] = {}
     """The new id of each restarted invocation."""

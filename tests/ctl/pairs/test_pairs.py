@@ -96,6 +96,27 @@ def test_two_commands_at_once(first, second, player):
             assert play(*outcome.succeeded).state in (outcome.state, outcome.undone), said
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("hold_at", [("question", 1), ("CallAdminApi", 1)], ids=lambda at: at[0])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("kill --status paused", "resume <paused>"),
+        ("cancel --where \"status = 'paused'\" --rate 1", "resume <paused>"),
+        ("purge --handler order --where 'restarted_as is null'", "restart <done>"),
+    ],
+)
+def test_a_filter_spares_a_call_that_another_command_has_changed(first, second, hold_at, player):
+    """Goal: the first command leaves that call alone. How: it is held at its question, or before
+    it sends its part.
+    """
+    play = player("invocations resume <paused>")
+    first, second = f"invocations {first}", f"invocations {second}"
+    outcome = play(first, second, hold_at=hold_at)
+    assert outcome.errors == [None, None]
+    assert outcome.state == play(second).state != play(first).state
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("line", [line for line in DATA if not is_request(line)])
 def test_a_command_succeeds_after_a_lost_answer(line, player):

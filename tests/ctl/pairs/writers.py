@@ -45,6 +45,7 @@ TWO_OBJECTS = f"{CHECKED_SWAP}; it reads the other object after its write"
 SWAP = "a compare-and-swap that changes only its own fields"
 IN_PARTITION = "the partition checks and applies it in one step"
 BATCH = f"it acts on the ids of its plan; {IN_PARTITION}, once for each batch"
+"""With a filter, the node first checks that a paused or completed call still matches it."""
 BLIND = "it reads and shows nothing, so either order is valid"
 VERBS = ("cancel", "kill", "pause", "resume", "purge", "purge-journal", "restart-as-new")
 SUBJECTS = {"resume": "<paused>", "cancel": "<open>", "kill": "<open>", "pause": "<open>"}

@@ -2,7 +2,8 @@
 
     get the plan ─▶ show it, ask ─▶ send it in parts, at a rate ─▶ report
 
-Invocations that begin to match later are left alone. `roles.admin.rest.batches` is the other side.
+Invocations that begin to match later are left alone, and so are paused and completed ones that no
+longer match. `roles.admin.rest.batches` is the other side.
 """
 
 from __future__ import annotations
@@ -10,8 +11,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from time import monotonic
 from typing import Final
+
+from msgspec.structs import replace
 
 from restate_node.ctl.client.admin_api import NodesTooOld, call_admin_api
 from restate_node.ctl.command import Session, emit
@@ -20,9 +24,12 @@ from restate_node.ctl.commands.invocations.selection import Filter
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Report
+from restate_node.runtime.terminal import visible
 from restate_node.runtime.waiters import shielded
+from restate_node.types.execution.attempts import HELD_BY_LIMIT
 from restate_node.types.execution.batches import (
     APPLY_PATH,
+    NO_RECHECK,
     PLAN_PATH,
     BatchAction,
     BatchPart,
@@ -35,7 +42,8 @@ from restate_node.types.execution.invocation_filters import Selection
 from restate_node.types.nodes import Role
 from restate_node.types.texts.plurals import counted
 from restate_node.wire.pb.invocations_pb2 import ActRequest, Subject
-from restate_node.wire.pb.methods import InvocationsSvc
+from restate_node.wire.pb.methods import InvocationsSvc, OperatorSvc
+from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 
 EXAMPLES_MAX: Final = 5
 LINES_MAX: Final = 10
@@ -65,7 +73,7 @@ class _BatchTotals:
         """Add the results of one part of the batch to the totals.
 
         If the request was retried, invocations that are gone count as done, because the first try
-        has deleted them.
+        has deleted or changed them.
         """
         self.done += results.done + (results.gone if is_repeated else 0)
         self.changed += results.changed + (0 if is_repeated else results.gone)
@@ -139,7 +147,19 @@ async def act(
     except (CtlError, asyncio.CancelledError):
         emit(f"{totals.summary} Run the command again for the rest.\n", to_stderr=True)
         raise
+    if action is BatchAction.RESUME and totals.done:
+        return totals.report(*await _awaited_limit(session, plan.subjects[-1].id), totals.summary)
     return totals.report(totals.summary)
+
+
+async def _awaited_limit(session: Session, id: str) -> list[str]:
+    """A line that names the limit for which a resumed invocation waits, if there is one."""
+    request = ExplainInvocationRequest(id=id)
+    with suppress(CtlError):  # The resume has succeeded all the same.
+        found = await session.cluster.try_each(OperatorSvc.ExplainInvocation, request, Role.ADMIN)
+        if found.waits_for.startswith(HELD_BY_LIMIT):
+            return [visible(f"{id} waits for {found.waits_for}. A resume does not skip that wait.")]
+    return []
 
 
 async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
@@ -176,7 +196,8 @@ async def _send(
     size = PART_SUBJECTS_MAX
     if rate is not None:
         size = max(1, min(size, rate // PARTS_PER_S_MIN))
-    next_s = monotonic()
+    recheck = totals.plan.recheck or Selection()
+    rechecked, next_s = set(recheck.ids), monotonic()
     try:
         for first in range(0, len(subjects), size):
             bar.draw(bar_line(action.capitalize(), first, len(subjects), "invocations"))
@@ -185,6 +206,8 @@ async def _send(
                 next_s = monotonic() + size / rate
             some = subjects[first : first + size]
             part = BatchPart(action, totals.plan.batch, some, request.deployment)
+            if ids := tuple(one.id for one in some if one.id in rechecked):
+                part = replace(part, recheck=replace(recheck, ids=ids))
             sending = asyncio.create_task(_send_part(session, totals, part))
             try:
                 await shielded(sending)
@@ -199,8 +222,12 @@ async def _send(
 async def _send_part(session: Session, totals: _BatchTotals, part: BatchPart) -> None:
     lost, timeout_ms = asyncio.Event(), session.settings.long_request_timeout_ms
     totals.unconfirmed = len(part.subjects)
-    results = await call_admin_api(
-        session.cluster, f"POST {APPLY_PATH}", part, PartResults, timeout_ms, lost.set
-    )
+    send = partial(call_admin_api, session.cluster, f"POST {APPLY_PATH}")
+    try:
+        results = await send(part, PartResults, timeout_ms, lost.set)
+    except CtlError as refused:
+        if NO_RECHECK not in str(refused):
+            raise
+        results = await send(replace(part, recheck=None), PartResults, timeout_ms, lost.set)
     totals.unconfirmed = 0
     totals.add(results, is_repeated=lost.is_set())

@@ -91,7 +91,8 @@ class BatchRoutes:
     async def _apply(self, request: Request) -> Response:
         part = await read(request, BatchPart)
         audit(request, *(one.id for one in part.subjects), action=part.action.value)
-        results = await self._batches.apply(part, operator_of(request))
+        unmatched = await self._batches.unmatched(part, self._select)
+        results = await self._batches.apply(part, operator_of(request), unmatched)
         audit(request, failed=len(results.refusals), new_id=" ".join(results.restarts.values()))
         return json_response(200, results)
 

@@ -1,7 +1,7 @@
 """Batches: one action on many invocations, for the web UI and for `restatectl`.
 
     plan     select ─▶ follow the chains ─▶ check each invocation
-    apply    act on a part of the plan
+    apply    check the filter again ─▶ act on a part of the plan
 
 `types.execution.batches` has the documents, and `protocol.invocation.call_chains` decides which
 invocation of a chain is taken. The partitions see to it that no part takes effect twice.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Container, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -119,6 +119,8 @@ _RULES: Final = {
     ),
     BatchAction.PURGE: _ActionSpec(ControlAction.PURGE, COMPLETED, "has not ended"),
 }
+_IMPLIED_STATUSES: Final = {BatchAction.RESUME: Status.PAUSED, BatchAction.RESTART: Status.FAILED}
+"""What a filter without a status selects: see `_needed`."""
 _NOT_REPEATED: Final = {
     RestartEffect.OMITTED: "its caller was, but no retained journal shows this call again; "
     "restart it by its id if it is still needed, or purge it",
@@ -271,6 +273,7 @@ class BatchExecutor:
             left_alone=len(rows) - len(outermost),
             has_workflows=draft.has_workflows,
             notes=[*draft.notes, *_later_note(tuple(draft.later_steps))],
+            recheck=_recheck(request, outermost),
         )
 
     async def _explain_ids(self, draft: _PlanBuilder, rows: list[ChainRow]) -> None:
@@ -428,10 +431,24 @@ class BatchExecutor:
 
     # ------------------------------------------------------------ applying
 
-    async def apply(self, part: BatchPart, by: str) -> PartResults:
-        """Apply the action to each invocation of the part. A refusal does not stop the others."""
+    async def unmatched(self, part: BatchPart, select: Select) -> set[str]:
+        """The ids in the part's `recheck` that no longer match it."""
+        if part.recheck is None or not (ids := part.recheck.ids):
+            return set()
+        for text in ids:
+            parse_invocation(text)
+        rows = await select(part.recheck.condition(self._formats()), len(ids))
+        return set(ids) - {row.id for row in rows}
+
+    async def apply(self, part: BatchPart, by: str, unmatched: Container[str] = ()) -> PartResults:
+        """Apply the action to the invocations of the part, except for the `unmatched` ones.
+
+        A refusal does not stop the others.
+        """
         self._require_upgraded(part.action)
-        results, control = PartResults(), _RULES[part.action].control
+        subjects = [one for one in part.subjects if one.id not in unmatched]
+        results = PartResults(gone=len(part.subjects) - len(subjects))
+        control = _RULES[part.action].control
 
         async def act(subject: BatchItem) -> None:
             try:
@@ -442,7 +459,7 @@ class BatchExecutor:
                 error = f"{subject.id} is not confirmed: {unanswered}; try again"
                 results.refusals.append(ItemRejection(subject.id, error, is_unconfirmed=True))
 
-        await for_each(part.subjects, act)
+        await for_each(subjects, act)
         return results
 
     async def _act(self, part: BatchPart, subject: BatchItem, by: str) -> ControlReply:
@@ -476,6 +493,19 @@ def _needed(request: BatchRequest) -> Condition:
     if action is BatchAction.RESTART and status in (None, Status.FAILED):
         needed &= FAILED & has("stop_reason", None)
     return needed
+
+
+def _recheck(request: BatchRequest, rows: list[ChainRow]) -> Selection | None:
+    """The filter that the paused and completed ones among `rows` must still match at the action.
+
+    Such a call changes only if somebody acts on it, and the action must not override that.
+    """
+    selection = request.selection
+    ids = tuple(row.id for row in rows if row.status in (Status.PAUSED, Status.COMPLETED))
+    if not ids or selection == Selection(selection.ids):
+        return None
+    implied = None if selection.ids else _IMPLIED_STATUSES.get(request.action)
+    return msgspec.structs.replace(selection, ids=ids, status=selection.status or implied)
 
 
 def _options(subject: BatchItem, deployment: str | None) -> dict[str, str]:

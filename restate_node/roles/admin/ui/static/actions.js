@@ -255,6 +255,18 @@ async function readPlan({ batch: [action, , status] }, selection, options) {
   return { ...plan, examples };
 }
 
+/** The node skips the subjects in `recheck` that no longer match. Nodes before 0.12.0 cannot. */
+async function applyPart(part, recheck) {
+  const send = (body) => request("POST", "internal/batches/apply", body);
+  const inPart = new Set(part.subjects.map(({ id }) => id));
+  const ids = recheck?.ids.filter((id) => inPart.has(id)) ?? [];
+  if (!ids.length) return send(part);
+  return send({ ...part, recheck: { ...recheck, ids } }).catch((error) => {
+    if (!error.message.includes("unknown field `recheck`")) throw error;
+    return send(part);
+  });
+}
+
 const refusalText = (refusals) =>
   `${number(refusals.length)} refused, such as: ${refusals[0].error}`;
 
@@ -292,7 +304,7 @@ function confirmBulk(action, selection, condition) {
     const part = { action: name, batch: plan.batch, subjects, deployment: optionsOf().deployment };
     const { isRepeated } = tally;
     tally.isRepeated = true;
-    const results = await request("POST", "internal/batches/apply", part);
+    const results = await applyPart(part, plan.recheck);
     tally.isRepeated = false;
     tally.sent += subjects.length;
     tally.done += results.done;
