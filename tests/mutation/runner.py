@@ -83,11 +83,11 @@ class Runner:
             code = _wait(child)
             file.seek(0)
             results = list(_unpickled(file))
-        if code > 0:
-            raise CannotRun("a forked process has failed outside of its tests")
-        if code < 0:
-            test = list(cpu_s_max)[len(results)]
-            results.append(Result(test, f"ended by {signal.Signals(-code).name}"))
+        if -code in (signal.SIGPROF, signal.SIGALRM):
+            results.append(Result(list(cpu_s_max)[len(results)], "the test hangs"))
+        elif code != 0:
+            # A kill for lack of memory, for example, says nothing about the fault.
+            raise CannotRun(f"a forked process has ended with code {code}")
         return results
 
     def _run_and_exit(
