@@ -1,4 +1,4 @@
-"""`make test-long`: slow tests, released programs, seeds of all simulators, mutants and chaos.
+"""`make test-long`: slow tests, released programs, simulator seeds, mutants, mutation and chaos.
 
 Each step is a command with a log of its own. Results are kept for one state of the tree, so a run
 that was interrupted, or that failed, repeats only the steps that have not passed.
