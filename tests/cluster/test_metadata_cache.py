@@ -118,3 +118,9 @@ def test_unreadable_schema_leaves_what_was_known(cache: MetadataCache) -> None:
     assert cache.schema.value.problem and set(cache.schema.value.deployments) == {"dp_11"}
     cache.install_blob(MetadataKind.SCHEMA, encode_schema(Schema(Version(3))))
     assert cache.schema.value == Schema(Version(3))
+
+
+def test_an_empty_configuration_binds_to_no_cluster(cache: MetadataCache) -> None:
+    """Goal: only a provisioned cluster is compared. How: check version 0, then a real one."""
+    cache.check_cluster(nodes(0, name="other", fingerprint=9))
+    assert cache.install(MetadataKind.NODES_CONFIGURATION, nodes(1))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Awaitable, Callable
 
@@ -9,17 +10,21 @@ import pytest
 
 from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.metadata.client import (
+    AllServersRejected,
     MetadataClient,
     MetadataRejected,
     MetadataUnavailable,
     NotProvisioned,
     PreconditionNotMet,
 )
+from restate_node.cluster.metadata.failover import CandidateServers
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.task_center import TaskCenter
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import (
+    Delete,
     DoesNotExist,
     Done,
     MatchesVersion,
@@ -30,7 +35,7 @@ from restate_node.types.cluster.metadata_kv import (
     RequestId,
     VersionedValue,
 )
-from restate_node.types.ids import PlainNodeId, Version
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.messages.metadata import (
     Answer,
     Executed,
@@ -46,7 +51,9 @@ from restate_node.types.messages.metadata import (
     ValueFound,
     VersionFound,
 )
+from restate_node.types.nodes import Node, NodesConfiguration, Role
 from restate_node.types.options.metadata_client import MetadataClientOptions
+from restate_node.types.options.retry import RetryOptions
 from restate_node.wire.storage_codec import encode_shape
 from tests.worlds import SimWorld
 
@@ -88,13 +95,15 @@ class World(SimWorld):
 
         fabric.router.serve(KvRequest, answer)
 
-    def client(self, *hosts: str, fingerprint: int = 1) -> MetadataClient:
+    def client(
+        self, *hosts: str, fingerprint: int = 1, options: MetadataClientOptions | None = None
+    ) -> MetadataClient:
         fabric, cache = self._fabric("client", "test", fingerprint)
         return MetadataClient(
             fabric,
             cache,
             tuple(address(host) for host in hosts),
-            MetadataClientOptions(),
+            options or MetadataClientOptions(),
             SimClock(self.loop),
             random.Random(1),
             77,
@@ -148,7 +157,7 @@ def test_another_cluster_is_refused_at_once_with_the_reason() -> None:
     async def test(world: World) -> None:
         world.serve("s1", lambda _: ValueFound(VALUE), fingerprint=2)
         client = world.client("s1", fingerprint=1)
-        with pytest.raises(MetadataUnavailable) as raised:
+        with pytest.raises(AllServersRejected) as raised:
             await client.get("k")
         assert world.loop.time() < 1
         assert "cluster fingerprint mismatch" in str(raised.value)
@@ -316,3 +325,80 @@ def test_get_version_of_nothing() -> None:
         assert await world.client("s1").get_version("k") is None
 
     run(test)
+
+
+def test_a_delete_has_its_precondition() -> None:
+    """Goal: a delete reaches the store, and can fail there. How: the key has a newer version."""
+
+    def script(operation: Operation) -> Answer:
+        assert isinstance(operation, Delete) and operation.precondition == MatchesVersion(1)
+        return Executed(PreconditionFailed("v2 is there", Version(2)))
+
+    async def test(world: World) -> None:
+        world.serve("s1", script)
+        with pytest.raises(PreconditionNotMet):
+            await world.client("s1").delete("k", MatchesVersion(Version(1)))
+
+    run(test)
+
+
+def test_an_update_that_always_loses_ends_in_time() -> None:
+    """Goal: it pauses between attempts, and then says why it failed. How: each write is late."""
+
+    def script(operation: Operation) -> Answer:
+        lost = Executed(PreconditionFailed("a rival was faster", Version(9)))
+        return ValueFound(None) if isinstance(operation, ReadValue) else lost
+
+    async def test(world: World) -> None:
+        world.serve("s1", script)
+        with pytest.raises(MetadataUnavailable, match="other clients keep changing"):
+            await world.client("s1").update("k", lambda _: VALUE.data, timeout_s=1)
+        assert world.loop.time() <= 1 and len(world.asked) < 50
+
+    run(test)
+
+
+def test_retries_follow_the_backoff_policy() -> None:
+    """Goal: a busy server gets few requests, with pauses. How: three attempts are allowed."""
+    policy = RetryOptions(initial_interval_ms=500, factor=1.0, attempts_max=3)
+
+    async def test(world: World) -> None:
+        world.serve("s1", lambda _: TryAgain("busy", False))
+        client = world.client("s1", options=MetadataClientOptions(backoff_policy=policy))
+        with pytest.raises(MetadataUnavailable):
+            await client.get("k")
+        assert len(world.asked) == 3 and world.loop.time() > 0.5
+
+    run(test)
+
+
+def test_no_server_is_asked_after_the_timeout() -> None:
+    """Goal: a write is not sent when its caller gives up. How: the first server takes all time."""
+
+    async def test(world: World) -> None:
+        for host in ("s1", "s2"):
+            world.serve(host, lambda _: Executed(Done()))
+        client = world.client("s1", "s2")
+        world.network.cut("client", "s1")
+        with pytest.raises(MetadataUnavailable) as raised:
+            await client.put("k", VALUE, DoesNotExist(), timeout_s=0.5)
+        await asyncio.sleep(1)
+        assert world.asked == [] and address("s2") not in str(raised.value)
+
+    run(test)
+
+
+def test_a_known_node_is_asked_by_its_id() -> None:
+    """Goal: an old address does not hide it, and one without the role is left out. How: the cache
+    knows a metadata server and a worker.
+    """
+    server, worker = (
+        Node(host, GenerationalNodeId(PlainNodeId(number), 1), address(host), frozenset({role}))
+        for number, host, role in ((1, "s1", Role.METADATA_SERVER), (2, "w", Role.WORKER))
+    )
+    cache = MetadataCache("test")
+    nodes = NodesConfiguration(Version(1), "test", {server.id: server, worker.id: worker})
+    cache.install(MetadataKind.NODES_CONFIGURATION, nodes)
+    candidates = CandidateServers(cache, (worker.address, server.address))
+    assert list(candidates.all()) == [server.id]
+    assert candidates.follow(LeaderHint(server.id, address("former"))) == server.id

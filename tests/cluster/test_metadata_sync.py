@@ -6,6 +6,7 @@ Two hosts of the simulator; the store is a dictionary that can be taken away.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -52,6 +53,7 @@ class SyncWorld(SimWorld):
         self.store: dict[str, bytes] | None = {}
         self.reads = 0
         self.caches: list[MetadataCache] = []
+        self.refreshes: list[Callable[[], Awaitable[None]]] = []
         self.syncs: list[asyncio.Task[None]] = []
         for number in (N1, N2):
             self.start(number)
@@ -65,6 +67,7 @@ class SyncWorld(SimWorld):
         fabric = Fabric(transport, cache, TaskCenter(), self.loop.streams.stream("fabric"))
         sync = MetadataSync(cache, fabric, self.read, ROUND_S, read_version=self.read_version)
         self.caches.append(cache)
+        self.refreshes.append(sync.refresh)
         self.syncs.append(self.loop.spawn(process, sync.run()))
 
     async def read(self, key: str) -> bytes | None:
@@ -96,7 +99,7 @@ def test_an_announcement_is_fetched_from_its_peer(store_is_away: bool) -> None:
         one.observed(PEER_2, MetadataVersions(logs=4))
         await asyncio.sleep(0.5)
         assert one.logs.value.version == 4
-        assert not one.newer.value
+        assert not one.newer.value and world.reads == 0
 
     tell(story)
 
@@ -213,5 +216,16 @@ def test_a_process_that_was_replaced_ends(one: Node | Tombstone, reason: str) ->
         with pytest.raises(NodeSupersededError, match=reason):
             await world.syncs[0]
         assert not world.syncs[1].done()
+
+    tell(story)
+
+
+def test_a_refresh_waits_for_no_round() -> None:
+    """Goal: a node that starts has the stored objects at once. How: no peer announces them."""
+
+    async def story(world: SyncWorld) -> None:
+        world.store = {LOGS_KEY: encode_logs(Logs(Version(2)))}
+        await world.refreshes[0]()
+        assert world.caches[0].logs.value.version == 2
 
     tell(story)
