@@ -16,7 +16,7 @@ from restate_node.roles.metadata_server.storage import (
     RaftStorage,
     StorageIdentity,
 )
-from restate_node.runtime.ports import StoreOptions
+from restate_node.runtime.ports import StoreBusy, StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.volume import DiskFaults, SimVolume
@@ -170,3 +170,26 @@ async def test_a_later_format_names_the_way_out(loop: SimLoop) -> None:
 async def _turns(count: int) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
+
+
+@simulated()
+async def test_a_store_that_stays_busy_fails_the_write(loop: SimLoop) -> None:
+    """Goal: no write returns without being stored. How: the store is always busy."""
+    volume = SimVolume("n1", random.Random(1))
+    storage = RaftStorage.open(SimDisk(volume, loop.boot("n1")))
+    volume.faults = DiskFaults(busy_probability=1)
+    with pytest.raises(StoreBusy):
+        await storage.persist(ready(entry(1)))
+
+
+@simulated()
+async def test_a_store_that_lost_synced_writes_is_refused(loop: SimLoop) -> None:
+    """Goal: a replica that forgot a vote gives no second one. How: close, and damage the log."""
+    volume = SimVolume("n1", random.Random(1))
+    disk = SimDisk(volume, loop.boot("n1"))
+    storage = RaftStorage.open(disk)
+    await storage.persist(ready(hard_state=HardState(Term(2), PlainNodeId(1))))
+    await storage.close()
+    volume.damage_log(DIRECTORY)
+    with pytest.raises(CorruptMetadata, match="must not vote"):
+        RaftStorage.open(disk).load()
