@@ -25,6 +25,7 @@ from restate_node.cluster.metadata.client import MetadataClient
 from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.cluster.metadata.sync import MetadataSync
 from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.router import Reply
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.repair import RepairTarget
@@ -185,10 +186,19 @@ class Host:
         return self.provider.loglet(params)
 
     @contextmanager
-    def answering(self, kind: type[Struct], answer: Struct | RpcFailure) -> Iterator[None]:
+    def answering(
+        self, kind: type[Struct], answer: Struct | RpcFailure, after_s: float = 0.0
+    ) -> Iterator[None]:
         """Meanwhile, requests of this kind get that answer and have no effect."""
+
+        def handle(_peer: object, _request: object, reply: Reply) -> None:
+            if after_s:
+                self.world.loop.call_later(after_s, reply, answer)
+            else:
+                reply(answer)
+
         handlers = self.fabric.router._handlers
-        real, handlers[kind] = handlers[kind], lambda _peer, _request, reply: reply(answer)
+        real, handlers[kind] = handlers[kind], handle
         yield
         handlers[kind] = real
 

@@ -11,6 +11,7 @@ from restate_node.bifrost import appender
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.bifrost.replicated import provider
 from restate_node.fabric.fabric import Fabric
+from restate_node.protocol.log.loglet_runs import OffsetRange
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.types.log.offsets import LogletTail, TailState
@@ -60,7 +61,7 @@ async def test_a_backlog_is_bounded_and_sent_in_parts(loop: SimLoop, monkeypatch
     """Goal: the log has exactly the accepted records. How: six at once, and room for five."""
     size = appender.JOINED_BYTES_MAX // 3
     monkeypatch.setattr(appender, "PENDING_BYTES_MAX", 5 * size)
-    book = Book(await started(loop))
+    book = Book(world := await started(loop))
     records = [letter * size for letter in "abcdef"]
     appends = (book.host.run(book.appender.append(batch(text))) for text in records)
     outcomes = dict(
@@ -71,6 +72,9 @@ async def test_a_backlog_is_bounded_and_sent_in_parts(loop: SimLoop, monkeypatch
     del outcomes[failure]
     assert await book.host.run(read_until(book.host, 6)) == outcomes
     assert await book.host.run(book.appender.append(batch("next"))) == 6
+    loglet, window = book.appender.segment.loglet.id, OffsetRange(1, 6)
+    stored = [run for host in world.hosts.values() for run in host.log_store.runs(loglet, window)]
+    assert max(len(run.body) for run in stored) <= appender.JOINED_BYTES_MAX
 
 
 @simulated()
@@ -176,3 +180,17 @@ async def with_append_in_flight(loop: SimLoop) -> tuple[Book, asyncio.Task[int]]
     pending = book.host.spawn(book.appender.append(batch("in flight")))
     await asyncio.sleep(0.1)
     return book, pending
+
+
+@simulated()
+async def test_a_full_window_refuses_before_it_returns(loop: SimLoop) -> None:
+    """Goal: the caller knows it before it submits a later batch, which could overtake this one.
+    How: a window of one record, and two batches.
+    """
+    world = World(loop)
+    world.sequencer_options = SequencerOptions(window_records_max=1)
+    await world.start()
+    loglet, results = world.hosts[1].loglet(world.params()), []
+    assert [loglet.append(batch(text), results.append) for text in "ab"] == [True, False]
+    await asyncio.sleep(1)
+    assert [result.status for result in results] == [AppendStatus.OK]

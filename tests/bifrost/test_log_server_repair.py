@@ -554,7 +554,10 @@ def test_a_log_that_could_go_on_is_not_ended() -> None:
         await book.write(4)
         world.kill(2)
         host = await world.restart(2, StorageState.READ_ONLY)
-        assert "log 0 cannot be moved off N2" in await refused(host)
+        progress = await repair(host)
+        assert "log 0 cannot be moved off N2" in progress.problems[0]
+        assert (progress.phase, progress.closed) == (RepairPhase.REFUSED, [])
+        assert state_of(host) is StorageState.READ_ONLY
         await book.write(4)
 
     tell(story, hosts=2)

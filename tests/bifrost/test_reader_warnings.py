@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from restate_node.bifrost.loglet import LogletUnavailable
-from restate_node.bifrost.reader import COMPLAIN_AFTER_FAILURES, LogReader
+from restate_node.bifrost.reader import COMPLAIN_AFTER_FAILURES, RETRY_PAUSE_S, LogReader
 from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch
@@ -39,14 +39,17 @@ class IdleLoglet:
 
 @pytest.mark.parametrize(("pattern", "warnings"), [([True, False], 0), ([True], 1)])
 def test_only_failures_in_a_row_count(pattern: list[bool], warnings: int) -> None:
-    """Goal: short failures of an idle log, as at each new segment, do not add up to a warning."""
+    """Goal: short failures of an idle log, as at each new segment, do not add up to a warning.
+    A pause follows each failure.
+    """
 
-    async def main(_: SimLoop) -> None:
+    async def main(loop: SimLoop) -> None:
         cache, loglet = MetadataCache("test"), IdleLoglet(pattern * COMPLAIN_AFTER_FAILURES)
         cache.install(MetadataKind.LOGS, one_log(1))
         find, close = cast("Any", lambda _: loglet), cast("Any", None)
         with pytest.raises(EOFError):
             await LogReader(LogId(0), OLDEST_LSN, cache, find, close, Random(1)).next(1)
+        assert loop.time() > COMPLAIN_AFTER_FAILURES * RETRY_PAUSE_S / 2
 
     with capture_logs() as events:
         simulate(1, main)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
 
@@ -11,11 +12,14 @@ import pytest
 from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError
 from restate_node.bifrost.log import ANY_SEGMENT
 from restate_node.bifrost.loglet import LogletUnavailable
-from restate_node.protocol.log.chain import ExtendLog, SealLog
+from restate_node.bifrost.replicated.quorum_operations import ROUND_TIMEOUT_S
+from restate_node.protocol.log.chain import ExtendLog, SealLog, apply_edits
 from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.offsets import LogletTail, TailState
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.log import (
+    AppendStatus,
     GetDigest,
     GetLogletInfo,
     GetRecords,
@@ -26,7 +30,7 @@ from restate_node.types.messages.log import (
     Store,
 )
 from restate_node.types.nodes import StorageState
-from tests.bifrost.log_world import LOG, NO_ANSWER, World, refusal, started
+from tests.bifrost.log_world import LOG, NO_ANSWER, World, appended, batch, refusal, started
 from tests.bifrost.test_log_scenarios import read_until
 from tests.bifrost.test_log_server_repair import (
     Book,
@@ -264,3 +268,155 @@ async def test_a_writer_gets_no_segment_that_was_sealed_meanwhile(loop: SimLoop)
         await opening
     await book.write(1)
     assert await host.run(read_until(host, 7)) == book.records
+
+
+@simulated()
+async def test_a_late_reconfiguration_leaves_the_next_segment_open(loop: SimLoop) -> None:
+    """Goal: it does not interrupt the winner's appends. How: end the same segment twice."""
+    _, book = await with_five_records(loop)
+    host = book.host
+    first, late = [await host.run(host.bifrost.reconfigure(LOG, 0, ANY_SEGMENT)) for _ in "12"]
+    assert late.opened == first.opened
+    assert (await host.run(host.bifrost.find_tail(LOG))).tail.state is TailState.OPEN
+
+
+@simulated()
+async def test_a_forced_seal_can_be_repeated_on_another_node(loop: SimLoop) -> None:
+    """Goal: it succeeds, and seals no later segment. How: N2 has not heard that the log goes on."""
+    world, book = await with_five_records(loop)
+    host, stale = book.host, world.hosts[2]
+    await stale.run(stale.bifrost.chains())
+    for edit in (SealLog(LOG, 0, 3, 0), ExtendLog(LOG, 0, 3, world.params(segment=1), 0)):
+        await host.run(host.chain_writer.edit(edit))
+    assert stale.cache.logs.value.chains[LOG].tail.index == 0
+    assert await stale.run(stale.bifrost.force_seal(LOG, 3, {}, expected=0)) == 3
+    assert not (await host.run(host.bifrost.chains())).chains[LOG].is_sealed
+
+
+@simulated()
+async def test_a_forced_seal_fails_if_the_log_ends_elsewhere(loop: SimLoop) -> None:
+    """Goal: the operator does not take lost records for kept. How: a lower marker comes first."""
+    world, book = await with_five_records(loop)
+    forcing = book.host.spawn(book.host.bifrost.force_seal(LOG, 5, {}))
+    await marker_during_seal(world)
+    with pytest.raises(ReconfigurationError, match="already sealed at LSN 3"):
+        await forcing
+
+
+@simulated()
+async def test_a_reader_takes_the_tail_from_a_marker(loop: SimLoop) -> None:
+    """Goal: it knows how far behind it is. How: read the first record of a sealed log."""
+    _, book = await with_five_records(loop)
+    host = book.host
+    await host.run(host.bifrost.seal(LOG, None, {}))
+    reader = host.bifrost.reader(LOG, 1)
+    await host.run(reader.next(1))
+    assert (reader.position, reader.tail) == (2, 6)
+
+
+@simulated()
+async def test_a_marker_needs_no_disk(loop: SimLoop) -> None:
+    """Goal: a hung disk keeps nobody from extending a sealed log. How: ask for the marker."""
+    _, book = await with_five_records(loop)
+    host = book.host
+    await host.run(host.bifrost.seal(LOG, None, {}))
+    host.hung = set(host.world.hosts)
+    assert not host.bifrost.seal_would_hang(host.cache.logs.value.chains[LOG].tail)
+
+
+@simulated()
+async def test_a_group_that_meets_a_seal_is_not_committed(loop: SimLoop) -> None:
+    """Goal: readers get no record that the log servers refused. How: N2 seals behind N1's back."""
+    world = await started(loop)
+    host, other = world.hosts[1], world.hosts[2]
+    loglet = host.loglet(world.params())
+    await other.run(other.loglet(world.params()).seal())
+    assert (await host.run(appended(loglet, batch("a")))).status is AppendStatus.SEALED
+    assert loglet.known_tail.value == LogletTail(TailState.SEALED, 1)
+
+
+@simulated()
+async def test_a_sealed_sequencer_repeats_no_store(loop: SimLoop) -> None:
+    """Goal: no record arrives later. How: the sequencer stops between two waves."""
+    world = await started(loop)
+    host, params = world.hosts[1], world.params()
+    with ExitStack() as faults:
+        for server in world.hosts.values():
+            faults.enter_context(server.answering(Store, refusal(Status.DROPPED)))
+        host.spawn(appended(host.loglet(params), batch("a")))
+        await asyncio.sleep(0.02)
+        host.provider.stop()
+    await asyncio.sleep(2)
+    assert await host.run(host.loglet(params).seal()) == LogletTail(TailState.SEALED, 1)
+
+
+@simulated()
+async def test_a_seal_reports_no_open_tail(loop: SimLoop) -> None:
+    """Goal: no segment ends at a tail that sealed servers have not confirmed. How: with three
+    copies, one server is an f-majority. Only N3 is sealed, and only the others report their tail.
+    """
+    world = await started(loop)
+    one, two, three = world.hosts.values()
+    loglet = two.loglet(replace(world.params(), replication=ReplicationProperty.of_nodes(3)))
+    with (
+        one.answering(Seal, NO_ANSWER),
+        two.answering(Seal, NO_ANSWER),
+        three.answering(GetLogletInfo, NO_ANSWER),
+        pytest.raises(LogletUnavailable, match="is not sealed yet"),
+    ):
+        await two.run(loglet.seal())
+
+
+@simulated()
+async def test_the_end_of_a_loglet_is_searched_once(loop: SimLoop) -> None:
+    """Goal: a node always reports the same end. How: a later search would find one more record."""
+    world = await half_stored(loop)
+    world.network.partition([["node-2"], ["node-1", "node-3"]])
+    host = world.hosts[3]
+    loglet = host.loglet(world.params())
+    await world.restart(1)
+    assert await host.run(loglet.seal()) == LogletTail(TailState.SEALED, 1)
+    world.network.heal()
+    await asyncio.sleep(5)
+    world.kill(1)
+    assert await host.run(loglet.find_tail()) == LogletTail(TailState.SEALED, 1)
+
+
+@simulated()
+async def test_a_silent_log_server_does_not_delay_a_seal(loop: SimLoop) -> None:
+    """Goal: a failover waits for no timeout. How: N3 answers the search for the tail late."""
+    world = await started(loop)
+    host = world.hosts[2]
+    with world.hosts[3].answering(GetLogletInfo, NO_ANSWER, after_s=10):
+        await asyncio.wait_for(host.run(host.loglet(world.params()).seal()), ROUND_TIMEOUT_S / 2)
+
+
+@simulated()
+async def test_a_trim_drops_a_dead_segment_even_if_it_fails_later(loop: SimLoop) -> None:
+    """Goal: the other log servers can free its space. How: both segments need the dead N3."""
+    world = await started(loop)
+    book = Book(world)
+    await book.host.run(book.host.bifrost.ensure_log(LOG))
+    for nodeset in ((2, 3), (1, 3)):
+        await book.next_segment(*nodeset)
+        await book.write(2)
+    world.kill(3)
+    with pytest.raises(LogletUnavailable):
+        await book.host.run(book.host.bifrost.trim(LOG, 3))
+    assert book.host.cache.logs.value.chains[LOG].head.base_lsn == 3
+
+
+@simulated()
+async def test_a_waiting_reader_gets_no_record_behind_a_marker(loop: SimLoop) -> None:
+    """Goal: it delivers no LSN that the next segment reuses. How: its node learns of a forced seal
+    in the turn in which a record commits.
+    """
+    _, book = await with_five_records(loop)
+    host = book.host
+    reader = host.bifrost.reader(LOG, 6)
+    await asyncio.gather(host.spawn(reader.next(1024)), book.write(1))
+    reading = host.spawn(reader.next(1024))
+    sealed = apply_edits(host.cache.logs.value, [SealLog(LOG, 0, 7, 0)]).logs
+    book.appender.submit(batch("cut off"), lambda _: host.cache.install(MetadataKind.LOGS, sealed))
+    await asyncio.sleep(0.5)
+    assert host.cache.logs.value is sealed and not reading.done()
