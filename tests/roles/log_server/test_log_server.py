@@ -20,11 +20,19 @@ from restate_node.roles.log_server.log_store import (
     persisted_row,
 )
 from restate_node.roles.log_server.rewrite import rewrite
-from restate_node.roles.log_server.start import StartMode, StartupError, prepare, write_own_marker
-from restate_node.runtime.ports import StoreError
+from restate_node.roles.log_server.start import (
+    StartMode,
+    StartupError,
+    prepare,
+    update_me,
+    write_own_marker,
+)
+from restate_node.runtime.ports import StoreCorrupted, StoreError
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.volume import DiskFaults
+from restate_node.types.data_format import Format, UnsupportedFormat
+from restate_node.types.log.storage_marker import StorageMarker, encode_marker
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.log import (
     LogletHeader,
@@ -203,3 +211,64 @@ async def test_closing_a_log_leaves_later_segments_open(loop: SimLoop) -> None:
     for loglet, status in zip(loglets, (Status.SEALED, Status.OK), strict=True):
         request = replace(store_at(world, 1, 1, "a", 1), loglet=loglet)
         assert (await host.run(host.fabric.call(1, request, LogletHeader))).status is status
+
+
+@simulated()
+async def test_a_provisioned_store_starts_again(loop: SimLoop) -> None:
+    """Goal: it counts neither as lost nor as an older copy. How: a node that has run without the
+    role provisions it, and crashes.
+    """
+    world = await started(loop)
+    await StoreGenerations(disk_of(world.hosts[1])).record_start([], 1)
+    for state in (StorageState.PROVISIONING, None):
+        host = await world.restart(1, state)
+        assert await start_mode(host) is StartMode.WHOLE
+        assert state_of(host) is StorageState.READ_WRITE
+
+
+@pytest.mark.parametrize("has_marker", [True, False], ids=["older copy", "empty store"])
+@simulated()
+async def test_a_store_that_lacks_records_does_not_start(loop: SimLoop, has_marker: bool) -> None:
+    """Goal: the cluster learns of the loss. How: the node has run, but not with this store."""
+    world = await started(loop)
+    host = world.hosts[1]
+    if has_marker:
+        await host.run(write_own_marker(host.log_store, host.me, host.clock))
+    await StoreGenerations(disk_of(host)).record_start([], 1)
+    host = await world.restart(1)
+    with pytest.raises(StartupError, match="it has lost its data"):
+        await start_mode(host)
+    assert state_of(host) is StorageState.DATA_LOSS
+
+
+@simulated()
+async def test_a_store_of_a_later_format_does_not_start(loop: SimLoop) -> None:
+    """Goal: a downgraded node misreads no rows. How: the marker names an unknown format."""
+    host = (await started(loop)).hosts[1]
+    marker = StorageMarker(host.id, "2020-01-01T00:00:00Z", format=max(Format) + 1)
+    await host.run(host.log_store.write_marker(encode_marker(marker)))
+    with pytest.raises(UnsupportedFormat):
+        await start_mode(host)
+
+
+@simulated()
+async def test_an_unchanged_entry_makes_no_version(loop: SimLoop) -> None:
+    """Goal: no node fetches the configuration in vain. How: an update that changes nothing."""
+    world = await started(loop)
+    host = await world.restart(1)
+    before = world.table.writes
+    await host.run(update_me(host.cache, world.table, host.clock, lambda node: node))
+    assert world.table.writes == before
+
+
+@simulated()
+async def test_a_scrub_finds_an_unreadable_seal(loop: SimLoop) -> None:
+    """Goal: it is reported before a request needs it. How: a bad block among the metadata rows."""
+    world = await started(loop)
+    host = world.hosts[1]
+    await store_one(host)
+    row = persisted_row(world.params().loglet_id, PersistedLoglet())
+    world.volume(1).stores[DIRECTORY].bad_blocks.add((METADATA, row.key))
+    with pytest.raises(StoreCorrupted):
+        await host.run(host.log_store.scrub(host.clock))
+    assert host.log_store.corruption

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from restate_node.roles.log_server.log_store import METADATA, LogStore, Put
 from restate_node.roles.log_server.writer import GATHERED_BYTES_MAX, Writer
 from restate_node.runtime.ports import StoreError
@@ -84,4 +86,21 @@ async def test_rows_whose_sync_meets_a_full_disk_are_written_again(loop: SimLoop
     volume.capacity_bytes = None
     await asyncio.sleep(5)
     assert answers == [True, True] and store.get(METADATA, ROW.key) == b"newer"
+    running.cancel()
+
+
+@simulated()
+async def test_a_writer_that_fails_during_a_pause_opens_no_store(loop: SimLoop) -> None:
+    """Goal: files that are half replaced stay as they are. How: close the store, and fail."""
+    disk = SimDisk(SimVolume("host", loop.streams.stream("disk")), loop.boot("host"))
+    store = LogStore.open(disk).store
+    writer = Writer(store, lambda _: None)
+    running = asyncio.create_task(writer.run())
+    async with writer.paused():
+        await asyncio.sleep(1)
+        await store.close()
+        writer.fail(StoreError("rename"))
+    await asyncio.sleep(5)
+    with pytest.raises(StoreError, match="closed"):
+        store.get(METADATA, ROW.key)
     running.cancel()
