@@ -44,15 +44,16 @@ FULL_BYTES: Final = 32 * 1024 * 1024
 PENDING_BYTES_MAX: Final = FULL_BYTES + RECORD_BYTES_MAX + 64 * 1024 * 1024
 """The hard limit of pending bytes. Callers that check `is_full` exceed `FULL_BYTES` by at most one
 record. The rest is reserved for small records that cannot wait."""
-JOINED_BYTES_MAX: Final = 1024 * 1024
-JOINED_BATCHES_MAX: Final = 4096
+SUBMISSION_BYTES_MAX: Final = 1024 * 1024
+"""The most bytes that are joined for one call of the loglet. A larger batch is submitted alone."""
+SUBMISSION_BATCHES_MAX: Final = 4096
 WINDOW_PAUSE_S: Final = 0.001
 BATCH_BYTES_MAX: Final = RECORD_BYTES_MAX + 64 * 1024
 """The appender rejects larger batches: their `Store` message would not fit into a frame."""
 BATCH_OVERHEAD_BYTES: Final = 400
 """Memory of a waiting batch, in addition to its body."""
 
-assert JOINED_BYTES_MAX <= BATCH_BYTES_MAX, "joined batches are not too large"
+assert SUBMISSION_BYTES_MAX <= BATCH_BYTES_MAX, "joined batches are not too large"
 assert FrameLimits().frame_bytes_max > BATCH_BYTES_MAX, "each batch fits into a frame"
 assert FULL_BYTES + BATCH_BYTES_MAX <= PENDING_BYTES_MAX, "any batch fits until it is full"
 
@@ -163,7 +164,7 @@ class Appender:
                 self._wake.set()
             elif not self._is_coalescing:
                 self._is_coalescing = True
-                self._coalescer.join(self._gathered, self._outstanding > 0 or self._was_joined)
+                self._coalescer.join(self._on_coalesced, self._outstanding > 0 or self._was_joined)
 
     async def append(self, batch: RecordBatch) -> Lsn:
         """Append and wait for the commit. Raises AppendFailed if the appender rejects the batch or
@@ -197,11 +198,12 @@ class Appender:
 
     def _refuse(self, on_committed: OnCommitted, reason: str) -> None:
         failure = AppendFailed(f"log {self._log}: {reason}", maybe_written=False)
+        # A direct call would run the callback before `submit` has returned to its caller.
         self._loop.call_soon(on_committed, failure)
 
     # ------------------------------------------------------------ streaming
 
-    def _gathered(self) -> None:
+    def _on_coalesced(self) -> None:
         self._is_coalescing = False
         self._send()
 
@@ -214,7 +216,8 @@ class Appender:
             joined = self._take_joinable()
             self._was_joined = is_joined = len(joined) > 1
             batch = join([pending.batch for pending in joined]) if is_joined else joined[0].batch
-            if not segment.loglet.append(batch, partial(self._ended, segment, joined)):
+            if not segment.loglet.append(batch, partial(self._on_appended, segment, joined)):
+                # A later, smaller batch might still fit into the window, and would overtake these.
                 self._put_back(joined)
                 return
             self._outstanding += 1
@@ -233,25 +236,27 @@ class Appender:
 
     def _take_joinable(self) -> list[_PendingAppend]:
         unsent = self._unsent
-        if self._bytes <= JOINED_BYTES_MAX:  # With their overhead, these are few enough, too.
+        # Only for speed: the loop below would take the same batches.
+        if self._bytes <= SUBMISSION_BYTES_MAX:  # With their overhead, these are few enough, too.
             joined = list(unsent)
             unsent.clear()
             return joined
         joined = [unsent.popleft()]
         size = len(joined[0].batch.body)
-        while unsent and len(joined) < JOINED_BATCHES_MAX:
-            if (size := size + len(unsent[0].batch.body)) > JOINED_BYTES_MAX:
+        while unsent and len(joined) < SUBMISSION_BATCHES_MAX:
+            if (size := size + len(unsent[0].batch.body)) > SUBMISSION_BYTES_MAX:
+                # Without this limit, a backlog would become one message that fits into no frame.
                 break
             joined.append(unsent.popleft())
         return joined
 
     # ------------------------------------------------------------ ends of submissions
 
-    def _ended(
+    def _on_appended(
         self, segment: OpenSegment, joined: list[_PendingAppend], result: AppendResult
     ) -> None:
         if self._state is _State.CLOSED:
-            return
+            return  # `_close` has answered these callers, and each gets only one answer.
         self._outstanding -= 1
         if result.status is AppendStatus.OK:
             self._acknowledge(segment.base, joined, result.first_offset)
@@ -260,10 +265,10 @@ class Appender:
                 pending.maybe_written = pending.maybe_written or result.maybe_written
             self._must_pause = result.status is AppendStatus.OVERLOADED
             # An overloaded segment is sound. Sealing it would only add to the load.
-            self._fall_back(None if self._must_pause else segment.index)
+            self._stop_streaming(None if self._must_pause else segment.index)
         if self._state is _State.SETTLING and self._outstanding == 0:
             # Only now is it known which batches to repeat, so that they keep their order.
-            self._settled()
+            self._requeue_unacknowledged()
         elif self._unsent and not self._is_coalescing:
             self._send()
 
@@ -278,7 +283,7 @@ class Appender:
             lsn = Lsn(lsn + batch.count)
         self._room.wake()
 
-    def _fall_back(self, failed: SegmentIndex | None) -> None:
+    def _stop_streaming(self, failed: SegmentIndex | None) -> None:
         """Stop sending. Recovery starts when all submissions in flight have ended."""
         if failed is not None:
             self._failed = failed
@@ -288,9 +293,9 @@ class Appender:
         self._state = _State.SETTLING
         self._segment = None
         if self._outstanding == 0:
-            self._settled()
+            self._requeue_unacknowledged()
 
-    def _settled(self) -> None:
+    def _requeue_unacknowledged(self) -> None:
         for joined in reversed(self._sent):
             self._unsent.extendleft(reversed(joined))
         self._sent.clear()
@@ -318,6 +323,7 @@ class Appender:
         if self._retry_send is not None:
             self._retry_send.cancel()
         sent = [pending for joined in self._sent for pending in joined]
+        # The loglet may still commit these, so their callers must not take them for lost.
         for pending in sent:
             pending.maybe_written = True
         for pending in (*sent, *self._unsent):

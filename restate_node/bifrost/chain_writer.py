@@ -59,8 +59,10 @@ class ChainWriter:
         expects.
         """
         if len(self._queue) >= QUEUED_EDITS_MAX:
+            # While the metadata store is slow, the queue would grow without limit.
             raise LogUnavailable("too many log chain updates are pending; retry")
         if self._stopped:
+            # No task reads the queue any more, so the caller would wait forever.
             raise LogUnavailable("log chain update failed: this node is stopping")
         answer: asyncio.Future[EditOutcome] = asyncio.get_running_loop().create_future()
         self._queue.append((edit, answer))
@@ -76,6 +78,7 @@ class ChainWriter:
         try:
             while True:
                 await self._wake.wait()
+                # A clear after the commit would lose the wake-up of an edit that came during it.
                 self._wake.clear()
                 batch, self._queue = self._queue, []
                 batch = [queued for queued in batch if not queued[1].done()]
@@ -83,16 +86,16 @@ class ChainWriter:
                     await self._commit(batch)
         finally:
             self._stopped = True
-            _deny(self._queue, "this node is stopping")
+            _fail_edits(self._queue, "this node is stopping")
 
     async def _commit(self, batch: list[_Queued]) -> None:
         try:
             result = await self._compare_and_swap([edit for edit, _ in batch])
         except (MetadataError, LogUnavailable) as error:
-            _deny(batch, str(error))
+            _fail_edits(batch, str(error))
             return
         except BaseException:
-            _deny(batch, "this node is stopping")
+            _fail_edits(batch, "this node is stopping")
             raise
         for (_, answer), outcome in zip(batch, result.outcomes, strict=True):
             if not answer.done():
@@ -110,6 +113,7 @@ class ChainWriter:
         fresh, lost, began = False, 0, loop.time()
         while True:
             if result.logs.version > logs.version and await self._write(logs, result.logs):
+                # Applied once more, the edits would report a mismatch with their own result.
                 return result
             # A stale cache could reject an edit that is valid, or take it for done.
             if fresh and result.logs.version == logs.version:
@@ -119,6 +123,7 @@ class ChainWriter:
                 await asyncio.sleep(pause_after_lost_race_s(lost, loop.time() - began, self._rng))
             began = loop.time()
             logs, fresh = await self._read(), True
+            # Callers act on a rejection with the cached chains. Stale ones would repeat the edit.
             self._install(logs)
             result = apply_edits(logs, edits)
 
@@ -153,7 +158,7 @@ class ChainWriter:
         self._metadata.install(MetadataKind.LOGS, logs, logs.origin)
 
 
-def _deny(queued: list[_Queued], reason: str) -> None:
+def _fail_edits(queued: list[_Queued], reason: str) -> None:
     for _, answer in queued:
         if not answer.done():
             answer.set_exception(LogUnavailable(f"log chain update failed: {reason}"))

@@ -187,6 +187,7 @@ class Bifrost:
         """
         chain = self._chain(log)
         tail = (await self.find_tail(log)).tail.lsn
+        # Log servers reject a trim point beyond the tail, because it would cover later records.
         point = min(trim_point, Lsn(tail - 1))
         for segment in chain.segments:
             await self._trim_segment(log, chain, segment, point)
@@ -306,6 +307,7 @@ class Bifrost:
                 case LogMissing():
                     raise UnknownLog(f"unknown log '{log}'")
                 case BaseMismatch():
+                    # Only a precaution: the chain writer has cached the chains that rejected it.
                     await self._chain_writer.refresh()
                 case _:
                     assert_never(outcome)
@@ -334,6 +336,7 @@ class Bifrost:
         ReconfigurationError, LogUnavailable.
         """
         if expected is not None:
+            # With a stale chain, a repetition would not see that the seal has succeeded.
             await self._chain_writer.refresh()
             if self._chain(log).has_ended_at(expected, tail):
                 return tail
@@ -350,6 +353,7 @@ class Bifrost:
         except (LogletUnavailable, TimeoutError) as error:
             logger.warning("forced seal without log servers", log=log, reason=str(error))
         if (end := await self._add_marker(log, segment.index, tail, context)) != tail:
+            # Another marker came first. The caller would be wrong about which records remain.
             raise ReconfigurationError(f"log {log} is already sealed at LSN {end}")
         return tail
 
@@ -445,7 +449,7 @@ class Bifrost:
             use=self.use_of_log_servers(),
         )
         if request.nodeset:
-            choice = Nodeset(self._checked(request, replication))
+            choice = Nodeset(self._requested_nodeset(request, replication))
         if isinstance(choice, PlacementFailure):
             if request.replication is not None:
                 raise ReconfigurationError(choice.reason)
@@ -455,7 +459,7 @@ class Bifrost:
         self._nodesets[log] = choice.nodes
         return ReplicatedParams(loglet, request.sequencer or me, replication, choice.nodes)
 
-    def _checked(
+    def _requested_nodeset(
         self, request: SegmentRequest, replication: ReplicationProperty
     ) -> tuple[PlainNodeId, ...]:
         """The requested nodeset. Raises ReconfigurationError if it cannot hold the log."""
@@ -484,6 +488,7 @@ class Bifrost:
         except LogletUnavailable:
             if end != last + 1 or segment == chain.replicated[-1]:
                 raise
+            # At once: if a later segment fails, `trim` does not reach its edit of the chain.
             await self.drop_trimmed(log, last)
 
 

@@ -120,6 +120,7 @@ class LogReader:
         """
         self.is_abandoned = False
         try:
+            # This block is only for speed: `_next` delivers the same records.
             if self._at_tail is not None and self._latest.value is self._chain:
                 cursor, base, loglet = self._at_tail
                 offset, tail = LogletOffset(cursor.position - base + 1), loglet.known_tail
@@ -158,6 +159,7 @@ class LogReader:
                     case _:
                         assert_never(step)
             except LogletUnavailable as error:
+                # An attempt can fail at once, so the reader would retry in a busy loop.
                 await self._pause(str(error))
 
     async def _open(self) -> ReadCursor:
@@ -185,6 +187,7 @@ class LogReader:
             cursor.tail_moved(step.segment, known)
             return
         if loglet.known_tail.value.is_sealed:
+            # A sealed loglet does not tell where it ends. Only the chain can say that.
             await self._await_end(step.segment)
             return
         chain = self._latest
@@ -221,7 +224,7 @@ async def _unless_changed(waiting: Coroutine[Any, Any, None], *watches: Watch[An
     """Run the coroutine, and raise its exception. A change of a watch cancels it."""
     ended = Watch(None)
     task = asyncio.ensure_future(waiting)
-    task.add_done_callback(partial(_heard, ended))
+    task.add_done_callback(partial(_on_task_done, ended))
     try:
         await first_change(*revisions(*watches, ended))
     finally:
@@ -230,7 +233,7 @@ async def _unless_changed(waiting: Coroutine[Any, Any, None], *watches: Watch[An
         task.result()
 
 
-def _heard(ended: Watch[None], task: asyncio.Task[None]) -> None:
+def _on_task_done(ended: Watch[None], task: asyncio.Task[None]) -> None:
     """Signal that a task has ended. Reads its exception, which asyncio would otherwise report."""
     ended.touch()
     if not task.cancelled():

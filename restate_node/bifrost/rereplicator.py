@@ -77,9 +77,11 @@ class Rereplicator:
     async def run(self, *, follows_replication: bool) -> None:
         """Run until cancelled. Cancellation is safe at any point."""
         while True:
+            # Before the moves, or a change during them would wait for the next round.
             seen = revisions(self._metadata.logs, self._metadata.nodes)
             for log in sorted(self._reconfigurer.logs):
                 await self._move_all(log, follows_replication)
+            # Only saves rounds while nothing changes: the sleep alone prevents a busy loop.
             await wait_at_most(ROUND_S, first_change(*seen))
             await asyncio.sleep(SETTLE_S)
 
@@ -101,6 +103,7 @@ class Rereplicator:
         self, log: LogId, before: Lsn | None, follows_replication: bool
     ) -> RereplicationPlan | None:
         if log not in self._reconfigurer.logs:
+            # Another node writes the log now. Both would copy the same segments.
             return None
         states = self._membership.states.value
         return next_move(
@@ -119,6 +122,8 @@ class Rereplicator:
         Raises RepairRefused, TargetFailed, LogUnavailable.
         """
         work, generations = move.work, self._generations(move)
+        # The order of seal and copy is free, but the chain must not change before both. A target
+        # without the seal could still accept stores of the former sequencer.
         await self._seal(move)
         trim_point = await self._copy(move)
         last = LogletOffset(work.end - 1)

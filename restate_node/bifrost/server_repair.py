@@ -138,19 +138,19 @@ class ServerRepair:
         )
 
     async def _run(self) -> None:
-        _check(await self._server.refresh())
+        _refuse_on(await self._server.refresh())
         node = self._metadata.nodes.value.find(self._me)
         if node is None:
             raise RepairRefused(f"{self._me} is no longer in the cluster: restart the node")
         self.progress.before = node.storage_state
-        _check(unrepairable(node))
+        _refuse_on(unrepairable(node))
         vote_problem = await self._restore_vote()
         if self.progress.dry_run:
-            await self._try(await self._bifrost.chains())
+            await self._dry_run(await self._bifrost.chains())
         elif node.storage_state is not StorageState.READ_WRITE:
             with self._bifrost.repairing_own_server():
                 await self._repair()
-        _check(vote_problem)
+        _refuse_on(vote_problem)
 
     async def _restore_vote(self) -> str | None:
         """Restore the node's vote if it was lost. Returns the error, which stops no other step."""
@@ -160,23 +160,24 @@ class ServerRepair:
         self.progress.vote_restored = problem is None
         return problem
 
-    async def _try(self, logs: Logs) -> None:
+    async def _dry_run(self, logs: Logs) -> None:
         """Do a dry run of the repair. Open loglets are checked up to their committed tail."""
         work = list(ended_loglets(logs, self._me.id))
         for log, segment in open_segments(logs, self._me.id).items():
             self.progress.closed.append(log)
             tail = RepairTask(log, segment.base_lsn, segment.params, OLDEST_OFFSET)
-            work.append(await self._restoration(tail).to_known_tail())
+            work.append(await self._loglet_repair(tail).to_known_tail())
         await self._restore(work)
 
     async def _repair(self) -> None:
         finished: set[LogletId] = set()
         for _ in range(ROUNDS_MAX):
             logs = await self._bifrost.chains()
+            # An open segment has no end yet, so a copy of it could miss later records.
             if await self._close_open(logs):
                 continue
             # The server has forgotten its seals, and could give a former sequencer a write quorum.
-            _check(await self._server.close_logs(ended_logs(logs)))
+            _refuse_on(await self._server.close_logs(ended_logs(logs)))
             every = ended_loglets(logs, self._me.id)
             work = [one for one in every if one.params.loglet_id not in finished]
             if not work:
@@ -189,7 +190,7 @@ class ServerRepair:
         else:
             raise RepairRefused("log chains keep changing: repeat the repair")
         self.progress.phase = RepairPhase.RETURNING
-        _check(await self._server.return_to_service(self.progress.before))
+        _refuse_on(await self._server.return_to_service(self.progress.before))
 
     # ------------------------------------------------------------ closing
 
@@ -201,6 +202,7 @@ class ServerRepair:
         still_open = open_segments(logs, self._me.id)
         for log, segment in still_open.items():
             await self._close(log, segment)
+            # Only now: a refused repair must not report a log as closed that is still open.
             self.progress.closed.append(log)
         return bool(still_open)
 
@@ -211,7 +213,7 @@ class ServerRepair:
         """
         reason = ""
         for _ in range(ATTEMPTS_MAX):
-            request = SegmentRequest(sequencer=self._living(segment.params.sequencer))
+            request = SegmentRequest(sequencer=self._if_alive(segment.params.sequencer))
             try:
                 await self._bifrost.reconfigure(log, segment.index, request)
                 return
@@ -221,7 +223,8 @@ class ServerRepair:
                 raise RepairRefused(
                     f"log {log} cannot be moved off N{self._me.id}: {error}"
                 ) from None
-            if not self._takes_appends(segment) and await self._end(log, segment):
+            # A marker would stop a log that still works, and no next segment may be possible.
+            if not self._takes_appends(segment) and await self._seal_log(log, segment):
                 return
             await asyncio.sleep(PAUSE_S)
         raise RepairRefused(
@@ -229,7 +232,7 @@ class ServerRepair:
             "the log replication, then repeat the repair"
         )
 
-    async def _end(self, log: LogId, segment: ReplicatedSegment) -> bool:
+    async def _seal_log(self, log: LogId, segment: ReplicatedSegment) -> bool:
         """Seal the log with a marker. The next appender extends the chain after the repair."""
         try:
             await self._bifrost.seal(log, segment.index, {"reason": f"repair of N{self._me.id}"})
@@ -237,7 +240,7 @@ class ServerRepair:
             return False
         return True
 
-    def _living(self, sequencer: GenerationalNodeId) -> GenerationalNodeId | None:
+    def _if_alive(self, sequencer: GenerationalNodeId) -> GenerationalNodeId | None:
         return sequencer if self._is_alive(sequencer) else None
 
     def _takes_appends(self, segment: ReplicatedSegment) -> bool:
@@ -256,19 +259,20 @@ class ServerRepair:
         queue = iter(work)
         async with task_group() as group:
             for _ in range(LOGLETS_AT_ONCE_MAX):
-                group.create_task(self._take_from(queue))
+                group.create_task(self._restore_queued(queue))
 
-    async def _take_from(self, queue: Iterator[RepairTask]) -> None:
+    async def _restore_queued(self, queue: Iterator[RepairTask]) -> None:
         """Restore loglets until the queue is empty, or the log server accepts no more records."""
         for work in queue:
+            # Only for speed: the repair is refused already, and further copies would fail, too.
             if self._halted:
                 return
             try:
-                trim_point = await self._restoration(work).run()
+                trim_point = await self._loglet_repair(work).run()
                 if trim_point > 0 and not self.progress.dry_run:
                     point = LogletOffset(min(trim_point, work.end - 1))
                     trim = TrimLoglet(work.params.loglet_id, point, work.end)
-                    _check(await self._server.trim(trim))
+                    _refuse_on(await self._server.trim(trim))
                     if point == work.end - 1:
                         await self._drop(work)
             except TargetFailed as failed:
@@ -291,11 +295,11 @@ class ServerRepair:
         except LogUnavailable as error:
             raise RepairRefused(str(error)) from None
 
-    def _restoration(self, work: RepairTask) -> LogletRepair:
+    def _loglet_repair(self, work: RepairTask) -> LogletRepair:
         nodes, progress = self._metadata.nodes.value, self.progress
         return LogletRepair(work, self._me.id, nodes, self._fabric, self._rng, progress)
 
 
-def _check(error: str | None) -> None:
+def _refuse_on(error: str | None) -> None:
     if error is not None:
         raise RepairRefused(error)

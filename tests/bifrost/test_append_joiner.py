@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from restate_node.bifrost.loglet import AppendResult, OnAppended
-from restate_node.bifrost.replicated.append_joiner import JOINED_BYTES_MAX, AppendJoiner
+from restate_node.bifrost.replicated.append_joiner import BUFFERED_BYTES_MAX, AppendJoiner
 from restate_node.runtime.watch import Watch
 from restate_node.types.log.offsets import LogletTail, TailState
 from restate_node.types.log.records import RecordBatch, check, pack
@@ -56,7 +56,7 @@ async def test_a_refusal_reaches_all_callers(status: AppendStatus) -> None:
 async def test_large_requests_leave_in_order_before_the_turn_ends() -> None:
     """Goal: a joined batch is bounded, and a larger request is not copied into one."""
     joiner, sequencer = AppendJoiner(), Sequencer()
-    records = [b"a", b"b", bytes(JOINED_BYTES_MAX), b"c"]
+    records = [b"a", b"b", bytes(BUFFERED_BYTES_MAX), b"c"]
     for record in records:
         joiner.append(sequencer, pack([record]), print)
     assert len(sequencer.appends) == 2

@@ -59,7 +59,7 @@ async def test_writers_wait_for_a_full_window(loop: SimLoop) -> None:
 @simulated()
 async def test_a_backlog_is_bounded_and_sent_in_parts(loop: SimLoop, monkeypatch) -> None:
     """Goal: the log has exactly the accepted records. How: six at once, and room for five."""
-    size = appender.JOINED_BYTES_MAX // 3
+    size = appender.SUBMISSION_BYTES_MAX // 3
     monkeypatch.setattr(appender, "PENDING_BYTES_MAX", 5 * size)
     book = Book(world := await started(loop))
     records = [letter * size for letter in "abcdef"]
@@ -74,7 +74,7 @@ async def test_a_backlog_is_bounded_and_sent_in_parts(loop: SimLoop, monkeypatch
     assert await book.host.run(book.appender.append(batch("next"))) == 6
     loglet, window = book.appender.segment.loglet.id, OffsetRange(1, 6)
     stored = [run for host in world.hosts.values() for run in host.log_store.runs(loglet, window)]
-    assert max(len(run.body) for run in stored) <= appender.JOINED_BYTES_MAX
+    assert max(len(run.body) for run in stored) <= appender.SUBMISSION_BYTES_MAX
 
 
 @simulated()

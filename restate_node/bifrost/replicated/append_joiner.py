@@ -21,7 +21,7 @@ from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.log.records import RecordBatch, join
 from restate_node.types.messages.log import AppendReply, AppendStatus
 
-JOINED_BYTES_MAX: Final = 256 * 1024
+BUFFERED_BYTES_MAX: Final = 256 * 1024
 """The most bytes that wait to be joined. More is sent at once, so that the log servers write while
 further requests are read."""
 
@@ -37,7 +37,7 @@ class AppendJoiner:
 
     def append(self, sequencer: LocalSequencer, batch: RecordBatch, reply: Reply) -> None:
         """Queue a batch for the sequencer. The batch must be well-formed and not empty."""
-        if self._size_bytes + len(batch.body) > JOINED_BYTES_MAX:
+        if self._size_bytes + len(batch.body) > BUFFERED_BYTES_MAX:
             self._submit()
         if (requests := self._waiting.get(sequencer)) is None:
             if not self._waiting:

@@ -102,10 +102,12 @@ class GroupStore:
 
     def _next_wave(self) -> None:
         tail, now_s = self._context.known_tail.value, self._context.clock.monotonic()
+        # The seal has answered the callers. A further wave could only add duplicates.
         if tail.is_sealed:
             return
         # With the old global tail, a log server that missed earlier groups would refuse forever.
         self._store = msgspec.structs.replace(self._store, known_global_tail=tail.offset)
+        # Otherwise the waves could wait forever for a log server that was removed meanwhile.
         self._wave.judge_by(self._context.nodes.checker)
         self._run(self._wave.next_wave(int(now_s * 1000)), now_s)
 
@@ -142,6 +144,7 @@ class GroupStore:
         self, node: PlainNodeId, sent_s: float, reply: msgspec.Struct | RpcFailure
     ) -> None:
         context = self._context
+        # Only saves work: a sealed sequencer releases no append, and starts no wave.
         if context.known_tail.value.is_sealed:
             return
         now_s = context.clock.monotonic()

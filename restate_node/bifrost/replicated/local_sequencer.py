@@ -40,14 +40,14 @@ class LocalSequencer:
         self.params = params = context.nodes.params
         self._context = context
         self._sequencer: Sequencer[OnAppended] = Sequencer(options)
-        self._release: asyncio.TimerHandle | None = None
+        self._announce_timer: asyncio.TimerHandle | None = None
         is_alone = len(params.nodeset) == 1
         is_own = is_alone and params.sequencer.id in params.nodeset
-        self._own = LocalStore(context, self._ended) if is_own else None
+        self._local_store = LocalStore(context, self._on_group_ended) if is_own else None
         self._announce_after_s = ANNOUNCE_ALONE_AFTER_S if is_alone else ANNOUNCE_AFTER_S
         self._carried_tail = 0
         """The global tail in the last store."""
-        self._end = AppendStatus.SEALED
+        self._seal_status = AppendStatus.SEALED
 
     @property
     def is_sealed(self) -> bool:
@@ -57,11 +57,12 @@ class LocalSequencer:
         """Submit a batch, as `Loglet.append` does. Batches are stored in the order of the calls."""
         refused = self._sequencer.submit(batch, on_appended)
         if refused is None:
-            self._pump()
+            self._send_groups()
             return True
         if refused.status is AppendStatus.OVERLOADED:
+            # A callback would come too late: the caller's next batch could overtake this one.
             return False
-        status = self._end if refused.status is AppendStatus.SEALED else refused.status
+        status = self._seal_status if refused.status is AppendStatus.SEALED else refused.status
         self._context.loop.call_soon(on_appended, AppendResult(status))
         return True
 
@@ -69,9 +70,10 @@ class LocalSequencer:
         """Stop permanently. Callers whose batches are already in flight learn that the records may
         have been written.
         """
+        # A second seal would replace the status with which later appends are refused.
         if self.is_sealed:
             return
-        self._end = status
+        self._seal_status = status
         unresolved = self._sequencer.seal()
         tail = self._sequencer.known_global_tail
         self.known_tail.set(LogletTail(TailState.SEALED, tail))
@@ -86,19 +88,19 @@ class LocalSequencer:
 
     # ------------------------------------------------------------ groups
 
-    def _pump(self) -> None:
+    def _send_groups(self) -> None:
         while (group := self._sequencer.next_group()) is not None:
             context, params = self._context, self.params
             run = group.first_offset, group.batch.count, group.batch.body
             self._carried_tail = tail = self._sequencer.known_global_tail
             store = Store(params.loglet_id, params.sequencer, tail, *run)
             context.cache.add(params.loglet_id, StoredRun(*run))
-            if self._own is not None and context.nodes.checker.flood:
-                self._own.start(group, store)
+            if self._local_store is not None and context.nodes.checker.flood:
+                self._local_store.start(group, store)
             else:
-                GroupStore(context, group, store, self._ended).start()
+                GroupStore(context, group, store, self._on_group_ended).start()
 
-    def _ended(self, group: Group, status: AppendStatus) -> None:
+    def _on_group_ended(self, group: Group, status: AppendStatus) -> None:
         if status is not AppendStatus.OK:
             # No later group can be released behind this one, so their callers would wait forever.
             self.seal(status)
@@ -109,15 +111,16 @@ class LocalSequencer:
             tail = LogletTail(TailState.OPEN, advance.known_global_tail)
             assert known.state is tail.state, "a sealed sequencer has released records"
             assert known.offset < tail.offset, "the global tail would move back"
+            # Before the callbacks: a reply carries this tail, which must cover its records.
             self.known_tail.set(tail)
             for placed in advance.appends:
                 placed.token(AppendResult(status, placed.first_offset))
-            if self._release is None:
+            if self._announce_timer is None:
                 # If no store follows, readers on other nodes would not hear of this commit.
-                self._release = self._context.loop.call_later(
+                self._announce_timer = self._context.loop.call_later(
                     self._announce_after_s, self._announce_tail
                 )
-        self._pump()
+        self._send_groups()
 
     # ------------------------------------------------------------ announcing the global tail
 
@@ -126,7 +129,8 @@ class LocalSequencer:
 
         In that case, the commit of that request restarts the timer for the next announcement.
         """
-        self._release, tail = None, self.known_tail.value
+        self._announce_timer, tail = None, self.known_tail.value
+        # Only saves messages: the log servers ignore a tail that they know.
         if tail.offset == self._carried_tail and not tail.is_sealed:
             return
         message = TailUpdate(self.params.loglet_id, tail.offset)

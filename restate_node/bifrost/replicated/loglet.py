@@ -62,7 +62,7 @@ IDLE_POLL_S: Final = TAIL_WAIT_MAX_S + TAIL_POLL_S
 """The timeout of a poll for the tail, long enough for the log server to end the wait. That server
 ends many waits at once, so an idle node wakes once for them all."""
 OWN_POLL_SHARE: Final = 0.75
-JOINED_BYTES_MAX: Final = 64 * 1024
+MERGED_RUN_BYTES_MAX: Final = 64 * 1024
 """A read joins small runs up to this size, because consumers have a fixed cost for each run."""
 
 IsAlive = Callable[[GenerationalNodeId], bool]
@@ -91,7 +91,7 @@ class ReplicatedLoglet:
         self._counts = (meters or Meters()).counts
         self._quorum = QuorumOperations(nodes, fabric, rng)
         self._remote_tail = Watch(LogletTail(TailState.OPEN, OLDEST_OFFSET))
-        self._proven_end: LogletTail | None = None
+        self._sealed_tail: LogletTail | None = None
         self._prefer_own = True
         self._confirmed_tail: LogletOffset | None = None
         """The tail, if the sequencer had nothing new when a poll last asked it."""
@@ -123,7 +123,7 @@ class ReplicatedLoglet:
     def _appended(self, reply: msgspec.Struct | RpcFailure, on_appended: OnAppended) -> None:
         match reply:
             case AppendReply(status=AppendStatus.OK):
-                self._learned(reply.known_global_tail)
+                self._advance_tail(reply.known_global_tail)
                 on_appended(AppendResult(AppendStatus.OK, reply.first_offset))
             case AppendReply():
                 on_appended(AppendResult(reply.status, maybe_written=True))
@@ -137,25 +137,29 @@ class ReplicatedLoglet:
     # ------------------------------------------------------------ tail
 
     async def find_tail(self) -> LogletTail:
-        if self._proven_end is not None:
-            return self._proven_end
+        if self._sealed_tail is not None:
+            # Another search could hear other log servers, and find another end.
+            return self._sealed_tail
         if self._sequencer is not None and not self._sequencer.is_sealed:
             return self._sequencer.known_tail.value
         tail = None if self._sequencer is not None else await self._ask_sequencer()
         if tail is None:
             alive = self._sequencer is None and self._is_alive(self._nodes.params.sequencer)
             tail = await self._quorum.find_tail(sequencer_is_gone=not alive)
-        self._found(tail)
+        self._record_search(tail)
         return tail
 
     async def seal(self) -> LogletTail:
         if self._sequencer is not None:
+            # Otherwise it would keep its callers waiting, and report the tail as open.
             self._sequencer.seal()
         await self._quorum.seal()
         tail = await self._quorum.find_tail(sequencer_is_gone=True, follows_seal=True)
         if not tail.is_sealed:
+            # Only log servers without the seal have answered. Callers would record their open tail
+            # as the end of the loglet.
             raise LogletUnavailable(f"loglet {loglet_text(self.id)} is not sealed yet")
-        self._found(tail)
+        self._record_search(tail)
         return tail
 
     async def wait_for_tail(self, offset: LogletOffset) -> None:
@@ -166,6 +170,7 @@ class ReplicatedLoglet:
         if self._sequencer is not None:
             await self._sequencer.known_tail.until(lambda t: t.offset >= offset or t.is_sealed)
             return
+        # A poll could wait at a log server that knows less than this node.
         if self._remote_tail.value.offset >= offset or self._remote_tail.value.is_sealed:
             return
         node = self._poll_target()
@@ -178,19 +183,22 @@ class ReplicatedLoglet:
             header = await self._fabric.call(node, request, LogletHeader, timeout_s=timeout_s)
         except RpcFailure as failure:
             if not failure.maybe_executed:
+                # This can fail at once. Without an error, the reader would poll in a busy loop.
                 self._prefer_own = False
                 raise LogletUnavailable(f"N{node}: {failure}") from None
-            await self._hear_sequencer()
+            await self._poll_sequencer()
             return
-        self._learned(header.known_global_tail)
+        self._advance_tail(header.known_global_tail)
+        # Only for speed: this saves the question to the sequencer.
         if header.known_global_tail >= offset:
             return
         if not header.sealed and loop.time() - began_s > TAIL_POLL_S:  # the wait has expired
-            await self._hear_sequencer()
+            await self._poll_sequencer()
             return
         self._prefer_own = False
-        await self._hear_sequencer()
+        await self._poll_sequencer()
         if self._remote_tail.value.offset < offset:
+            # The log server answers at once, so the reader must pause before its next poll.
             cause = (
                 "is sealed, and has no next segment yet"
                 if header.sealed
@@ -201,6 +209,7 @@ class ReplicatedLoglet:
     async def _ask_sequencer(self) -> LogletTail | None:
         """The tail from the live sequencer. None if it is dead or does not answer."""
         sequencer = self._nodes.params.sequencer
+        # Only for speed: a call to a dead sequencer would wait for its timeout.
         if not self._is_alive(sequencer):
             return None
         request = GetSequencerState(loglet_log(self.id), loglet_segment(self.id), self.id)
@@ -226,7 +235,7 @@ class ReplicatedLoglet:
         own = self._prefer_own and self._rng.random() < OWN_POLL_SHARE
         return order[0] if own else self._rng.choice(order)
 
-    async def _hear_sequencer(self) -> None:
+    async def _poll_sequencer(self) -> None:
         """Ask the sequencer for the tail, because the log servers have nothing new.
 
         The sequencer's last tail update may have been lost, and an idle sequencer does not repeat
@@ -236,22 +245,22 @@ class ReplicatedLoglet:
         has_no_news = tail is not None and tail.offset == self._remote_tail.value.offset
         self._confirmed_tail = self._remote_tail.value.offset if has_no_news else None
         if tail is not None:
-            self._learned(tail.offset)
+            self._advance_tail(tail.offset)
 
-    def _found(self, tail: LogletTail) -> None:
+    def _record_search(self, tail: LogletTail) -> None:
         """Record the result of a search for the tail.
 
         The first sealed tail is kept, so that this node always reports the same end of the loglet.
         """
         if tail.is_sealed:
-            self._proven_end = self._proven_end or tail
+            self._sealed_tail = self._sealed_tail or tail
             # Readers get only the seal. The chain may still record a lower end than this tail.
             known = self._remote_tail.value.offset
             self._remote_tail.set(LogletTail(TailState.SEALED, known))
         else:
-            self._learned(tail.offset)
+            self._advance_tail(tail.offset)
 
-    def _learned(self, committed: LogletOffset) -> None:
+    def _advance_tail(self, committed: LogletOffset) -> None:
         known = self._remote_tail.value
         if committed > known.offset:
             self._remote_tail.set(LogletTail(known.state, committed))
@@ -263,8 +272,9 @@ class ReplicatedLoglet:
     ) -> Records:
         window = OffsetRange(from_offset, to_offset)
         cached = self._cache.read(self.id, from_offset, to_offset, bytes_max)
+        # Only for speed: the log servers have all committed records, too.
         if cached:
-            runs = joined([part(run, window) for run in cached], JOINED_BYTES_MAX)
+            runs = joined([part(run, window) for run in cached], MERGED_RUN_BYTES_MAX)
             last = runs[-1]
             tail = LogletOffset(last.first_offset + last.count)
             header = LogletHeader(Status.OK, tail, self.known_tail.value.offset, False)
@@ -288,8 +298,10 @@ class ReplicatedLoglet:
             if answer is None:
                 continue
             if answer.trim_point >= window.first:
+                # All log servers may have deleted these records, so a retry could fail forever.
                 return answer
-            runs = joined(contiguous(answer.runs, window.first), JOINED_BYTES_MAX)
+            # A log server may lack some groups. Runs behind a gap would skip records.
+            runs = joined(contiguous(answer.runs, window.first), MERGED_RUN_BYTES_MAX)
             if runs:
                 self._counts[metrics.RECORDS_READ] += span(runs[-1]).tail - window.first
                 return Records(answer.header, answer.trim_point, span(runs[-1]).tail, runs)

@@ -111,6 +111,7 @@ class LogletRepair:
             try:
                 tail = await self._advance(position)
             except _TransientError as later:
+                # Without the reset, a long copy over an unsteady link would use up its attempts.
                 attempts = 1 if self._copied > copied else attempts + 1
                 if attempts >= ATTEMPTS_MAX:
                     raise RepairRefused(str(later)) from None
@@ -169,6 +170,7 @@ class LogletRepair:
             )
         silent = sorted(self._silent.items())
         names = ", ".join(f"{plain_text(node)} ({reason})" for node, reason in silent)
+        # Otherwise no later attempt would ask the peers that may have the only copy.
         self._silent.clear()
         raise _TransientError(
             f"{where}: no reachable log server has a copy; unreachable: {names}. Start it "

@@ -112,6 +112,8 @@ class QuorumOperations:
                 case SealedTail(tail):
                     return LogletTail(TailState.SEALED, tail)
                 case NeedsRepair():
+                    # The last records may have too few copies, and one failure could lose them
+                    # after the chain has included them.
                     await self._repair(checker, decision)
                     # Otherwise the tail may rest on a log server that has since lost its data.
                     if self._nodes.checker is checker:
@@ -181,6 +183,7 @@ class QuorumOperations:
                 heard.add(node)
                 highest = max(highest, answer.trim_point)
             if self._nodes.checker.f_majority(heard).passed:
+                # Fewer answers could all come from log servers that have missed the last trim.
                 return highest
         raise LogletUnavailable(f"too few log servers of loglet {self._name} answered")
 
@@ -207,6 +210,7 @@ class QuorumOperations:
         )
         decision = tracker.decide()
         if isinstance(decision, OpenTail):
+            # Only for speed: no answer can change this, and a round may wait for its timeout.
             return decision
         answers: list[object] = []
         async for node, answer in self._ask_all(GetLogletInfo(self._loglet), LogletInfo):
@@ -227,6 +231,7 @@ class QuorumOperations:
         async for node, answer in self._ask_all(WaitForTail(self._loglet, tail), LogletHeader):
             if isinstance(answer, LogletHeader) and _has_reached(answer, tail):
                 reached.add(node)
+            # Only for speed: otherwise the slowest log server or the timeout ends the wait.
             if self._nodes.checker.write_quorum(reached):
                 return
 

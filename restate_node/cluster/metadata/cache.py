@@ -132,6 +132,7 @@ class MetadataCache:
         """Install an object. Returns False if it is not newer. Raises ClusterMismatchError."""
         if isinstance(value, NodesConfiguration):
             self.check_cluster(value)
+        # Peers and the store answer in any order, so an older version can arrive last.
         if value.version <= self.version_of(kind):
             return False
         if blob is not None:
@@ -218,6 +219,7 @@ class MetadataCache:
 
         The first configuration that is checked binds this node to its cluster fingerprint.
         """
+        # An empty configuration belongs to no cluster, so it must not bind this node to one.
         if configuration.version == INVALID_VERSION:
             return
         if configuration.cluster_name != self.cluster_name:

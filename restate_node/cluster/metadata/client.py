@@ -194,21 +194,22 @@ class MetadataClient:
         deadline = self._clock.monotonic() + timeout_s
         attempt = 0
         while True:
-            found = await self.get(key, timeout_s=self._share(deadline))
+            found = await self.get(key, timeout_s=self._request_timeout_s(deadline))
             blob = await edit(None if found is None else found.data)
             if blob is None:
                 return None if found is None else found.data
             try:
-                await self._swap(key, found, blob, self._share(deadline))
+                await self._compare_and_swap(key, found, blob, self._request_timeout_s(deadline))
             except PreconditionNotMet as error:
-                await self._pause_before(attempt, deadline, error)
+                # Without a random pause, the same clients would collide again.
+                await self._back_off(attempt, deadline, error)
                 attempt += 1
             else:
                 return blob
 
     # ------------------------------------------------------------ commands
 
-    async def _swap(
+    async def _compare_and_swap(
         self, key: str, found: VersionedValue | None, blob: bytes, timeout_s: float
     ) -> None:
         version = decode_version(blob)
@@ -230,13 +231,14 @@ class MetadataClient:
             case Provisioned():
                 raise AssertionError("a write was answered like a provisioning")
 
-    def _share(self, deadline: float) -> float:
+    def _request_timeout_s(self, deadline: float) -> float:
         """The timeout for one request of an update."""
         return min(REQUEST_TIMEOUT_S, max(0.0, deadline + self._grace_s - self._clock.monotonic()))
 
-    async def _pause_before(self, attempt: int, deadline: float, lost: PreconditionNotMet) -> None:
+    async def _back_off(self, attempt: int, deadline: float, lost: PreconditionNotMet) -> None:
         pause = self._retry.backoff.pause_s(attempt, self._rng)
         if self._clock.monotonic() + pause > deadline:
+            # Otherwise the next read would time out, and the error would blame the servers.
             text = f"other clients keep changing the object; last error: {lost}"
             raise MetadataUnavailable(text, maybe_executed=False)
         await asyncio.sleep(pause)
@@ -254,7 +256,10 @@ class MetadataClient:
             pause = self._retry.backoff.pause_s(attempt, self._rng)
             now = self._clock.monotonic()
             has_retry = attempt + 1 < (self._retry.attempts_max or inf) and now + pause < deadline
+            # A patient client stays for a server that has its request. Calls that began after the
+            # deadline do not count, or retries would use up the whole grace period.
             if not has_retry and not (now < last_s and request.has_call_from_before(deadline)):
                 break
+            # During an election, servers refuse at once, and the attempts would be used up.
             await request.pause(min(pause, last_s - now))
         return request.outcome()

@@ -151,6 +151,7 @@ class RequestState:
             return MetadataUnavailable(text, maybe_executed=False)
         reasons = "; ".join(f"[{address}] {why}" for address, why in self._reasons.items())
         if ResponseKind.NOT_FOUNDED in self._findings.values() and not self._cluster_exists:
+            # Only if no server knows a cluster: the caller may react by founding a second one.
             return NotProvisioned(reasons, maybe_executed=False)
         if all(finding is ResponseKind.NEVER for finding in self._findings.values()):
             return AllServersRejected(reasons, maybe_executed=False)
@@ -182,6 +183,7 @@ class CandidateServers:
     def follow(self, hint: LeaderHint) -> Target | None:
         """The server that a leader hint names: its node id if that is cached, else its address."""
         if self._cache.address_of(hint.node) is not None:
+            # The hint's address may be missing or outdated, and the fabric follows a node's id.
             return hint.node
         return hint.address
 

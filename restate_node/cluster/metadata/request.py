@@ -75,6 +75,7 @@ class HedgedRequest:
         round_ = FailoverRound(self._candidates.all(), self._candidates.name_of)
         while self.response is None and (target := round_.next()) is not None:
             if (left_s := self._deadline - self._clock.monotonic()) <= 0:
+                # A write that is sent now could be applied after its caller has given up.
                 break
             name = self._candidates.name_of(target)  # Its address may change during the call.
             round_.findings[authority(name)] = ResponseKind.LATER
@@ -111,6 +112,7 @@ class HedgedRequest:
     def _replied(
         self, target: Target, name: str, round_: FailoverRound, reply: msgspec.Struct | RpcFailure
     ) -> None:
+        # A late reply must not change which server the next request asks first.
         if self.response is not None:
             return
         if not isinstance(reply, KvReply | RpcFailure):

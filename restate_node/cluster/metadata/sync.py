@@ -82,10 +82,12 @@ class MetadataSync:
             wanted = self._wanted()
             progress = [await self._fetch(kind, newer) for kind, newer in wanted.items()]
             if loop.time() >= next_round:
-                await self._round()
+                await self._poll_store()
+                # From the end of the round, so that a slow store gets a pause between two rounds.
                 next_round = loop.time() + self._interval_s
             self._check_superseded()
             if wanted and not any(progress):
+                # A fetch can fail at once, so this task would retry in a busy loop.
                 await asyncio.sleep(PAUSE_AFTER_FAILURE_S)
             elif not self._wanted():
                 seconds = max(0.0, next_round - loop.time())
@@ -96,7 +98,7 @@ class MetadataSync:
         for kind in MetadataKind:
             await self._fetch_from_store(kind)
 
-    async def _round(self) -> None:
+    async def _poll_store(self) -> None:
         for kind in MetadataKind:
             if await self._differs_from_store(kind):
                 await self._fetch_from_store(kind)
@@ -122,6 +124,7 @@ class MetadataSync:
         needed.
         """
         await self._fetch_from_peer(kind, newer)
+        # Otherwise each node would read each new version from the store's leader.
         if self._cache.version_of(kind) >= newer.version:
             return True
         if not await self._fetch_from_store(kind):
@@ -145,6 +148,7 @@ class MetadataSync:
         try:
             answer = await self._ask(node.id, GetMetadata(kind, newer.version, known))
             if answer.whole_checksum is not None:
+                # Only for speed: the next request fetches all chains.
                 if logs := self._cache.chains.completed(answer.blob, answer.whole_checksum):
                     return self._cache.install(kind, logs, logs.origin)
                 answer = await self._ask(node.id, GetMetadata(kind, newer.version))

@@ -38,5 +38,7 @@ async def delete_dropped_segments(
                 if rows is not None:
                     delete(rows)
                 done[log] = first
+        # Each pass looks at all chains. The sleep limits the passes while chains change often,
+        # and the wait saves them while none changes.
         await asyncio.sleep(PAUSE_S)
         await logs.changed(revision)

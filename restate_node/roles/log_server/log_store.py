@@ -180,6 +180,7 @@ class LogStore:
         """The stored state of a loglet, or a new one if there is none."""
         state = self._load(loglet)
         if self.has_ended(loglet):
+            # A repaired server has lost its seals, and would accept a former sequencer's stores.
             state.ended()
         return state
 
@@ -192,11 +193,13 @@ class LogStore:
 
         Raises StoreError.
         """
+        # Only saves a sync: each round of a repair calls this again.
         if all(self._ended.get(log) == segment for log, segment in through.items()):
             return
         await self._write_metadata(
             {_ENDED.pack(b"e", log): _INDEX.pack(segment) for log, segment in through.items()}
         )
+        # Only after the sync, or a retry would take a failed write for done.
         self._ended.update(through)
 
     def _load(self, loglet: LogletId) -> LogletState:
@@ -284,6 +287,7 @@ class LogStore:
     async def scrub(self, clock: Clock) -> None:
         """Read all rows slowly, and report the corrupted ones. Raises StoreError."""
         try:
+            # Otherwise a damaged seal or trim point would be found only when a request needs it.
             await scrub(self.store, METADATA, clock)
             await scrub(self.store, DATA, clock, self.sound_run)
         except StoreCorrupted as error:
@@ -326,6 +330,7 @@ class LogStore:
     # ------------------------------------------------------------ inside
 
     async def _write_metadata(self, rows: Mapping[bytes, bytes | None]) -> None:
+        # `rewrite` holds this lock while it copies the store, and the copy would miss these rows.
         async with self.writing_directly:
             batch = self.store.batch()
             for key, value in rows.items():

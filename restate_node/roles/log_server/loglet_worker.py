@@ -111,7 +111,7 @@ class LogletWorker:
         self._on_deleted = on_deleted
         self._writes = 0
         self._durable_trim_point = state.trim_point
-        self._doubtful: list[OffsetRange] = []
+        self._unsynced_backfills: list[OffsetRange] = []
         self._tail_waiters: list[_TailWaiter] = []
         self._in_flight_waiters: list[tuple[LogletOffset, Reply]] = []
         self._seal_waiters: list[tuple[Status, Reply]] = []
@@ -122,7 +122,7 @@ class LogletWorker:
         waits.
         """
         waiting = self._tail_waiters or self._in_flight_waiters or self._seal_waiters
-        return not waiting and not self._writes and not self._doubtful
+        return not waiting and not self._writes and not self._unsynced_backfills
 
     @property
     def waiting(self) -> tuple[int, int]:
@@ -254,7 +254,7 @@ class LogletWorker:
         tail = LogletOffset(min(request.to_offset + 1, self.state.local_tail))
         window = OffsetRange(request.from_offset, LogletOffset(max(request.from_offset, tail)))
         runs = self._store.sound_runs(self.state.loglet, window)
-        spans = [span for run in runs for span in self._certain(loglet_runs.span(run))]
+        spans = [span for run in runs for span in self._durable_parts(loglet_runs.span(run))]
         entries = loglet_runs.digest(spans, window, self.state.trim_point)
         return Digest(self.state.header(), entries)
 
@@ -287,7 +287,7 @@ class LogletWorker:
                     return sums, run.first_offset
                 room -= len(run.body)
                 inside = loglet_runs.part(run, window)
-                spans = self._certain(loglet_runs.span(inside))
+                spans = self._durable_parts(loglet_runs.span(inside))
                 sums += [loglet_runs.checksums(loglet_runs.part(inside, span)) for span in spans]
                 position = loglet_runs.span(inside).tail
         except CorruptStore:
@@ -296,10 +296,10 @@ class LogletWorker:
             return sums, position
         return sums, window.tail
 
-    def _certain(self, span: OffsetRange) -> list[OffsetRange]:
+    def _durable_parts(self, span: OffsetRange) -> list[OffsetRange]:
         """The parts of a stored span that are durable."""
         parts = [span]
-        for doubt in self._doubtful:
+        for doubt in self._unsynced_backfills:
             parts = [rest for one in parts for rest in loglet_runs.holes([doubt], one)]
         return parts
 
@@ -319,7 +319,7 @@ class LogletWorker:
         doubt = None
         if admit.backfill:
             # Until the sync, a repair must not count these rows as a copy: a crash may lose them.
-            self._doubtful.append(doubt := OffsetRange(admit.first_offset, admit.tail))
+            self._unsynced_backfills.append(doubt := OffsetRange(admit.first_offset, admit.tail))
         self._writes += 1
         self._writer.stage(rows, partial(self._store_written, admit.tail, doubt, reply))
 
@@ -348,7 +348,7 @@ class LogletWorker:
             reply(self.state.header(Status.DISABLED))
             return
         if doubt is not None:
-            self._doubtful.remove(doubt)
+            self._unsynced_backfills.remove(doubt)
         self.state.durable(tail)
         reply(self.state.header())
         if self._in_flight_waiters or self._tail_waiters:
@@ -365,6 +365,7 @@ class LogletWorker:
 
     def _seal_written(self, done: bool) -> None:
         if done:
+            # Only after the sync: a crash must not reopen a loglet that was reported as sealed.
             self.state.seal_durable()
         waiting, self._seal_waiters = self._seal_waiters, []
         for status, reply in waiting:
@@ -406,6 +407,7 @@ class LogletWorker:
         self._write([rows], lambda done: self._on_deleted(rows, records) if done else None)
 
     def _wait(self, waiters: list[tuple[Waited, Reply]], awaited: Waited, reply: Reply) -> None:
+        # While the disk hangs, the retries of callers would pile up without limit.
         if len(waiters) >= WAITERS_MAX:
             reply(self.state.header(Status.DROPPED))
         else:

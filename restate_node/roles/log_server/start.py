@@ -78,6 +78,7 @@ async def prepare(
     state = node.storage_state
     generations.learn(node.stores_generation)
     if marker is None:
+        # Otherwise the next start would take the new store for an older copy.
         await generations.record(DIRECTORY, me.generation)
     elif marker.id == me.id and generations.is_behind(DIRECTORY):
         logger.error("log store has lost records", reason=generations.behind_text(DIRECTORY))
@@ -105,6 +106,7 @@ async def prepare(
             )
             await _set_state(cache, client, clock, StorageState.DATA_LOSS)
             if error is not None:
+                # The state comes first: other nodes must stop counting this server's copies.
                 raise StartupError(error)
         case AwaitRepair():
             pass
@@ -167,6 +169,7 @@ async def update_me(
         node = _own_node(configuration, me)
         changed = change(node)
         if changed == node:
+            # Each new version makes all nodes fetch the configuration.
             return None
         return encode_nodes_configuration(configuration.updated(changed, hlc(clock.unix_ms())))
 
@@ -191,6 +194,7 @@ def _marker(store: LogStore) -> StorageMarker | None:
     except (ValueError, StoreCorrupted) as error:
         raise StartupError(f"the log store is damaged ({error}): {REPLACE_ADVICE}") from None
     if (reason := objection(marker.format)) is not None:
+        # This release could misread the rows that a later one has written.
         raise UnsupportedFormat(f"the log store of this node has {reason}")
     return marker
 

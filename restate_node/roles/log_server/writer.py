@@ -125,7 +125,7 @@ class Writer:
     def stop(self) -> None:
         """Stop writing, because the store will be closed. Reject staged rows."""
         self._failed = True
-        self._deny(self._staged)
+        self._reject(self._staged)
         self._staged = []
 
     def fail(self, error: StoreError) -> None:
@@ -142,7 +142,7 @@ class Writer:
             if self._failed:
                 raise StoreError("the log server takes no writes until the node is restarted")
             self._is_paused.set(True)
-            self._work.wake()
+            self._work.wake()  # Only `run` reopens the store, and it may be idle.
             yield
 
     async def resumed(self) -> None:
@@ -182,6 +182,7 @@ class Writer:
         try:
             await self._store.sync()
         except (StoreFull, StoreCorrupted) as error:
+            # In this order: written again, an older row must not overwrite a newer one.
             self._written = syncing + self._written
             self._pause(error)
             return
@@ -212,10 +213,13 @@ class Writer:
             await asyncio.sleep(FULL_PAUSE_S)
         async with self._files:
             if not self.is_paused:
+                # The writer has failed meanwhile, perhaps with its files half replaced. Opening the
+                # store could create an empty one, which the next start would prefer to the copy.
                 return
             try:
                 await self._store.reopen()
                 if self._store.lost_writes:
+                    # Only unsynced rows are still in memory. The others cannot be written again.
                     raise StoreError("the disk has lost records that were stored durably")
                 # Nothing is awaited before these rows are written, so no read can miss them.
                 rest = self._written + self._staged
@@ -265,8 +269,8 @@ class Writer:
         self._on_failure(error)
         waiting = waiting + self._written + self._staged
         self._written, self._staged = [], []
-        self._deny(waiting)
+        self._reject(waiting)
 
-    def _deny(self, waiting: list[StagedWrite]) -> None:
+    def _reject(self, waiting: list[StagedWrite]) -> None:
         for staged in waiting:
             staged.on_durable(False)

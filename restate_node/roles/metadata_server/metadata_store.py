@@ -147,7 +147,7 @@ class Replica:
         self._bytes_since_snapshot = 0
         self._proposals: dict[Index, _PendingRequest] = {}
         self._reads: dict[bytes, _PendingRequest] = {}
-        self._confirmed: list[tuple[Index, _PendingRequest]] = []
+        self._confirmed_reads: list[tuple[Index, _PendingRequest]] = []
         self._read_number = 0
         self._wakeup: asyncio.Future[None] | None = None
         self._fatal: Exception | None = None
@@ -219,8 +219,9 @@ class Replica:
         self._check_space()
         proposal = self._core.propose(encode_command(command))
         if isinstance(proposal, ProposalRefused):
+            # No retry helps. After ReplicaUnavailable, the client would retry until its timeout.
             return Rejected(proposal.reason)
-        outcome = await self._decision(self._accepted(proposal))
+        outcome = await self._decision(self._track_proposal(proposal))
         assert outcome is not None, "a command came to no outcome"
         return outcome
 
@@ -230,7 +231,7 @@ class Replica:
         proposal = self._core.propose_voters(change)
         if isinstance(proposal, ProposalRefused):
             raise ChangeRefused(proposal.reason)
-        await self._decision(self._accepted(proposal))
+        await self._decision(self._track_proposal(proposal))
 
     async def read_barrier(self) -> None:
         """Wait until `kv` contains all writes that were acknowledged before the call. Raises
@@ -242,7 +243,7 @@ class Replica:
         queued = self._core.read_index(context)
         if not isinstance(queued, ReadQueued):
             self._raise_unserved(queued)
-        waiting = self._waiting(is_write=False)
+        waiting = self._new_request(is_write=False)
         self._reads[context] = waiting
         self.wake()
         try:
@@ -261,13 +262,14 @@ class Replica:
         deadline = loop.time() + timeout_s
         others = [node for node in self.voters.created_at_millis if node != self.me]
         for node in (one for one in others if successors is None or one in successors):
+            # Only saves work: the core of a follower refuses a transfer.
             if not self.leads:
                 return
             self._core.transfer_leadership(node)
             self.wake()
-            await self._no_longer_leads(loop.time() + (deadline - loop.time()) / 2)
+            await self._await_step_down(loop.time() + (deadline - loop.time()) / 2)
 
-    async def _no_longer_leads(self, deadline: float) -> None:
+    async def _await_step_down(self, deadline: float) -> None:
         loop = asyncio.get_running_loop()
         for _ in range(1000):
             if not self.leads or loop.time() >= deadline:
@@ -276,6 +278,7 @@ class Replica:
 
     def receive(self, message: RaftMessage) -> None:
         """Handle a message for this storage."""
+        # The core's state may be broken, and a later error would hide the first one.
         if self._fatal is not None:
             return
         try:
@@ -290,20 +293,20 @@ class Replica:
         if self._storage.awaits_space:
             raise ReplicaUnavailable("the disk of this metadata server is full")
 
-    def _accepted(self, proposal: ProposalId | NotLeader | Busy) -> _PendingRequest:
+    def _track_proposal(self, proposal: ProposalId | NotLeader | Busy) -> _PendingRequest:
         if not isinstance(proposal, ProposalId):
             self._raise_unserved(proposal)
         former = self._proposals.pop(proposal.index, None)
         if former is not None:
             # Its entry was replaced. Without an answer, the caller would wait until its timeout.
             self._fail(former)
-        waiting = self._waiting(is_write=True)
+        waiting = self._new_request(is_write=True)
         assert waiting.term == proposal.term, "a leader proposes in its own term"
         self._proposals[proposal.index] = waiting
         self.wake()
         return waiting
 
-    def _waiting(self, *, is_write: bool) -> _PendingRequest:
+    def _new_request(self, *, is_write: bool) -> _PendingRequest:
         decided: asyncio.Future[Outcome | None] = asyncio.get_running_loop().create_future()
         return _PendingRequest(self._core.status().term, decided, is_write)
 
@@ -342,6 +345,7 @@ class Replica:
         try:
             while True:
                 if self._fatal is not None:
+                    # A core that has broken an invariant must not vote or commit any more.
                     raise self._fatal
                 if loop.time() >= next_tick:
                     # Skip missed ticks, so that messages that arrived meanwhile are handled first.
@@ -354,6 +358,7 @@ class Replica:
                     await self._sleep_until(next_tick)
                 else:
                     await self._handle(ready)
+                    # Only for fairness: a `Ready` without a sync gives other tasks no turn.
                     await asyncio.sleep(0)
         finally:
             self._fail_all(lambda _: True)
@@ -400,7 +405,7 @@ class Replica:
         for read in ready.reads:
             waiting = self._reads.pop(read.context, None)
             if waiting is not None:
-                self._confirmed.append((read.index, waiting))
+                self._confirmed_reads.append((read.index, waiting))
         self._answer_reads()
         self._core.advance(ready)
         if ready.soft_state is not None:
@@ -409,6 +414,7 @@ class Replica:
             self._on_change()
         threshold = max(1, self._options.log_trim_threshold)
         if self._applied - self._snapshot_index >= threshold:
+            # Otherwise the log would grow in memory and on disk, and each start would replay it.
             await self._compact(keep=threshold // 4)
 
     # ------------------------------------------------------------ applying
@@ -485,6 +491,8 @@ class Replica:
         meta = self._core.snapshot_meta(self._applied)
         snapshot = Snapshot(meta, self.kv.snapshot())
         forget_to = Index(max(0, self._applied - keep))
+        # The core asks for a durable snapshot. That is only a precaution here, because no message
+        # leaves between the two steps.
         await self._storage.compact(snapshot, forget_to)
         self._core.compact(forget_to, snapshot)
         self._snapshot_index, self._bytes_since_snapshot = meta.index, 0
@@ -493,13 +501,14 @@ class Replica:
 
     def _answer_reads(self) -> None:
         still: list[tuple[Index, _PendingRequest]] = []
-        for index, waiting in self._confirmed:
+        for index, waiting in self._confirmed_reads:
             if index > self._applied:
-                # An answer now could miss a write that was committed before the read.
+                # An answer now could miss a write that was committed before the read. A new leader
+                # may commit more entries at once than one `Ready` applies.
                 still.append((index, waiting))
             elif not waiting.decided.done():
                 waiting.decided.set_result(None)
-        self._confirmed = still
+        self._confirmed_reads = still
 
     def _note_leadership(self, state: SoftState) -> None:
         """Fail the callers that wait for decisions of an earlier leadership."""
@@ -513,12 +522,13 @@ class Replica:
         failed = [self._proposals.pop(index) for index in lost]
         contexts = [context for context, waiting in self._reads.items() if is_lost(waiting)]
         failed.extend(self._reads.pop(context) for context in contexts)
-        failed.extend(waiting for _, waiting in self._confirmed if is_lost(waiting))
-        self._confirmed = [pair for pair in self._confirmed if not is_lost(pair[1])]
+        failed.extend(waiting for _, waiting in self._confirmed_reads if is_lost(waiting))
+        self._confirmed_reads = [pair for pair in self._confirmed_reads if not is_lost(pair[1])]
         for waiting in failed:
             self._fail(waiting)
 
     def _fail(self, waiting: _PendingRequest) -> None:
+        # Its caller may have left. A second result would raise, and later callers would get none.
         if waiting.decided.done():
             return
         if waiting.is_write:

@@ -148,6 +148,7 @@ class RaftStorage:
             ) from None
 
     def _check_complete(self) -> None:
+        # It could vote twice in a term, or help to elect a leader that lacks committed entries.
         if self._store.lost_writes:
             raise CorruptMetadata(
                 "the disk has lost metadata that this server had stored durably, so it must not "
@@ -228,6 +229,7 @@ class RaftStorage:
             batch.put(STATE, _HARD_STATE, _encode(ready.hard_state))
         if ready.snapshot is not None:
             batch.put(STATE, _SNAPSHOT, self._encode_snapshot(ready.snapshot))
+            # The old entries may conflict with the snapshot, or leave a gap before the next ones.
             batch.delete_range(LOG, b"", _LOG_END)
         if ready.entries:
             # Otherwise a restart would find the rest of a replaced suffix behind the new entries.
@@ -238,6 +240,7 @@ class RaftStorage:
     async def compact(self, snapshot: Snapshot, forget_to: Index) -> None:
         """Durably store the snapshot, and drop the entries up to `forget_to`."""
         encoded = self._encode_snapshot(snapshot)
+        # Only for fairness: encoding and writing a large image each fill a turn of the loop.
         await run_steps(pause_if_large(encoded))
 
         def fill(batch: WriteBatch) -> None:
@@ -275,6 +278,7 @@ class RaftStorage:
                 await self._store.reopen()
             except StoreFull:
                 continue
+            # The replica goes on from its memory, so the disk must still have all that was synced.
             self._check_complete()
             return
 
@@ -289,6 +293,7 @@ class RaftStorage:
             try:
                 self._store.write(batch)
             except StoreBusy:
+                # After the last round, the loop would end as if the batch were written.
                 if retries_left == 0:
                     raise
                 await asyncio.sleep(BUSY_PAUSE_S)
