@@ -151,8 +151,10 @@ class LoadedModules:
         tree, file = ast.fix_missing_locations(self._trees[name]), self._file(name)
         compiled = compile(tree, file, "exec", dont_inherit=True)
         codes = {(code.co_qualname, code.co_firstlineno): code for code in _nested(compiled)}
+        # Lambdas and generated functions can share a name and a line, and have no places.
+        scopes = {scope for place in self.places for scope in place.function.split(".")}
         for function in self._functions[file]:
-            if (old := function.__code__).co_name.isidentifier():  # Lambdas can share a line.
+            if (old := function.__code__).co_name in scopes:
                 function.__code__ = codes[old.co_qualname, old.co_firstlineno]
 
 
