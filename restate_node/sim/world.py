@@ -40,7 +40,7 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.bucket import BucketProbe
 from restate_node.sim.scenario import DESTINATION, PLAIN, DataLossKind, Scenario
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import Role
+from restate_node.types.nodes import DEFAULT_ROLES
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.worker import WorkerOptions
 
@@ -378,7 +378,7 @@ def node_options(host: str, world: WorldOptions) -> NodeOptions:
     addresses = tuple(map(_address, world.forms.known[first]))
     return replace(
         plain,
-        roles=tuple(Role),
+        roles=DEFAULT_ROLES,
         cluster_name="simulated",
         node_name=host,
         auto_provision=host in world.forms.automatic,

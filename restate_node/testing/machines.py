@@ -33,7 +33,7 @@ from restate_node.testing.redundancy import survives_any_kill
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
-from restate_node.types.nodes import Role
+from restate_node.types.nodes import DEFAULT_ROLES
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.worker import WorkerOptions
 
@@ -317,7 +317,7 @@ def node_options(nodes: int, partitions: int, changes: NodeOptions) -> list[Node
         resolve(
             replace(
                 changes,
-                roles=tuple(Role),
+                roles=DEFAULT_ROLES,
                 cluster_name=CLUSTER_NAME,
                 node_name=name,
                 auto_provision=name == names[0],

@@ -36,6 +36,8 @@ from restate_node.types.log.replication import LocationScope
 class Role(Enum):
     """What a process runs."""
 
+    # These names are stored in the cluster's metadata, and a release refuses a name that it does
+    # not know. So a new role needs a new data format.
     HTTP_INGRESS = "http-ingress"
     ADMIN = "admin"
     WORKER = "worker"
@@ -54,6 +56,16 @@ class Role(Enum):
             known = ", ".join(role.value for role in Role)
             raise ValueError(f"{text!r} is not a role; use one of {known}") from None
 
+
+DEFAULT_ROLES: Final = (
+    Role.HTTP_INGRESS,
+    Role.ADMIN,
+    Role.WORKER,
+    Role.LOG_SERVER,
+    Role.METADATA_SERVER,
+)
+"""The roles of a node that names none. They are listed, so that a new role stays off: each node
+would otherwise store its name at the upgrade, and lock the previous release out."""
 
 MEMBER_ROLES: Final = frozenset((Role.HTTP_INGRESS, Role.WORKER, Role.LOG_SERVER))
 """The roles that the further members of a host share with its first. So a host has one vote."""

@@ -22,7 +22,7 @@ from restate_node.node.config.loading import (
 from restate_node.node.config.sources import read_text
 from restate_node.node.config.unused_keys import UNUSED
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import NodeLocation, Role
+from restate_node.types.nodes import DEFAULT_ROLES, NodeLocation, Role
 from restate_node.types.options.choices import DurabilityMode, ListenMode, LogFormat, LogProvider
 from restate_node.types.options.settings import walk
 
@@ -50,7 +50,7 @@ def refusal(action: Callable[[], object]) -> str:
 def test_nothing_given_is_a_single_node_with_all_roles() -> None:
     """Goal: `restate-node` works without any configuration. How: load with nothing at all."""
     options = load_config([], {}, no_file, "some-host").options
-    assert set(options.roles) == set(Role)
+    assert options.roles == DEFAULT_ROLES
     assert (options.node_name, options.base_dir) == ("some-host", "restate-data")
     assert options.auto_provision
     assert options.advertised_address == "http://127.0.0.1:5122/"

@@ -13,6 +13,7 @@ from restate_node.types.nodes import (
     Role,
     StorageState,
 )
+from restate_node.types.options.node import NodeOptions
 
 
 def member(node_id: int, *roles: Role, generation: int = 1, name: str = "") -> Node:
@@ -108,3 +109,18 @@ def test_locations() -> None:
     for wrong in ("a.b.c", ".b", "a."):
         with pytest.raises(ValueError, match=r"region\.zone"):
             NodeLocation.parse(wrong)
+
+
+STORED_ROLES = ["http-ingress", "admin", "worker", "log-server", "metadata-server"]
+
+
+def test_the_stored_names_of_roles_stay() -> None:
+    """Goal: a new or renamed role fails here, since earlier releases refuse its name. How: list
+    them. `docs/contributing/recipes.md` says how to add a role.
+    """
+    assert [role.value for role in Role] == STORED_ROLES
+
+
+def test_a_default_node_has_only_roles_that_all_releases_know() -> None:
+    """Goal: an upgrade switches no new role on. How: compare the default with the first five."""
+    assert [role.value for role in NodeOptions().roles] == STORED_ROLES[:5]

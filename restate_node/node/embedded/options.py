@@ -21,7 +21,7 @@ from restate_node.node.config.sources import read_text
 from restate_node.node.reloading.reloader import ConfigFile
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
-from restate_node.types.nodes import Role
+from restate_node.types.nodes import DEFAULT_ROLES
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import FABRIC_SOCKET, EmbeddedOptions
 
@@ -72,7 +72,7 @@ def load_embedded(home: Path, sockets: Path, given: EmbeddedOptions) -> Embedded
         "config-file": path if isinstance(path, str) else MAPPING_NAME,
         "base-dir": home.parent,
         "node-name": home.name,
-        "roles": ",".join(role.value for role in Role),
+        "roles": ",".join(role.value for role in DEFAULT_ROLES),
         "members": 1,
         "auto-provision": "true",
         "listen-mode": "all",

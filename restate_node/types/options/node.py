@@ -7,7 +7,7 @@ from typing import Annotated
 
 from restate_node.types.cluster.hosts import MEMBERS_MAX
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import NodeLocation, Role
+from restate_node.types.nodes import DEFAULT_ROLES, NodeLocation, Role
 from restate_node.types.options.admin import AdminOptions
 from restate_node.types.options.auth import AuthOptions
 from restate_node.types.options.backup import BackupOptions
@@ -55,7 +55,7 @@ class NodeOptions:
 
     roles: Annotated[
         tuple[Role, ...], of_kind(ValueKind.CHOICES, "What this node hosts.", Role)
-    ] = tuple(Role)
+    ] = DEFAULT_ROLES
     members: Annotated[
         int | None,
         count("Members on this host, on Linux. auto: one per core.", None, 0, MEMBERS_MAX, "auto"),
