@@ -93,35 +93,41 @@ class WorkerRole(HostedRole):
             on_leader=lambda log_id, _: log.reconfigurer.maintain(log_id),
             on_follower=self._stop_leading,
         )
+        neighbours = PeerClient(
+            ask=partial(_ask_node, node),
+            workers=partial(_count_workers, node),
+            log_replication=lambda: node.cache.logs.value.configuration.replication,
+        )
         return WorkerContext(
+            # What this process runs on.
             me=self._cluster.me,
             disk=node.ports.disk,
-            log=log.bifrost,
-            metadata=node.client,
             tasks=node.tasks,
             clock=membership.clock,
             rng=node.ports.stream(),
             live_options=node.live.part(lambda options: options.worker),
-            listeners=listeners,
-            snapshots=self.snapshots,
-            neighbours=PeerClient(
-                partial(_ask_node, node),
-                partial(_count_workers, node),
-                lambda: node.cache.logs.value.configuration.replication,
-            ),
-            fabric=node.fabric,
-            services=services_of(node, calls),
             start_job_process=node.ports.start_job_process,
+            # Where the cluster keeps its data.
+            log=log.bifrost,
+            metadata=node.client,
+            snapshots=self.snapshots,
             cluster_format=node.cluster_format,
+            # Whom a partition talks to.
+            services=services_of(node, calls),
+            fabric=node.fabric,
+            neighbours=neighbours,
+            listeners=listeners,
+            awaited=calls.awaited,
+            # How much it may use.
             record_limit=node.record_limit,
             state_cache_bytes=node.shares.state_cache,
+            exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),
+            # How the disks are doing.
             disk_is_full=lambda: not node.disk_watch.has_room,
             lacks_space=lambda: node.disk_watch.is_low or bool(membership.full_disks()),
             needs_trim=lambda: node.disk_watch.is_crowded or membership.any_needs_trim(),
-            awaited=calls.awaited,
             before_opening=self._disk.before_opening,
             log_damage=partial(_log_damage, self._log_server),
-            exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),
         )
 
     def _build_backup(self, worker: WorkerContext) -> BackupAgent | None:
