@@ -1,4 +1,35 @@
-"""The server of a Restate cluster in Python: durable execution on a replicated log."""
+"""The server of a Restate cluster in Python: durable execution on a replicated log.
+
+The server, from the top layer down. A package imports only those below it:
+
+    node         the process: reads the configuration, joins the cluster, starts the roles
+    roles        admin, http-ingress, log-server, metadata-server, worker
+    bifrost      the replicated log, as its writers and readers see it
+    worker_pool  gives attempts to the users' processes that have connected
+    access       tokens, and the audit trail
+    cluster      the metadata that all nodes share, and which nodes are alive
+    fabric       calls between nodes
+    protocol     pure decisions, without I/O: Raft, the sequencer, a partition's state machine
+    wire         encoders and decoders
+    runtime      the task center, and the ports to disk, network and clock: real and simulated
+    types        the values that all of these exchange
+
+In users' processes:
+
+    client       `embedded`, `connect` and `stream`; `embedding` exports their types and errors
+    tasks        `Tasks`: plain functions as background jobs
+    testing      the pytest fixture, with a cluster in virtual time
+    sdk          all that touches the internals of Restate's SDK for Python
+
+Tools:
+
+    ctl          `restatectl`
+    dev          `restate-node dev`
+    ingest       `restate-ingest`, which reads Kafka
+    sim          the deterministic simulator
+
+To read the server, begin at `node.process.main` and at `protocol.log.sequencer`.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -33,15 +64,25 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
         return getattr(client, name)
 
 
-def _number_steps() -> None:
-    """Patch the SDK to number its steps. This happens at the SDK's import, because a service over
-    HTTP calls nothing of ours before its first step.
+def _install_hooks() -> None:
+    """Do the three things that must precede any other code of this package, or of the SDK.
+
+    1. Check the installation. `restate-node` and `restate-node-slim` contain the same files, and
+       pip lets one overwrite the other. A mix of two releases must not touch any data.
+    2. Keep former import paths working, for programs that were written for earlier releases. This
+       adds an import finder, and lets each package add former names to its modules.
+    3. Patch Restate's SDK once it is imported, so that a stream knows which step writes to it. A
+       service over HTTP calls nothing of ours before its first step, so there is no later chance.
     """
-    from restate_node.sdk import patches
 
-    patches.number_steps()
+    def number_steps() -> None:
+        from restate_node.sdk import patches
+
+        patches.number_steps()
+
+    check_distributions(installed())
+    keep_former_paths(__name__)
+    after_import("restate.server_context", number_steps)
 
 
-check_distributions(installed())
-keep_former_paths(__name__)
-after_import("restate.server_context", _number_steps)
+_install_hooks()
