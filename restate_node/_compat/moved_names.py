@@ -16,6 +16,7 @@ MOVED_NAMES: Final = {
     "node.parts.LogServerComponents": "node.hosted_roles.log_server.LogServerRole",
     "node.parts.RunningNode": "node.parts.NodeParts",
     "node.parts.WorkerComponents": "node.hosted_roles.worker.WorkerRole",
+    "node.process.main.keep_diagnosing": "node.process.diagnosis.keep_diagnosing",
     "roles.worker.invoker.context.Run": "roles.worker.invoker.run_port.Run",
     "roles.worker.invoker.reports.PendingReports": "roles.worker.invoker.reports.RunReporter",
     "roles.worker.leader.duties.LeaderServices": "roles.worker.leader.duties.LeaderDuties",

@@ -12,7 +12,7 @@ import structlog
 
 from restate_node.cluster.fact_collection import ask_nodes
 from restate_node.node.context import NodeContext
-from restate_node.node.diagnostics.local_facts import LocalFactCollector
+from restate_node.node.diagnostics.local_facts import LocalFactCollector, ProcessProbes
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.documents import layout_of
 from restate_node.runtime.meters import Readings
@@ -38,6 +38,10 @@ class Doctor:
         self._recent: tuple[float, ClusterFacts] | None = None
         self._counts = Counter[tuple[str, Severity]]()
         node.fabric.router.serve(GetFacts, lambda _, request: self.own.read(request))
+
+    def attach(self, probes: ProcessProbes) -> None:
+        """Include the facts of this node's process from now on."""
+        self.own.probes = probes
 
     async def collect(
         self, request: GetFacts = FACTS_ONLY, *, only_own: bool = False

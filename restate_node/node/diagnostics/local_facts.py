@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
@@ -45,25 +46,32 @@ DISK_STEP_S: Final = 4.0
 STALLED_WORKERS_MAX: Final = 32
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessProbes:
+    """Reads the facts that only a real process has. A simulated node keeps the empty defaults."""
+
+    load: Callable[[], LoadFacts] = LoadFacts
+    paused_share: Callable[[], float] = float
+    security: Callable[[], SecurityFacts] = SecurityFacts
+    mounted: Callable[[], Mapping[str, bool]] = dict
+    rejected: Callable[[], tuple[str, ...]] = tuple
+    provider: Callable[[], JwksFacts | None] = lambda: None
+    details: Callable[[], Awaitable[BundleDetails]] | None = None
+    """Reads the details for a support bundle."""
+
+
 class LocalFactCollector:
     """Collects this node's facts for a diagnosis."""
 
     def __init__(self, node: NodeContext) -> None:
-        self.security: Callable[[], SecurityFacts] = SecurityFacts
-        self.mounted: Callable[[], Mapping[str, bool]] = dict
-        self.rejected: Callable[[], tuple[str, ...]] = tuple
-        self.provider: Callable[[], JwksFacts | None] = lambda: None
-        self.load: Callable[[], LoadFacts] = LoadFacts
-        self.paused_share: Callable[[], float] = float
-        self.details: Callable[[], Awaitable[BundleDetails]] | None = None
-        """Reads the details for a bundle. Only a real process sets this function."""
+        self.probes = ProcessProbes()
         self._node = node
         self._free = Trend[int](max(DISK_SPANS_S), DISK_STEP_S)
         self._shared: tuple[NodeOptions, dict[str, str]] | None = None
 
     async def read(self, request: GetFacts) -> NodeFacts:
         """The facts of this node. Cancellation-safe."""
-        node, running = self._node, self._node.running
+        node, running, probes = self._node, self._node.running, self.probes
         me, server = node.cache.me, node.metadata_server
         facts = NodeFacts(
             str(node.options.node_name),
@@ -73,12 +81,12 @@ class LocalFactCollector:
             uptime_ms=node.uptime_s * 1000,
             disk=self._disk(),
             vote=server and vote_of(me and me.id, server.status()),
-            load=replace(self.load(), paused=round(self.paused_share(), 2)),
+            load=replace(probes.load(), paused=round(probes.paused_share(), 2)),
             security=self._security(),
             options=self._shared_options(),
-            details=await self.details() if request.with_details and self.details else None,
+            details=await probes.details() if request.with_details and probes.details else None,
             restore=self._restore(),
-            provider=self.provider(),
+            provider=probes.provider(),
             trace_problem=self._trace_problem(),
             stalled_workers=self._stalled_workers(),
             crash_loops=self._node.workers.versions.crash_loops(),
@@ -103,9 +111,9 @@ class LocalFactCollector:
         return replace(facts, replicas=worker.replicas(), work=await worker.work())
 
     def _security(self) -> SecurityFacts:
-        ports = self.security()
-        rejected = (*self.rejected(), *ports.rejected_files)
-        return replace(ports, mounted_files=dict(self.mounted()), rejected_files=rejected)
+        ports = self.probes.security()
+        rejected = (*self.probes.rejected(), *ports.rejected_files)
+        return replace(ports, mounted_files=dict(self.probes.mounted()), rejected_files=rejected)
 
     def _trace_problem(self) -> str | None:
         tracer, options = self._node.ports.tracer, self._node.options.tracing

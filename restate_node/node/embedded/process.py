@@ -38,7 +38,7 @@ from restate_node.node.node import Node
 from restate_node.node.process.addresses import socket_directory
 from restate_node.node.process.build import build_node
 from restate_node.node.process.errors import CANNOT_BUILD, EXPECTED, StartError
-from restate_node.node.process.main import ProcessHooks, host_node
+from restate_node.node.process.serve import ProcessHooks, host_node
 from restate_node.node.process.setup import prepare_process
 from restate_node.node.reloading.reloader import first_settings
 from restate_node.node.serving.port_security import PortSecurity
@@ -139,7 +139,7 @@ class _EmbeddedServer:
         publish_sockets(home, sockets, resources)
         resources.callback((await accept_links(sockets / LINK_SOCKET, self._links.accept)).close)
         paths = {"fabric": sockets / FABRIC_SOCKET}
-        hosting = ProcessHooks(
+        process = ProcessHooks(
             plane,
             security,
             config.addresses,
@@ -148,14 +148,14 @@ class _EmbeddedServer:
             on_signal=shutdown.signalled,
             is_embedded=True,
         )
-        node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, hosting))
+        node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, process))
         node.tasks.spawn(TaskKind.BOOT, "other nodes", _refuse_cluster(node))
         node.tasks.spawn(TaskKind.BOOT, "ending", self._end(node, lingers=not config.addresses))
         watching = watch_files(
             home, self._lock, sockets, shutdown.stop, self._links.check_installation
         )
         node.tasks.spawn(TaskKind.BACKGROUND, "directory", watching)
-        cause = await host_node(node, hosting)
+        cause = await host_node(node, process)
         if cause.error is not None:
             trace = None if isinstance(cause.error, EXPECTED) else cause.error
             if self._links.has_served or trace is not None:
@@ -169,7 +169,7 @@ class _EmbeddedServer:
         for line in (*config.loaded.warnings, *complaints):
             logger.warning(line)
 
-    async def _serve(self, node: Node, hosting: ProcessHooks) -> None:
+    async def _serve(self, node: Node, process: ProcessHooks) -> None:
         """Serve the links. Only this OS user can open a link, so requests need no token.
 
         If a process that only makes calls has started this node, no application may use the node,
@@ -183,7 +183,7 @@ class _EmbeddedServer:
                 return options == given and config_text(options) == text
             return False
 
-        await hosting.listening.wait()
+        await process.listening.wait()
         node.tasks.spawn(TaskKind.BACKGROUND, "leases", _check_former_processes(node, self._home))
         if given is not None:
             remember_run(node.ports.disk, given)

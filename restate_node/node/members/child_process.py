@@ -22,11 +22,11 @@ from restate_node.node.members.setup import MemberSettings
 from restate_node.node.node import Node
 from restate_node.node.process.addresses import unix_sockets
 from restate_node.node.process.build import build_node
+from restate_node.node.process.diagnosis import keep_diagnosing
 from restate_node.node.process.errors import CANNOT_BUILD, EXIT_FAILED, StartError, exit_code
 from restate_node.node.process.fabric_port import serve_fabric_port
 from restate_node.node.process.late_imports import import_late_parts
 from restate_node.node.process.log_setup import configure_log
-from restate_node.node.process.main import keep_diagnosing
 from restate_node.node.process.setup import open_data_plane, prepare_process, watch_process
 from restate_node.node.reloading.config_diff import with_reloaded
 from restate_node.node.reloading.live_settings import Settings

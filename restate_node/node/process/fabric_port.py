@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from restate_node.access.audit import DenialLog
-from restate_node.node.diagnostics.bundle_details import read_details
 from restate_node.node.node import Node
 from restate_node.node.process.errors import StartError
 from restate_node.node.serving.control_audit import ControlAudit
@@ -58,7 +56,6 @@ async def serve_fabric_port(
     )
     plain = pages(node, handlers, watchdog)
     node.metrics_page = plain["/metrics"]
-    node.doctor.own.details = partial(read_details, node.live, plain["/metrics"])
     # Without a TCP port, other nodes use the socket, too.
     path, is_for_nodes = sockets.get("fabric"), node.options.listen_mode is ListenMode.UNIX
     control_plane = ControlPlane(

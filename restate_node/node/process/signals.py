@@ -6,6 +6,7 @@ import asyncio
 import signal
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from restate_node.node.node import Node
 from restate_node.node.reloading.jwks_refresher import JwksRefresher
@@ -22,18 +23,19 @@ def follow_signals(stop: Callable[[str], None]) -> None:
         loop.add_signal_handler(number, stop, f"received {name}")
 
 
-def keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: bool) -> asyncio.Event:
-    """Start the tasks that reload on file changes and SIGHUP, and that fetch the OIDC keys.
+class Reloading(NamedTuple):
+    """What keeps a node's settings current."""
 
-    The returned event is set after the first request to the OIDC provider.
-    """
+    files: Reloader
+    oidc_keys: JwksRefresher
+
+
+def keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: bool) -> Reloading:
+    """Start the tasks that reload on file changes and SIGHUP, and that fetch the OIDC keys."""
     reloader, keys = Reloader(node.live, file), JwksRefresher(node.live)
-    node.doctor.own.mounted = lambda: reloader.mounted
-    node.doctor.own.rejected = lambda: reloader.rejected
-    node.doctor.own.provider = keys.facts
     node.tasks.spawn(TaskKind.BACKGROUND, "reloader", reloader.run())
     node.tasks.spawn(TaskKind.BACKGROUND, "provider keys", keys.run())
     stop = partial(node.tasks.request_shutdown, "the terminal has closed")
     hangups = follow_hangups(reloader.ask, stop if ends_with_terminal else None)
     node.tasks.spawn(TaskKind.BACKGROUND, "hangups", hangups)
-    return keys.has_tried
+    return Reloading(reloader, keys)
