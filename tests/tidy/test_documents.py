@@ -126,7 +126,8 @@ def test_headline_figures_are_those_of_the_benchmarks() -> None:
     figures = re.findall(r"\d[\d.,]*\d", " ".join(cells))
     assert figures
     figures += re.findall(r"^client, 64 in flight +([\d,]+)$", readme, re.MULTILINE)
-    assert [figure for figure in figures if f"| {figure} " not in benchmarks] == []
+    stated = re.findall(r"\| ([\d.,]+)(?= )|takes ([\d.]+) times", benchmarks)
+    assert set(figures) - {cell or ratio for cell, ratio in stated} == set()
 
 
 def test_every_option_is_described() -> None:
