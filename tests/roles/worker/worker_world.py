@@ -84,7 +84,6 @@ from tests.waiting import until
 
 P0 = PartitionId(0)
 PARTITION = Partition(P0, LogId(0), KeyRange(0, (1 << 64) - 1))
-"""Virtual seconds after which a test gives up."""
 
 
 # ---------------------------------------------------------------- the log
@@ -356,6 +355,7 @@ class Worker:
             ),
             lacks_space=lambda: self.lacks_space,
             needs_trim=lambda: self.needs_trim,
+            **self.world.context_fields,
         )
         self.manager = PartitionManager(context, self.router, self.world.table)
         self.manager.start()
@@ -478,6 +478,8 @@ class World:
         self.record_bytes_max = RECORD_BYTES_MAX
         self.bucket: SimBucket | None = None
         """Where workers that boot from now on have their snapshots."""
+        self.context_fields: dict[str, Any] = {}
+        """Further fields of their `WorkerContext`."""
 
     def add_bucket(self) -> SimBucket:
         self.bucket = SimBucket(self.loop.streams.stream("bucket"), None, self.loop.trace)

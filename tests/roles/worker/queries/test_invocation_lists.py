@@ -199,6 +199,28 @@ def test_the_index_is_built_anew_after_another_release(seed: int) -> None:
     run(main, seed)
 
 
+def test_the_index_is_completed_with_many_running_invocations() -> None:
+    """Goal: lists use the index again after a restart. How: more than one page of them run."""
+
+    async def main(loop: SimLoop, volume: SimVolume) -> None:
+        disk = SimDisk(volume, loop.boot("node"))
+        store = await PartitionStore.open(disk, P)
+        transaction = store.begin()
+        transaction.put([write_applied(P, Lsn(1))])
+        record = InvocationRecord(Stage.INVOKED, TARGETS[0], 1, 1, 1, Retention(1000))
+        for number in range(100):
+            transaction.put(rows_of(raw_id(number, 1), record))
+        store.commit(transaction)
+        await store.flush()
+        await store.close()
+        store = await PartitionStore.open(disk, P)
+        assert not store.index.is_complete
+        store.build_index(100)
+        assert store.index.is_complete
+
+    run(main, 1)
+
+
 def test_leaders_find_the_keys_of_a_service() -> None:
     """Goal: `restate services status` costs the same with any history of a key. How: three keys
     with many calls each; one key is forgotten, and another in part.

@@ -209,6 +209,21 @@ def test_a_failed_flush_makes_nothing_durable() -> None:
     run(main)
 
 
+def test_a_commit_during_a_flush_is_not_reported_as_durable() -> None:
+    """Goal: the log is never trimmed past the disk. How: commit during a flush, then crash."""
+
+    async def main(host: Host) -> None:
+        store = await host.open()
+        write(store, 1, a="1")
+        flushing = asyncio.ensure_future(store.flush())
+        await asyncio.sleep(0)
+        write(store, 2, a="2")
+        await flushing
+        assert store.durable <= (await host.crash()).applied
+
+    run(main)
+
+
 def test_a_damaged_store_is_closed_again() -> None:
     """Goal: after a refusal to open, the files are free. How: damage the LSN, open twice."""
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 import pytest
 import structlog
 
 from restate_node.protocol.partition.rows import tables
-from restate_node.roles.worker.replica import applier
+from restate_node.roles.worker.loop_budget import PARTITIONS_TURN_S_MAX
+from restate_node.roles.worker.replica import applier, buffered_rows
 from restate_node.roles.worker.replica.applier import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.runtime.ports import StoreFull
+from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.data_format import Format, UnsupportedFormat
 from restate_node.types.log.offsets import Lsn
@@ -21,7 +24,7 @@ from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.wal import EnqueueStatePatch, Envelope, PatchState
 from restate_node.wire.wal import encode_record
-from tests.roles.worker.worker_world import P0, Worker, World, run
+from tests.roles.worker.worker_world import P0, MemoryLogs, MemoryReader, Worker, World, run
 
 
 def record(key: str, value: int) -> bytes:
@@ -249,9 +252,23 @@ def test_a_cancelled_final_flush_still_closes_the_store(monkeypatch: pytest.Monk
     run(main)
 
 
-def test_a_store_ahead_of_the_log_is_parked() -> None:
+def slow_down(monkeypatch: pytest.MonkeyPatch, owner: type, method: str, seconds: float) -> None:
+    inner = getattr(owner, method)
+
+    async def slowly(*arguments: object) -> object:
+        await asyncio.sleep(seconds)
+        return await inner(*arguments)
+
+    monkeypatch.setattr(owner, method, slowly)
+
+
+@pytest.mark.parametrize("find_tail_s", [0, 1])
+def test_a_store_ahead_of_the_log_is_parked(
+    find_tail_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Goal: a log that lost its end is noticed, nothing is applied twice. How: take records away
-    while the node is down; when they come back, it goes on."""
+    while the node is down; when they come back, it goes on. The tail may be slower than a claim."""
+    slow_down(monkeypatch, MemoryLogs, "find_tail", find_tail_s)
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -339,3 +356,60 @@ def test_replay_leaves_turns_to_others() -> None:
         assert turns > 3000 // (32 * FULL_SLICES_PER_TURN_MAX)
 
     run(main, options=WorkerOptions())
+
+
+def test_replay_keeps_to_the_budget_of_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: neither records nor writes of the buffer hold the loop for longer. How: each advances
+    the node's clock by its usual time, and another task adds that up for each turn.
+    """
+    record_s, worked_s = 0.001, [0.0]
+
+    def taking(seconds: float, work: Callable[..., object]) -> Callable[..., object]:
+        def timed(*arguments: object) -> object:
+            worked_s[0] += seconds
+            return work(*arguments)
+
+        return timed
+
+    async def main(world: World) -> None:
+        world.logs.run_records_max = 100
+        (one,) = await world.add_workers(1)
+        world.log.append(pack([record(f"k{number}", number) for number in range(100)]))
+        turns_s: list[float] = []
+
+        def measure(before_s: float) -> None:
+            turns_s.append(worked_s[0] - before_s)
+            if one.manager.stores()[P0].applied < 100:
+                world.loop.call_soon(measure, worked_s[0])
+
+        world.logs.on_read = lambda: measure(worked_s[0])
+        await world.order(None)
+        await world.caught_up(one)
+        assert applier.WRITE_S <= max(turns_s) <= PARTITIONS_TURN_S_MAX + 1.5 * record_s
+
+    monotonic = SimClock.monotonic
+    monkeypatch.setattr(SimClock, "monotonic", lambda clock: monotonic(clock) + worked_s[0])
+    monkeypatch.setattr(applier, "apply", taking(record_s, applier.apply))
+    monkeypatch.setattr(PartitionStore, "write", taking(applier.WRITE_S, PartitionStore.write))
+    monkeypatch.setattr(buffered_rows, "UNWRITTEN_ROWS_MAX", 16)
+    run(main, options=WorkerOptions())
+
+
+def test_a_replica_counts_as_caught_up_under_overload(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a partition that is too busy still gets replicas that may lead. How: the log grows
+    faster than the replica reads.
+    """
+    slow_down(monkeypatch, MemoryReader, "next", 1)
+
+    async def main(world: World) -> None:
+        world.logs.run_records_max = 1
+        (one,) = await world.add_workers(1)
+        world.log.append(pack([record("k", 0)]))
+        await world.order(None)
+        for _ in range(5):
+            world.log.append(pack([record("k", 1), record("k", 2)]))
+            await asyncio.sleep(1)
+        status = await one.status()
+        assert status is not None and status.replay_status is ReplayStatus.ACTIVE
+
+    run(main)
