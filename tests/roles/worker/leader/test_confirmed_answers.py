@@ -7,8 +7,10 @@ from functools import partial
 
 import pytest
 
+from restate_node.roles.worker.leader import submissions, unknown_invocations
 from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Success, id_text, raw_id
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import AttachStatus, ReadRows
 from tests.roles.worker.invocation_playground import Playground, ended, submit
 from tests.roles.worker.worker_world import P0, World, run
@@ -66,5 +68,42 @@ def test_a_confirmed_read_waits_for_the_log(seed: int) -> None:
         world.logs.held.set(False)
         assert (await confirmed).rows == [[id_text(call.id)]]
         await submitted
+
+    run(main, seed)
+
+
+def test_a_confirmed_read_fails_if_its_record_is_not_written(seed: int) -> None:
+    """Goal: the end of a term is no confirmation. How: the appender breaks during the wait."""
+
+    async def main(world: World) -> None:
+        worker, _ = await call_with_held_log(world)
+        confirming = asyncio.ensure_future(worker.manager.processor(P0).work.requests.confirm())
+        await asyncio.sleep(0.1)
+        world.logs.failing = True
+        world.logs.held.set(False)
+        with pytest.raises(RpcFailure):
+            await confirming
+
+    run(main, seed)
+
+
+def test_the_callers_that_wait_for_the_log_are_bounded(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a further lookup, and a further call, are refused. How: both limits are one."""
+    monkeypatch.setattr(submissions, "QUESTIONS_MAX", 1)
+    monkeypatch.setattr(unknown_invocations, "QUESTIONS_MAX", 1)
+
+    async def main(world: World) -> None:
+        worker, call = await call_with_held_log(world)
+        waiting = []
+        for ask in (partial(ended, worker, raw_id(7, 99)), partial(submit, worker, call)):
+            waiting.append(asyncio.ensure_future(ask()))
+            await asyncio.sleep(0.1)
+            with pytest.raises(RpcFailure) as refused:
+                await asyncio.wait_for(ask(), 1)
+            assert refused.value.code is RpcCode.OVERLOADED
+        world.logs.held.set(False)
+        await asyncio.gather(*waiting)
 
     run(main, seed)

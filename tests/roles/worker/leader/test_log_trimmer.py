@@ -10,11 +10,13 @@ import structlog
 
 from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
 from restate_node.roles.worker.snapshots import snapshotter
+from restate_node.types.data_format import Format
 from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
-from tests.roles.worker.worker_world import MemoryLogs, Worker, World, run
+from tests.roles.worker.peer_fabric import connect_peers
+from tests.roles.worker.worker_world import P0, MemoryLogs, Worker, World, run
 
 DELAY_MS = 60_000
 
@@ -266,3 +268,47 @@ def test_a_destination_without_an_interval_is_logged(
 
     snapshots = SnapshotOptions(snapshot_interval_ms=interval_ms)
     run(main, options=replace(options(None), snapshots=snapshots))
+
+
+@pytest.mark.parametrize("cluster_format", [Format.SECOND, Format.THIRD])
+def test_replicas_replace_snapshots_only_if_all_nodes_can_copy_stores(
+    cluster_format: Format,
+) -> None:
+    """Goal: no node of an earlier release meets a trim gap that it cannot bridge. How: two replicas
+    without a repository, and a disk that fills.
+    """
+
+    async def main(world: World) -> None:
+        world.cluster_format = cluster_format
+        connect_peers(world)
+        one, _ = await world.add_workers(2)
+        await world.elect(one)
+        await write(one, 3)
+        one.needs_trim = True
+        await asyncio.sleep(15)
+        assert bool(world.log.trimmed) is (cluster_format is Format.THIRD)
+
+    run(main, options=options(None))
+
+
+@pytest.mark.parametrize(
+    ("mode", "reason"),
+    [
+        (DurabilityMode.NONE, "worker.durability-mode is none"),
+        (DurabilityMode.REPLICA_SET_ONLY, None),
+        (DurabilityMode.SNAPSHOT_ONLY, "configured, and worker.durability-mode is snapshot-only"),
+        (None, "configured, and worker.snapshots.from-peers is off"),
+    ],
+)
+def test_the_setting_that_keeps_a_log_for_ever_is_named(
+    mode: DurabilityMode | None, reason: str | None
+) -> None:
+    """Goal: `doctor` says what to change before the disk fills. How: modes without a repository."""
+
+    async def main(world: World) -> None:
+        one, _ = await world.add_workers(2)
+        await world.order(one)
+        named = one.manager._why_untrimmed(P0)
+        assert named is None if reason is None else str(named).endswith(reason)
+
+    run(main, options=options(mode))

@@ -189,6 +189,8 @@ def test_a_broken_appender_ends_the_term(seed: int) -> None:
             return one.events[-1] == "follower 0"
 
         await until(follows)
+        with pytest.raises(RpcFailure, match="has no leader"):
+            await one.patch("k", value="x")
         world.logs.failing = False
         await world.elect(one)
         assert world.metadata.epoch(P0).epoch == 2

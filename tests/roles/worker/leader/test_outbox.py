@@ -1,0 +1,111 @@
+"""A leader delivers each message to the log of another partition, whatever that log does."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from restate_node.bifrost.errors import AppendFailed
+from restate_node.roles.worker.leader import outbox
+from restate_node.sim.workloads.fake_sdk import SdkContext
+from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partitions import PartitionTable
+from restate_node.wire import value_splitter
+from tests.roles.worker.invocation_playground import Playground, submit
+from tests.roles.worker.worker_world import P0, MemoryAppender, MemoryLogs, Worker, World, run
+from tests.waiting import until
+
+OTHER, OTHER_LOG = PartitionId(1), LogId(1)
+KEY = next(key for key in map(str, range(99)) if partition_key_of_key(key) >= 1 << 63)
+
+
+async def send(world: World, arguments: list[bytes]) -> tuple[Worker, list[bytes]]:
+    """Send to a partition that has no leader and no log yet. The list gets what arrives there."""
+    arrived: list[bytes] = []
+
+    async def spread(ctx: SdkContext) -> bytes:
+        for argument in arguments:
+            ctx.send("Counter", "add", KEY, argument)
+        return b""
+
+    async def add(ctx: SdkContext) -> bytes:
+        arrived.append(ctx.argument)
+        return b""
+
+    play = Playground(world, {"Greeter/spread": spread, "Counter/add": add})
+    world.table.set(PartitionTable.equal_ranges(2))
+    (worker,) = await world.add_workers(1)
+    world.place(1, partition=OTHER)
+    await world.elect(worker)
+    await submit(worker, play.call("Greeter", "spread"), wait=False)
+    return worker, arrived
+
+
+def test_a_message_whose_append_has_failed_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: it stays in the outbox for the next term, which also creates the other log if need be.
+    How: the other log refuses appends at first.
+    """
+    accept = MemoryAppender.submit
+
+    def refuse(appender: MemoryAppender, batch, on_committed) -> None:
+        if appender._log != OTHER_LOG:
+            accept(appender, batch, on_committed)
+            return
+        failure = AppendFailed("refused", maybe_written=False)
+        asyncio.get_running_loop().call_soon(on_committed, failure)
+
+    async def main(world: World) -> None:
+        monkeypatch.setattr(MemoryAppender, "submit", refuse)
+        worker, _ = await send(world, [b"1"])
+        await asyncio.sleep(1)
+        monkeypatch.undo()
+        await world.elect(worker)
+        await until(lambda: OTHER_LOG in world.logs.logs and world.logs.logs[OTHER_LOG].records)
+
+    run(main)
+
+
+def test_few_messages_are_in_flight_to_a_log_that_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the others wait without spinning, and follow later. How: the log is not created."""
+    monkeypatch.setattr(outbox, "MESSAGES_MAX", 2)
+    arguments = [b"%d" % number for number in range(5)]
+
+    async def only_the_first(logs: MemoryLogs, _: LogId) -> None:
+        logs.create(LogId(0))
+
+    async def main(world: World) -> None:
+        monkeypatch.setattr(MemoryLogs, "ensure_log", only_the_first)
+        worker, arrived = await send(world, arguments)
+        await asyncio.sleep(1)
+        assert len(world.logs.appenders[-1]._pending) == 2
+        world.logs.create(OTHER_LOG)
+        await world.elect(worker, OTHER)
+        await until(lambda: arrived == arguments)
+
+    run(main)
+
+
+def test_a_large_value_travels_with_its_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: it arrives whole, and waits for room instead of ending the term. How: the message
+    before it fills the appender of the other log, which is slow.
+    """
+    arguments, write = [bytes(3000), b"large" * 2000], MemoryAppender._write
+
+    async def slowly(appender: MemoryAppender, log) -> None:
+        await asyncio.sleep(0.5 if appender._log == OTHER_LOG else 0)
+        await write(appender, log)
+
+    async def main(world: World) -> None:
+        world.logs.full_bytes = 1000
+        worker, arrived = await send(world, arguments)
+        await until(lambda: OTHER_LOG in world.logs.logs)
+        await until(lambda: worker.manager.processor(P0).work.outbox.oldest_ms() is None)
+        await world.elect(worker, OTHER)
+        await until(lambda: arrived == arguments)
+
+    monkeypatch.setattr(MemoryAppender, "_write", slowly)
+    monkeypatch.setattr(value_splitter, "INLINE_BYTES_MAX", 4000)
+    monkeypatch.setattr(value_splitter, "PIECE_BYTES", 4000)
+    run(main)
