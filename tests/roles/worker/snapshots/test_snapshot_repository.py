@@ -14,7 +14,7 @@ from restate_node.roles.worker.snapshots.errors import (
     SnapshotTooOld,
 )
 from restate_node.roles.worker.snapshots.repository import PublishedSnapshot, RepositoryIdentity
-from restate_node.roles.worker.snapshots.transfer import Fill, NullTarget
+from restate_node.roles.worker.snapshots.transfer import READ_ATTEMPTS_MAX, Fill, NullTarget
 from restate_node.runtime.ports import (
     ObjectStoreDenied,
     ObjectStoreUnavailable,
@@ -26,6 +26,7 @@ from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.objects import ObjectFaults, ObjectStoreQuirks, SimObjectStore
 from restate_node.types.archives.snapshots import SnapshotId, parse_snapshot_path, snapshot_path
 from restate_node.types.data_format import UnsupportedFormat
+from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
 from tests.roles.worker.snapshots.snapshot_world import (
     DAMAGE,
@@ -39,6 +40,7 @@ from tests.roles.worker.snapshots.snapshot_world import (
     simulated,
     state,
 )
+from tests.waiting import until
 
 
 def test_what_is_published_can_be_downloaded() -> None:
@@ -435,5 +437,86 @@ def test_failed_deletions_are_reported_and_repeated() -> None:
         nodes.bucket.quirks = ObjectStoreQuirks()
         await repository.prune_again(P0)
         assert (repository.prune_failure(P0), len(nodes.bucket.objects)) == (None, 5)
+
+    simulated(1, scenario)
+
+
+def test_a_deletion_that_stops_halfway_leaves_no_manifest(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a snapshot that lacks files cannot pass for complete. How: its last file is locked."""
+    delete = SimObjectStore.delete
+
+    async def refusing(self: SimObjectStore, key: str) -> None:
+        if key.endswith("000002.sst"):
+            raise ObjectStoreDenied("it is locked")
+        await delete(self, key)
+
+    async def scenario() -> None:
+        nodes = Nodes()
+        old = (await publish(nodes.node(), 1)).snapshot
+        await publish(nodes.node(), 2)
+        await nodes.settled()
+        left = [key.rpartition("/")[2] for key in nodes.bucket.objects if old.path in key]
+        assert left == ["000002.sst"]
+
+    monkeypatch.setattr(SimObjectStore, "delete", refusing)
+    simulated(1, scenario)
+
+
+def test_a_download_that_fails_halfway_leaves_no_files() -> None:
+    """Goal: they do not fill the disk while the replica waits. How: an outage after one file."""
+
+    class Interrupted(Files):
+        async def write(self, name: str, fill: Fill) -> None:
+            if name != "000000.sst":
+                await until(lambda: self.contents)
+                nodes.bucket.outage = True
+            await super().write(name, fill)
+
+    async def scenario() -> None:
+        await publish(nodes.node(), 10)
+        with pytest.raises(ObjectStoreUnavailable):
+            await nodes.node().download(P0, target := Interrupted())
+        assert target.contents == {}
+
+    nodes = Nodes()
+    simulated(1, scenario)
+
+
+def test_files_that_were_copied_within_the_bucket_are_refused() -> None:
+    """Goal: a replica gets neither an older state nor another partition's. How: copy the files of a
+    snapshot over those of a later one, and the list of partition 0 to partition 1.
+    """
+
+    async def scenario() -> None:
+        nodes = Nodes()
+        repository, objects = nodes.node(retained=2), nodes.bucket.objects
+        older = (await publish(repository, 10)).snapshot
+        newer = (await publish(repository, 20)).snapshot
+        for key in [key for key in objects if older.path in key]:
+            objects[key.replace(older.path, newer.path)] = objects[key]
+        with pytest.raises(SnapshotCorrupt, match=f"is that of {older.path}"):
+            await repository.download(P0, Files(), at_least=Lsn(20))
+        objects[LATEST.replace("/0/", "/1/")] = objects[LATEST]
+        with pytest.raises(SnapshotCorrupt, match="is of partition 0"):
+            await repository.status(PartitionId(1))
+
+    simulated(1, scenario)
+
+
+def test_no_more_bytes_are_written_than_the_manifest_names() -> None:
+    """Goal: a wrong object cannot fill the disk. How: a file has grown in the bucket."""
+    written = bytearray()
+
+    class Measured(Files):
+        async def write(self, name: str, fill: Fill) -> None:
+            await fill(written.extend)
+
+    async def scenario() -> None:
+        nodes = Nodes()
+        published = await publish(nodes.node(), 7, Files({"a.sst": b"abc"}))
+        nodes.bucket.objects[f"pre/fix/0/{published.snapshot.path}/a.sst"] += bytes(1000)
+        with pytest.raises(SnapshotCorrupt, match="has more than the 3 bytes"):
+            await nodes.node().download(P0, Measured())
+        assert len(written) <= 3 * READ_ATTEMPTS_MAX
 
     simulated(1, scenario)

@@ -10,7 +10,8 @@ from itertools import pairwise
 import pytest
 import structlog
 
-from restate_node.runtime.simulated.objects import ObjectFaults, SimObjectStore
+from restate_node.roles.worker.snapshots.snapshotter import REFRESH_INTERVAL_S
+from restate_node.runtime.simulated.objects import ObjectFaults, ObjectStoreQuirks, SimObjectStore
 from restate_node.types.log.records import pack
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import ReplayStatus
@@ -318,5 +319,26 @@ def test_an_unexpected_failure_leaves_the_leader_alone(monkeypatch: pytest.Monke
         assert "repository cannot be read" in events
         assert not [event for event in events if "processor" in event]
         await one.patch("k", value="on")
+
+    run(main)
+
+
+def test_a_failed_deletion_is_repeated_without_a_further_snapshot() -> None:
+    """Goal: an idle partition leaves no old files. How: credentials expire after a snapshot."""
+
+    async def main(world: World) -> None:
+        one = await leader_with_records(world, 1)
+        bucket = world.bucket
+        assert bucket is not None
+        old = (await one.snapshot()).snapshot_id
+        await one.patch("k", value="later")
+        await world.caught_up(one)
+        await one.snapshot()
+        bucket.quirks = ObjectStoreQuirks(has_expired_credentials=True)
+        await asyncio.sleep(1)
+        bucket.quirks = ObjectStoreQuirks()
+        assert any(old in key for key in bucket.objects)
+        await asyncio.sleep(REFRESH_INTERVAL_S + 2)
+        assert not any(old in key for key in bucket.objects)
 
     run(main)
