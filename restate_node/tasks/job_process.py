@@ -27,6 +27,7 @@ from typing import Final
 import restate
 
 import restate_node
+from restate_node.client.host.helper_processes import interpreter
 from restate_node.tasks.errors import CodeChangedError, JobProcessError
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.node_access import ask
@@ -150,7 +151,8 @@ class _JobProcess:
 
 def _start_guard(lifeline: int, channel: int) -> subprocess.Popen[bytes]:
     """Start a guard. SIGTERM stays blocked in the guard until it has set its handler."""
-    program = [sys.executable, "-P", str(Path(__file__).with_name("guard.py"))]
+    python = interpreter() if "uwsgi" in sys.modules else sys.executable  # There it is the server.
+    program = [python, "-P", str(Path(__file__).with_name("guard.py"))]
     former = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     try:
         return subprocess.Popen(

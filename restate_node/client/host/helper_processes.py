@@ -24,7 +24,7 @@ def start_helper(arguments: Sequence[str], **options: Any) -> subprocess.Popen[b
     as a child of the calling step. It is hidden from debuggers, which would make it wait for an
     editor.
     """
-    command = [_interpreter(), *arguments]
+    command = [interpreter(), *arguments]
     with getattr(sys.modules.get("pydevd"), "skip_subprocess_arg_patch", nullcontext)():
         start: Any = subprocess.Popen
         return Context().run(start, command, start_new_session=True, **options)
@@ -52,7 +52,7 @@ def library_path() -> str:
     return os.pathsep.join([*paths, str(Path(__file__).parents[3])])
 
 
-def _interpreter() -> str:
+def interpreter() -> str:
     """The path of a Python interpreter of this version.
 
     Under uWSGI and mod_wsgi, `sys.executable` is the web server instead.
