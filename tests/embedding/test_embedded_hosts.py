@@ -7,8 +7,6 @@ import os
 import re
 import shlex
 import signal
-import site
-import subprocess
 import sys
 from pathlib import Path
 from types import ModuleType
@@ -20,6 +18,7 @@ import restate_node
 from restate_node.embedding import EmbeddingError
 from tests.embedding.club_site import WITHIN_S, Club, ended
 from tests.embedding.embedded_nodes import ROOT, end_node, fetch, output_of
+from tests.embedding.uwsgi_program import GRACEFUL_STOP, install_uwsgi
 from tests.ports import HOST, free_ports
 from tests.waiting import until
 
@@ -27,9 +26,8 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 GUNICORN = f"-m gunicorn --bind={HOST}:PORT"
 UVICORN = "-m uvicorn club.asgi:application --port=PORT --loop=uvloop"
-UWSGI = (
-    f"--http-socket={HOST}:PORT --module=club.wsgi --need-app --processes=2 "
-    "--hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
+UWSGI = f"--http-socket={HOST}:PORT --module=club.wsgi --need-app --processes=2 " + shlex.join(
+    GRACEFUL_STOP
 )
 SERVERS = {
     "gunicorn": f"{GUNICORN} --workers=2 club.wsgi",
@@ -179,15 +177,7 @@ with restate_node.embedded(restate.app([shop])) as node:
 
 @pytest.fixture(scope="module")
 def uwsgi(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """It needs a compiler, so it gets an environment of its own, which sees this one's packages."""
-    venv, uv = tmp_path_factory.mktemp("uwsgi"), Path(sys.executable).with_name("uv")
-    subprocess.run([uv, "venv", "--quiet", "--python", sys.executable, venv], check=True)
-    subprocess.run([uv, "pip", "install", "--quiet", "--python", venv, "uwsgi"], check=True)
-    (packages,) = venv.glob("lib/*/site-packages")
-    (packages / "ours.pth").write_text(
-        f"import site; site.addsitedir({site.getsitepackages()[0]!r})"
-    )
-    return venv / "bin/uwsgi"
+    return install_uwsgi(tmp_path_factory.mktemp("uwsgi"))
 
 
 async def restart_during_a_step(club: Club, line: str, program: str | Path) -> None:

@@ -57,3 +57,13 @@ def test_a_job_ends_as_the_manual_says(driver_of, host: Host, ending: Ending, ki
 def test_a_sample_of_the_endings(driver_of, ending: Ending, kind: Kind) -> None:
     """Goal: the CI runs some cells for each change. How: one round of two endings in a script."""
     assert driver_of(Host.SCRIPT).outcomes(kind, ending, 1) == [expected(kind, ending)]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("host", "ending"),
+    [(Host.STARTED_SCRIPT, Ending.PROGRAM_ENDS), (Host.FLASK_RUN, Ending.GROUP_CTRL_C)],
+)
+def test_a_sample_of_the_endings_after_start(driver_of, host: Host, ending: Ending) -> None:
+    """Goal: the same for `start()`. How: two ends of a program that show no signal."""
+    assert driver_of(host).outcomes(Kind.DEF, ending, 1) == [expected(Kind.DEF, ending)]

@@ -14,12 +14,14 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from threading import Event
 from time import monotonic
 from typing import Any
 
+from tests.embedding.uwsgi_program import GRACEFUL_STOP, install_uwsgi
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import NodeProcess, end, guarded
 from tests.tasks.endings import rules
@@ -32,6 +34,8 @@ WITHIN_S = 180
 POLL_S = 0.05
 FLAGS = "--concurrency=16", "--stop-timeout=120"
 ENDED = "succeeded", "failed", "cancelled"
+LEAVING = {*rules.BLOCK_ENDS, Ending.PROGRAM_ENDS}
+"""The endings for which a script gets a line of input."""
 
 
 class HostDriver:
@@ -89,6 +93,8 @@ class HostDriver:
         if kind is Kind.REUSED_PROCESS:
             self._final_status(self._ask("enqueue", kind, f"{name}/former", []))
         plan = ["convert" if ending in rules.TO_GROUP else "wait"]
+        plan += ["slowly"] if self._host in rules.WITH_SLOW_SUBPROCESS else []
+        plan += ["pool"] if ending is Ending.PROGRAM_ENDS else []
         plan += ["raise"] if ending in rules.RAISING else []
         task = kind + "_with_retry" * (ending is Ending.RAISES_WITH_RETRY)
         return self._ask(
@@ -108,14 +114,14 @@ class HostDriver:
             os.killpg(process.pid, signal.SIGINT if is_ctrl_c else signal.SIGTERM)
         elif ending is Ending.SIGKILL:
             self._kill_host()
-        elif ending in rules.BLOCK_ENDS:
+        elif ending in LEAVING:
             assert process.stdin is not None
             before = self._log.read_text().count("leaving\n")
             print(file=process.stdin, flush=True)
             self._wait(lambda: self._log.read_text().count("leaving\n") > before)
         if ending not in (*rules.TIMING_OUT, Ending.CANCELLED, Ending.SIGKILL):
             open_gate()
-        if ending in rules.SIGNALS | rules.BLOCK_ENDS:
+        if ending in rules.SIGNALS | LEAVING:
             self._wait(lambda: process.poll() is not None)
             self._kill_host()
             self._process = self._start_host()
@@ -171,6 +177,13 @@ class HostDriver:
                 command = "uvicorn", "hosts:asgi", f"--host={HOST}", "--port=0"
             case Host.GUNICORN:
                 command = "gunicorn", "hosts:wsgi()", f"--bind={HOST}:0", "--no-control-socket"
+            case Host.UWSGI:
+                flags = "--master", "--need-app", "--module=hosts:wsgi()", *GRACEFUL_STOP
+                return self._spawn(f"--http-socket={HOST}:0", *flags, program=self._uwsgi)
+            case Host.FLASK_RUN:
+                command = "flask", "--app=hosts:flask_app()", "run", f"--host={HOST}", "--port=0"
+            case Host.STARTED_SCRIPT:
+                command = "hosts", "start"
         return self._spawn("-m", *command)
 
     def _kill_host(self) -> None:
@@ -178,11 +191,17 @@ class HostDriver:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.communicate()
 
-    def _spawn(self, *arguments: str, stdout: int | None = None) -> subprocess.Popen[str]:
+    @cached_property
+    def _uwsgi(self) -> str:
+        return str(install_uwsgi(self._home / "uwsgi"))
+
+    def _spawn(
+        self, *arguments: str, stdout: int | None = None, program: str = sys.executable
+    ) -> subprocess.Popen[str]:
         variables = {"DJANGO_SETTINGS_MODULE": "settings", "SITE_NODE": json.dumps(self._node)}
         with self._log.open("a") as log:
             return subprocess.Popen(
-                guarded([sys.executable, *arguments]),
+                guarded([program, *arguments]),
                 stdin=PIPE,
                 stdout=stdout or log,
                 stderr=log if stdout else STDOUT,

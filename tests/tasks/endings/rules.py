@@ -26,7 +26,10 @@ class Host(StrEnum):
     UVICORN = auto()
     """With `async with` in its lifespan."""
     GUNICORN = auto()
-    """With `start()`."""
+    """With `start()`, as the following hosts."""
+    UWSGI = auto()
+    FLASK_RUN = auto()
+    STARTED_SCRIPT = auto()
 
 
 class Ending(StrEnum):
@@ -44,11 +47,18 @@ class Ending(StrEnum):
     BLOCK_ENDS_JOB_RETURNS = auto()
     BLOCK_ENDS_JOB_RAISES = auto()
     BLOCK_ENDS_TIME_LIMIT = auto()
+    PROGRAM_ENDS = auto()
+    """The main thread ends, and Python then refuses the job a process pool."""
 
 
 IN_PROCESS = {Kind.NEW_PROCESS, Kind.REUSED_PROCESS}
 OF_DJANGO = {Kind.DJANGO_DEF, Kind.DJANGO_ASYNC}
 WITH_OWN_LOOP = {Kind.DECORATED, Kind.REUSED_PROCESS, Kind.DJANGO_ASYNC}
+
+WITH_SLOW_SUBPROCESS = {Host.UWSGI, Host.FLASK_RUN, Host.STARTED_SCRIPT}
+"""Their jobs' subprocesses need three seconds to end after a signal, as an encoder does. One that
+ends at once would meet the race that the manual describes for these hosts.
+"""
 
 RAISING = {Ending.RAISES, Ending.RAISES_WITH_RETRY, Ending.BLOCK_ENDS_JOB_RAISES}
 TIMING_OUT = {Ending.TIME_LIMIT, Ending.BLOCK_ENDS_TIME_LIMIT}
@@ -71,6 +81,10 @@ def kinds_of(host: Host, ending: Ending) -> list[Kind]:
     """The kinds of job that can have this ending in this host."""
     if ending in BLOCK_ENDS and host is not Host.SCRIPT:
         return []
+    if host is Host.UWSGI and ending is Ending.GROUP_SIGTERM:
+        return []  # Its worker gets two signals, and may crash or hang: see the manual on hosting.
+    if ending is Ending.PROGRAM_ENDS:
+        return [Kind.DEF] if host is Host.STARTED_SCRIPT else []
     if ending in TIMING_OUT:
         return [kind for kind in Kind if kind in IN_PROCESS]
     has_retry = ending is Ending.RAISES_WITH_RETRY
@@ -82,6 +96,8 @@ def expected(kind: Kind, ending: Ending) -> Outcome:
     # A job runs again after a crash, for a retry, and if a signal has ended its subprocess. The
     # process of a job has a group of its own, which that signal does not reach.
     is_hit = ending in TO_GROUP and kind not in IN_PROCESS
+    # It also runs again if the end of a program without a `with` block has failed it.
+    is_hit |= ending is Ending.PROGRAM_ENDS
     starts = 2 if is_hit or ending in (Ending.SIGKILL, Ending.RAISES_WITH_RETRY) else 1
     # Each run cleans up, unless its process is killed.
     is_ended = kind in IN_PROCESS and ending in (*TIMING_OUT, Ending.CANCELLED)

@@ -1,6 +1,7 @@
-"""The programs that run jobs beside other work: a script, and the applications of two servers."""
+"""The programs that run jobs beside other work: two scripts, and the applications of servers."""
 
 import sys
+from contextlib import nullcontext
 
 from django.conf import settings
 
@@ -26,7 +27,14 @@ def wsgi():
     return lambda environ, start_response: []
 
 
+def flask_app():
+    from flask import Flask
+
+    block().start()
+    return Flask(__name__)
+
+
 if __name__ == "__main__":
-    with block():
+    with nullcontext(block().start()) if "start" in sys.argv else block():
         sys.stdin.readline()
         print("leaving", flush=True)

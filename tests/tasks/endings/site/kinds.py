@@ -2,16 +2,20 @@
 
 wait      until its gate opens, or until it is cancelled. Only its first run waits
 convert   the same, in a subprocess
+slowly    that subprocess needs three seconds to end after a signal
+pool      use a process pool. The first run does so when its program has begun to end
 raise     raise at its end, instead of returning
 """
 
 import asyncio
+import concurrent.futures
 import os
 import subprocess
 import time
 from contextlib import suppress
 from functools import wraps
 from pathlib import Path
+from subprocess import PIPE
 
 import restate
 from asgiref.sync import sync_to_async
@@ -23,6 +27,7 @@ from restate_node.tasks.django.api import base, signals
 LEDGER = Path("../ledger")
 POLL_S = 0.05
 SHORT_LIMIT_S, LONG_LIMIT_S = 2, 600
+SLOW_CONVERTER = "trap 'sleep 3; exit 255' TERM INT; (echo; exec cat)"
 
 jobs = restate_node.Tasks("Jobs")
 
@@ -63,6 +68,19 @@ def must_wait(job):
     return os.path.exists(gate_of(job))
 
 
+def converter_of(plan):
+    """The command of a subprocess that prints a line when it is ready for a signal."""
+    return "sh", "-c", SLOW_CONVERTER if "slowly" in plan else "echo; exec cat"
+
+
+def use_pool(*, at_exit):
+    from restate_node.sdk.step_host import STEP_HOST
+
+    while at_exit and not STEP_HOST.get().is_process_ending:
+        time.sleep(POLL_S)
+    concurrent.futures.ProcessPoolExecutor(1).shutdown()
+
+
 def work(job, plan):
     plan = start(job, plan)
     try:
@@ -71,10 +89,16 @@ def work(job, plan):
             while must_wait(job):
                 time.sleep(POLL_S)
         if "convert" in plan:
-            with open(gate_of(job)) as gate, subprocess.Popen("cat", stdin=gate) as converter:
+            with (
+                open(gate_of(job)) as gate,
+                subprocess.Popen(converter_of(plan), stdin=gate, stdout=PIPE) as converter,
+            ):
+                converter.stdout.readline()
                 note(job, "waits")
             if converter.returncode:
                 raise OSError("the converter has failed")
+        if "pool" in plan:
+            use_pool(at_exit="wait" in plan)
         if "raise" in plan:
             raise KeyError("vat")
     finally:
@@ -92,8 +116,11 @@ async def async_work(job, plan, *, has_own_loop=True):
                 await asyncio.sleep(POLL_S)
         if "convert" in plan:
             gate = os.open(gate_of(job), os.O_RDONLY)
-            converter = await asyncio.create_subprocess_exec("cat", stdin=gate)
+            converter = await asyncio.create_subprocess_exec(
+                *converter_of(plan), stdin=gate, stdout=PIPE
+            )
             os.close(gate)
+            await converter.stdout.readline()
             note(job, "waits")
             if await converter.wait():
                 raise OSError("the converter has failed")
