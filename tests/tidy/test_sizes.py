@@ -8,7 +8,11 @@ import re
 from tests.tidy.sources import everything, functions, of_package
 
 FILE_LINES_MAX = 600
-LONG_FILES: dict[str, str] = {}
+LONG_FILES: dict[str, str] = {
+    "restate_node/roles/worker/snapshots/repository.py": (
+        "publishing, downloading and pruning share the invariants of `latest.json`"
+    ),
+}
 """The files with one job that may exceed `FILE_LINES_MAX`: for each path, the reason."""
 FUNCTION_LINES_MAX = 70
 LINE_CHARACTERS_MAX = 100
