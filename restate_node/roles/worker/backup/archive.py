@@ -116,6 +116,7 @@ class Archive:
         Raises PreconditionFailed.
         """
         content = encode_manifest(claim)
+        # The copy comes second, or a cluster that loses the race would have overwritten it.
         await self._objects.put(self._prefix + CLAIM_FILE, content, condition)
         await self._objects.put(self._prefix + CLAIM_COPY, content, Unconditional())
 
@@ -139,6 +140,7 @@ class ClusterArchive:
     async def increment(self, number: int) -> Increment:
         key = self._key("increments", _increment_name(number))
         found = decode_manifest(await self._manifest(key), Increment, key)
+        # A copied manifest has a valid digest, but a restore would replay the wrong records.
         if (found.fingerprint, found.number) != (self.fingerprint, number):
             raise CorruptBackup(f"{key} is the manifest of another increment")
         return found
@@ -221,6 +223,7 @@ class _MemoryTarget:
         self.content = bytearray()
 
     async def write(self, name: str, fill: Fill) -> None:
+        # A download that has failed halfway is repeated, and its digest covers only the last try.
         await self.clear()
         await fill(self.content.extend)
 

@@ -49,6 +49,7 @@ async def expire(
     gone = catalog.expired(now_ms, kept_ms)
     kept = [base.full for base in catalog.bases if base not in gone]
     needless: list[_Expired] = []
+    # Without a usable full backup, nothing shows which files are needless.
     if kept:
         for fingerprint in catalog.claim.histories:
             own = [full for full in kept if full.fingerprint == fingerprint]
@@ -60,6 +61,7 @@ async def expire(
     files = [file for group in needless for file in group.files]
     progress.begin("deleting files", len(files))
     if not is_dry_run:
+        # With all folders at once, an interrupted expiry could leave a manifest without its files.
         for group in needless:
             await side_by_side(group.files, partial(_delete, group, progress))
     return ExpiryResult(

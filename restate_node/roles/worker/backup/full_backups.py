@@ -48,6 +48,7 @@ async def take_full_backup(
     try:
         stores = await _copy_stores(context, name, before, progress)
         last = await upload_all()
+        # Across a gap in the records, no restore could bring the stores to a consistent cut.
         if (await upload_all()).series != before.series:
             raise BackupError("a log was trimmed before its upload, while the stores were copied")
         await _check_files(context.history, name, stores)
@@ -65,6 +66,7 @@ async def take_full_backup(
         stores=stores,
         is_extra=is_extra,
     )
+    # Last of all: with a manifest, the backup counts, and an expiry may delete the one before it.
     await context.history.write_full(full)
     return full
 

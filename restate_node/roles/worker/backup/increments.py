@@ -102,6 +102,7 @@ class IncrementWriter:
         former, clock = self._catalog.head, self._context.worker.clock
         began_s = clock.monotonic()
         await self._refresh(MetadataKind.LOGS)
+        # By an outdated chain, a log can seem shorter than it is, which would end the series.
         self._has_newest_chains = self.shortfall is None
         await side_by_side(self._partitions, self._find_end)
         series = await self._continue(former)
@@ -176,12 +177,14 @@ class IncrementWriter:
         """Upload the records after the former increment, or begin a series. Returns the series."""
         if former is not None:
             try:
+                # Without all steps, a restore to an ambiguous time could choose the wrong records.
                 if len(former.steps) > STEPS_MAX:
                     raise LogDiverged("the clock of the cluster was set back too often")
                 await self._upload_records(former.positions)
                 return former.series
             except LogDiverged as reason:
                 logger.warning("backup has a gap; a full backup follows", reason=str(reason))
+        # A series needs a position in each log, from which its next increment continues.
         if len(self._ends) < len(self._partitions):
             raise BackupError(f"the backup cannot begin: {self.shortfall}")
         await side_by_side(self._partitions, self._begin_at_end)
@@ -199,6 +202,7 @@ class IncrementWriter:
     async def _upload_records(self, after: Positions) -> None:
         for one in self._partitions:
             is_shorter = one.id in self._ends and self._ends[one.id] < after[one.id].lsn
+            # The log will reuse these LSNs, and the series would mix two histories.
             if is_shorter and self._has_newest_chains:
                 raise LogDiverged(f"log {one.log_id} is shorter than what was uploaded")
         # Each round begins with another log, so that a long backlog delays none of them for good.

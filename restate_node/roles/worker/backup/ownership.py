@@ -62,6 +62,7 @@ class OwnershipLease:
         )
         if isinstance(claim, str):
             text = f"this cluster does not write to {archive.url}: {claim}"
+            # Waiting does not end these refusals, but `doctor` would show them as a passing wait.
             if self._has_owner_written or isinstance(decide(is_owner_silent=True), str):
                 raise BackupError(text)
             raise ClaimPending(text, self._wait_ms() if is_heir else 0)
@@ -77,6 +78,7 @@ class OwnershipLease:
     async def _is_silent(self, owner: OwnershipClaim) -> bool:
         context, (fingerprint, number) = self._context, self._seen
         known = number if fingerprint == owner.fingerprint else 0
+        # Before the read: the time that a slow read takes is no silence of the owner.
         asked_s = context.worker.clock.monotonic()
         end = await find_end(context.archive.history(owner.fingerprint), known)
         if (seen := (owner.fingerprint, end.highest_number)) != self._seen:

@@ -81,6 +81,7 @@ class RecordFiles:
     async def flush(self) -> None:
         """Upload the records that are in no file yet."""
         self.record_bytes += self._run_bytes
+        # Before the waits: other readers add runs meanwhile, which belong to the next file.
         runs, self._runs, self._run_bytes = self._runs, [], 0
 
         def encode() -> tuple[SnapshotFile, bytes]:
@@ -103,6 +104,7 @@ class RecordFiles:
         log_id = context.cache.partition_table.value.partitions[log].log_id
         reader = context.log.reader(log_id, max(known.lsn, OLDEST_LSN))
         while self._has_more(log) and self._read_bytes < bytes_max:
+            # A share that takes too long fails, and all that it has read is read again.
             if (left_s := until_s - context.worker.clock.monotonic()) <= 0:
                 return
             try:

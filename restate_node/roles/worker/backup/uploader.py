@@ -170,6 +170,7 @@ class Uploader:
             return await self._reread(is_ordered=is_ordered, despite_hold=despite_hold)
 
     async def _reread(self, *, is_ordered: bool = False, despite_hold: bool = False) -> Catalog:
+        # If this read fails, the next upload must repeat it, and not trust the former claim.
         context, self._reread_at_s = self._context, 0.0
         claim = await self._ownership.claim(is_ordered=is_ordered, despite_hold=despite_hold)
         if self.catalog.value is None:
@@ -188,6 +189,8 @@ class Uploader:
         now_s, last = self._context.worker.clock.monotonic(), self._written
         pause_ms_max = self._context.options.upload_interval_ms + SILENT_MS_MIN / 2
         has_paused = last is None or (now_s - last.at_s) * 1000 > pause_ms_max
+        # After a pause, a restored cluster may have taken this one for dead, and claimed the
+        # destination.
         if now_s >= self._reread_at_s or has_paused:
             await self._reread()
         while True:

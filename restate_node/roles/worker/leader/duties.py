@@ -242,11 +242,13 @@ class LeaderDuties:
         if self._is_behind:
             self._caught_up.clear()
             await self._caught_up.wait()
+        # At its hard limit, the appender would fail a report, and that would end the term.
         await self._term.appender.room()
 
     def report(self, progress: RunReport, written: Callable[[], None]) -> None:
         """Write an attempt's report to the log. Reports after the end of the term are dropped."""
         if self._term.over.is_set():
+            # The caller counts the report as unwritten only after this method has returned.
             self._loop.call_soon(written)
         else:
             self._term.propose(partition_key_of_id(progress.invocation), progress, written)
@@ -267,6 +269,7 @@ class LeaderDuties:
         if not self._term.over.is_set():
             key, written = partition_key_of_id(run.invocation), asyncio.Event()
             self._term.propose(key, wal.StorePiece(piece, run), written.set)
+            # The sender frees the piece's memory at the return, and would then read without limit.
             await written.wait()
 
     # ------------------------------------------------------------ queries

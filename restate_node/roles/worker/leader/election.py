@@ -136,6 +136,8 @@ class LeaderElector:
     async def _campaign(self, replay: LogApplier) -> None:
         try:
             await self._context.log.ensure_log(self._partition.log_id)
+            # Only the tail shows that the store is not ahead of its log. With an epoch, such a
+            # replica would depose a sound leader, and could not lead itself.
             await replay.target_found()
             metadata = await self._claim()
         except (LogError, MetadataError, CodecError) as error:
@@ -162,8 +164,10 @@ class LeaderElector:
 
         def edit(blob: bytes | None) -> bytes | None:
             nonlocal claimed
+            # After a lost race this runs again, and the epoch of the former try is another node's.
             claimed = None
             present = None if blob is None else decode_epoch_metadata(blob)
+            # After an outdated order, a former replica would depose the leader, and then stop.
             if present is None or self._context.me.id not in present.replicas:
                 return None
             claimed = present.claim_leadership(self._context.me)
@@ -185,6 +189,7 @@ class LeaderElector:
         term = self._term = Term(appender, number.epoch, producer, self._context.clock, limit)
         name = f"appender of partition {self._partition.id}"
         running = self._context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, name, appender.run())
+        # Otherwise the term would outlive its appender, and could write nothing.
         running.add_done_callback(lambda _: term.over.set())
         try:
             term.announce(number, self._partition.key_range.start, command)
@@ -235,6 +240,7 @@ class LeaderElector:
         False if this node does not lead, or has no room.
         """
         term = self._term
+        # A full appender could fail this record, and that would end the term.
         if term is None or not self.leadership.is_leader or term.appender.is_full:
             return False
         term.propose(self._partition.key_range.start, command)

@@ -116,8 +116,10 @@ class LogTrimmer:
         for round_ in count(1):
             await asyncio.sleep(URGENT_INTERVAL_S if needs_trim() else PROPOSE_INTERVAL_S)
             points = await self._propose()
+            # Only for speed: each trim costs requests to the log servers.
             if round_ % ROUNDS_PER_TRIM and not needs_trim():
                 continue
+            # During the wait, a term may have ended, or replicas may have been found to differ.
             for led, _ in self._led():
                 if led.partition.id in points:
                     await self._trim(led, points[led.partition.id])
@@ -167,12 +169,14 @@ class LogTrimmer:
     def _why_not_from_peers(self) -> str | None:
         if not self._context.options.snapshots.from_peers or self._context.fabric is None:
             return "worker.snapshots.from-peers is off"
+        # A log that is trimmed without a snapshot would leave such a node at a trim gap for good.
         if not self._context.cluster_format.has(Feature.CHECKPOINTS):
             return "nodes of an earlier release cannot get stores from their peers"
         return None
 
     def _has_fewer_copies(self, epoch: EpochMetadata) -> bool:
         of_log = self._neighbours.log_replication()
+        # The next replica set counts, too: it will be the only one when the move has ended.
         sets = [one for one in (epoch.current, epoch.next) if one is not None]
         return not all(one.replication.survives_as_much_as(of_log) for one in sets)
 

@@ -101,6 +101,7 @@ class Outbox:
             async with asyncio.TaskGroup() as group:
                 while True:
                     await self._wake.wait()
+                    # Only after the wait, or a wake-up during the last `_send` would be lost.
                     self._wake.clear()
                     await self._send(group)
         except* AppendFailed:
@@ -116,6 +117,7 @@ class Outbox:
 
     async def _send(self, group: asyncio.TaskGroup) -> None:
         room = min(MESSAGES_MAX - len(self._under_way), MESSAGES_PER_TURN_MAX)
+        # `_committed` wakes this task. Waking itself below, it would spin while the log stalls.
         if room <= 0:
             return
         for number in range(self._next, min(self._end, self._next + room)):
@@ -125,6 +127,7 @@ class Outbox:
             batch = self._term.batch_of(self._envelope(number, message))
             if (value := large_value_in(self._store, batch.body)) is not None:
                 await self._send_pieces(appender, number, message, value)
+            # At its hard limit, the appender would fail a message, and so end each term.
             await appender.room()
             self._under_way[number] = False
             self._next = number + 1
@@ -157,6 +160,7 @@ class Outbox:
         appender = self._appenders.get(target.log_id)
         while appender is None:
             try:
+                # The other partition may never have had a leader, and so may have no log.
                 await self._log.ensure_log(target.log_id)
             except LogError as error:
                 logger.info(
@@ -175,11 +179,13 @@ class Outbox:
 
         A permanent failure ends the leadership term. The next leader sends the message again.
         """
+        # Counted as arrived, the message would be removed from the outbox, and be lost.
         if isinstance(result, AppendFailed):
             self._term.over.set()
             return
         self._under_way[number] = True
         was_full = len(self._under_way) >= MESSAGES_MAX
+        # Logs commit independently, and a truncation removes all messages up to its number.
         while self._under_way.get(self._arrived + 1):
             self._arrived += 1
             del self._under_way[self._arrived]

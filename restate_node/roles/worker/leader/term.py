@@ -96,6 +96,7 @@ class Term:
     def _own_committed(
         self, written: Callable[[], None] | None, result: Lsn | AppendFailed
     ) -> None:
+        # Later records would be applied without this one, such as the next entries of a journal.
         if isinstance(result, AppendFailed):
             self.over.set()
         else:

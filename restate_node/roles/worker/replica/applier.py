@@ -133,6 +133,7 @@ class LogApplier:
         """
         while True:
             for delivery in await self._reader.next(READ_BYTES_MAX):
+                # A replica that skipped the gap would differ from the others for ever.
                 if not isinstance(delivery, RecordRun):
                     raise TrimGapEncountered(delivery.last)
                 await self._apply_run(delivery)
@@ -148,6 +149,7 @@ class LogApplier:
         assert run.first == store.applied + 1, f"LSN {run.first} does not follow {store.applied}"
         rest, left = enumerate(records.iterate(run.batch.body), run.first), run.batch.count
         while left > 0:
+            # Partitions that catch up together would otherwise keep the loop from its heartbeats.
             await budget.room_for(SLICE_S_MAX)
             began_s, transaction = self._now_s(), store.begin()
             count, effects = self._apply_slice(rest, transaction, began_s)
@@ -163,8 +165,10 @@ class LogApplier:
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
             budget.spend(self._now_s() - began_s)
+            # No record may be applied before the copy, or equal replicas would seem to differ.
             if effects and type(effects[-1]) is ComparisonReached and self.has_caught_up.is_set():
                 await self._copy_rows()
+            # Left to the next commit, the write would exceed the budget that its slice has got.
             if store.is_full:
                 await self._write()
             if self._full_slices >= FULL_SLICES_PER_TURN_MAX:
@@ -186,6 +190,7 @@ class LogApplier:
         target = self.target_tail.value
         if target is not None and self._store.applied + 1 >= target:
             self._at_target.set()
+            # After a longer round, a new leader's callers would wait for the records it lacks.
             if self._now_s() - self._round_began_s <= LAST_ROUND_S_MAX:
                 self.has_caught_up.set()
 
@@ -209,6 +214,7 @@ class LogApplier:
             envelope = decode_record(record)
             if not isinstance(envelope, Envelope):
                 raise self._unreadable(Lsn(lsn), envelope)
+            # Otherwise an older release would open the store, and misread what this record writes.
             if (written := format_of_record(record)) > self._format:
                 raise_format(partition.id, written, transaction)
                 self._format = written
@@ -229,6 +235,7 @@ class LogApplier:
             ):
                 self._full_slices += 1
                 break
+            # With later records in this transaction, the replicas would copy different states.
             if effects and type(effects[-1]) is ComparisonReached:
                 break
         return count, effects
@@ -272,6 +279,7 @@ class LogApplier:
                 pause_s = jittered(FIND_TAIL_PAUSE_S, self._context.rng)
                 await wait_at_most(pause_s, self._asked.changed(asked))
                 continue
+            # The log would give these LSNs to new records, and this replica would never read them.
             if self._began_at >= found.tail.lsn:
                 raise StoreAheadOfLog(self._began_at, found.tail.lsn)
             return found.tail.lsn

@@ -115,12 +115,14 @@ class Bootstrap:
         """Whether there is a source for the requested rebuild, judged without a download."""
         if await self._has_peers(INVALID_LSN, order.source):
             return True
+        # The order would use no other source, so it would restart the processor for nothing.
         if order.source is not None:
             return False
         with suppress(LogError, SnapshotError, ObjectStoreError):
             trim_point = await self._context.log.trim_point(self._partition.log_id)
             if not trim_point and self._context.log_damage() is None:
                 return True
+            # While replicas differ, a snapshot may have been taken of the wrong one.
             if self._repository is not None and not order.is_disputed:
                 await self._repository.newest(trim_point)
                 return True
@@ -175,6 +177,7 @@ class Bootstrap:
                 logger.warning(
                     "partition started without a snapshot", partition=number, reason=str(error)
                 )
+        # Only for speed: an empty store would replay the log, or meet a trim gap and ask again.
         await self._from_peer(WORTH_A_TRANSFER)
 
     async def _bridge(self, target: Lsn) -> None:
@@ -251,6 +254,7 @@ class Bootstrap:
             self._directory, at_least, partial(self._has_peers, at_least)
         )
         snapshot, theirs = found.metadata.snapshot.snapshot_id, found.metadata.key_range
+        # The replica would serve rows of another partition, and lack its own.
         if theirs != (ours := self._partition.key_range):
             raise UnusableSnapshot(f"{snapshot} holds keys {theirs}, this partition {ours}")
         await self._swap()
@@ -275,6 +279,7 @@ class Bootstrap:
             self._queued = StoreTransfer(source, at_least, size_bytes=0)
             try:
                 async with self._context.downloading:
+                    # Files of an earlier download would become part of the new store.
                     await self._directory.clear()
                     transfer = await self._peers.fetch(
                         source, self._directory, is_chosen=source == chosen
@@ -291,10 +296,12 @@ class Bootstrap:
                     size_bytes=transfer.size_bytes,
                 )
                 return True
+            # Otherwise the files of a failed transfer would stay while the replica is parked.
             await self._directory.clear()
         return False
 
     async def _from_log(self) -> bool:
+        # A trimmed log cannot replace the old store, which may be the last copy of its rows.
         if await self._context.log.trim_point(self._partition.log_id):
             return False
         await self._context.disk.discard(self._move_aside())

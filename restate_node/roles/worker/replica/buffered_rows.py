@@ -63,6 +63,7 @@ class BufferedRows:
             return self._unwritten.changes[key]
         if key in self._recent:
             return self._recent[key]
+        # The database still has the rows of a range whose deletion is not written yet.
         if self._unwritten.cleared and self._unwritten.is_cleared(key):
             return None
         try:
@@ -111,11 +112,13 @@ class BufferedRows:
         """Delete the rows of `[start, end)`. Reads see that at once."""
         self._unwritten.clear(start, end)
         self.is_full = True
+        # `get` looks at cached rows before it looks at deleted ranges.
         self._recent = {key: row for key, row in self._recent.items() if not start <= key < end}
 
     def write(self) -> None:
         """Write all changes in one batch. After StoreBusy they are still unwritten."""
         changes, cleared = self._unwritten.changes, self._unwritten.cleared
+        # Only for speed: an empty batch would change nothing.
         if not changes and not cleared:
             return
         batch = self._store.batch()
@@ -128,7 +131,9 @@ class BufferedRows:
         for key in filter(self._may_be_stored, filterfalse(rows.__contains__, keys)):
             batch.delete(FAMILY, key)
         self._store.write(batch)
+        # Only after the write, or StoreBusy would lose the changes.
         self._unwritten, self._unwritten_bytes, self.is_full = Overlay(), 0, False
+        # Without the unwritten rows above them, stale cached rows would be read again.
         known = list(filter(self._recent.__contains__, changes))
         for key in known:
             del self._recent[key]

@@ -146,6 +146,7 @@ class ProcessorIncarnation:
 
     async def _watch_store(self, caught_up: Callable[[], Awaitable[None]]) -> None:
         """Raise StoreCorrupted as soon as any reader of the store has found corruption."""
+        # `caught_up` deletes a corrupted store, which may be the last copy until then.
         await self.replay.has_caught_up.wait()
         await caught_up()
         corruption = await self.store.corruption.until(lambda found: found is not None)
@@ -156,6 +157,7 @@ class ProcessorIncarnation:
         """Read the whole store after each opening, and then at an interval. Raises
         StoreCorrupted.
         """
+        # Only for speed: the scrub would compete with the replay for the disk.
         await self.replay.has_caught_up.wait()
         while interval_ms := self._context.options.scrub_interval_ms:
             async with self._context.scrubbing:
@@ -167,6 +169,7 @@ class ProcessorIncarnation:
             for effect in effects:
                 if type(effect) is DurabilityAdvanced:
                     self.trims.note(effect.point, effect.unix_ms)
+            # First, or the effects after an announcement would go to the former term, or to none.
             self.elector.follow(effects)
         self.elector.applied(effects)
 
@@ -175,6 +178,7 @@ class ProcessorIncarnation:
 
     def _may_export(self) -> bool:
         is_active = self.replay.status is ReplayStatus.ACTIVE
+        # A snapshot of a replica that differs could spread wrong rows to all the others.
         return is_active and self._is_leader() and self.differs_at_lsn is None
 
 
@@ -254,9 +258,12 @@ class PartitionProcessor:
         """
         is_disputed = self._life is not None and self._life.differs_at_lsn is not None
         order = RebuildRequested(source, is_disputed=is_disputed)
+        # Without a source, the order would restart the processor for nothing.
         if self._order.value is None and not await self._bootstrap.has_source(order):
             raise RpcFailure(RpcCode.FORBIDDEN, order.without_source)
+        # Another order may have arrived during the wait above.
         order = self._order.value or order
+        # The operator would take the success of that rebuild for one from the chosen source.
         if order.source != source:
             raise RpcFailure(RpcCode.FORBIDDEN, "another rebuild is running: wait for its end")
         self._order.set(order)
@@ -291,6 +298,7 @@ class PartitionProcessor:
         None unless this node leads and may trim it.
         """
         life = self._life
+        # While replicas differ, the log may be needed to find out which one is right.
         if life is None or not life.elector.leadership.is_leader or life.differs_at_lsn is not None:
             return None
         recorded = tables.read_durable_point(life.store, self._partition.id)
@@ -353,12 +361,14 @@ class PartitionProcessor:
             await self._life.run(self._bootstrap.caught_up, self._order)
         finally:
             life, self._life = self._life, None
+            # Reset at each opening, the pause would never grow for a record that always fails.
             if life is not None and life.replay.has_caught_up.is_set():
                 self._failures, self._problem = 0, None
             await self._close(store)
 
     async def _open(self) -> PartitionStore:
         context = self._context
+        # An opening blocks the loop. On a disk that hangs, it would stop all roles of the node.
         if context.before_opening is not None:
             await context.before_opening(self._partition.id)
         await self._prepare()

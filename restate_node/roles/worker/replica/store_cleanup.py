@@ -82,8 +82,10 @@ class StoreCleanup:
         if partition in self._running or not context.disk.exists(store_path(partition)):
             return
         self._found.add(partition)
-        if context.before_opening is not None:  # Renaming a store blocks, too.
+        # Opening or renaming a store blocks the loop. On a disk that hangs, it would stop the node.
+        if context.before_opening is not None:
             await context.before_opening(partition)
+        # The controller's last order may be outdated: the partition may be moving back.
         stored = await context.metadata.get(epoch_metadata_key(partition))
         epoch = None if stored is None else decode_epoch_metadata(stored.data)
         if epoch is None or not has_moved_away(epoch, context.me.id):
@@ -94,12 +96,15 @@ class StoreCleanup:
         replicas = {
             node: await _status(neighbours, node, partition) for node in sorted(epoch.replicas)
         }
+        # Only after the waits: a processor that has started meanwhile has removed this entry.
         applied = self._applied.get(partition)
         if applied is not None and is_redundant(applied, replicas):
             await self.delete(partition)
 
     async def _read_applied(self, partition: PartitionId) -> None:
         async with self._context.opening:
+            # A processor that has started meanwhile may be replacing the store. An opening could
+            # then create an empty one.
             if partition in self._running:
                 return
             try:
@@ -113,6 +118,7 @@ class StoreCleanup:
                     advice="delete it when `restatectl doctor` finds the partition healthy",
                 )
                 return
+            # A processor applies more records, which a deletion at this LSN would not consider.
             if partition not in self._running:
                 self._applied[partition] = store.applied
             await store.close()

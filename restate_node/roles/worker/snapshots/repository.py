@@ -177,6 +177,7 @@ class SnapshotRepository:
     async def prune_again(self, partition: PartitionId) -> None:
         """Repeat the deletions that have failed, until one fails again."""
         for path in [path for of, path in self._undeleted if of == partition]:
+            # Only for speed: a repository that fails would get a request for each snapshot.
             if not await self._prune(partition, path):
                 return
 
@@ -223,6 +224,7 @@ class SnapshotRepository:
 
         Cancelled or failed: `latest.json` is valid; uploaded files are removed where that is safe.
         """
+        # Otherwise each unanswered put would leave another snapshot that cannot be deleted.
         await self._settle_doubt(partition)
         stored = await self._read_latest(partition)
         if stored.latest is not None and not self._is_superseded(stored.latest, min_applied_lsn):
@@ -258,6 +260,7 @@ class SnapshotRepository:
             if isinstance(result, DownloadedSnapshot):
                 return result
             bad = result
+            # Only for speed: the same snapshots would fail again.
             if (await self._present_latest(partition)).retained == latest.retained:
                 break
             # Another node pruned snapshots during the download: the missing files may be theirs.
@@ -322,6 +325,7 @@ class SnapshotRepository:
         """
         if (uploaded := self._in_doubt.get(partition)) is None:
             return
+        # A sweep may have deleted its files, and `latest.json` must name no such snapshot.
         if isinstance(await self._manifest(partition, uploaded.snapshot), SnapshotMetadata):
             await self._announce(uploaded)
         self._in_doubt.pop(partition, None)
@@ -332,6 +336,7 @@ class SnapshotRepository:
         try:
             return await self._race(uploaded)
         except BaseException:
+            # An unanswered put may still take effect, and then name the deleted files.
             if uploaded.open_puts:
                 self._in_doubt[partition] = uploaded
             else:
@@ -435,6 +440,7 @@ class SnapshotRepository:
         metadata = await self._manifest(partition, snapshot)
         if isinstance(metadata, str):
             return metadata
+        # An older snapshot is no way out: the log goes on in the newer format.
         if (reason := objection(metadata.format)) is not None:
             raise UnsupportedFormat(
                 f"the snapshot {snapshot.path} of partition {partition} has {reason}"
@@ -473,6 +479,7 @@ class SnapshotRepository:
         if metadata.owner.partition_id != partition or not self._is_ours(metadata.owner):
             return f"{METADATA_FILE} belongs to {_owner_text(metadata.owner)}"
         found = metadata.snapshot
+        # The digests of a copied snapshot match, but its rows are those of another position.
         if found.path != snapshot.path:
             return f"{METADATA_FILE} is that of {found.path}"
         return metadata
@@ -512,6 +519,7 @@ class SnapshotRepository:
             ours = f"cluster {self._identity.cluster_name!r}"
             ours += f" ({fingerprint_text(self._identity.cluster_fingerprint)})"
             raise ForeignSnapshot(partition, _owner_text(latest.owner), ours)
+        # The log would be trimmed up to the position of another partition's snapshot.
         if latest.owner.partition_id != partition:
             raise SnapshotCorrupt(partition, (f"{key}: is of {_owner_text(latest.owner)}",))
         return _StoredLatest(latest, IfMatches(stored.etag))

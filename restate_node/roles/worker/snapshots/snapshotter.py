@@ -175,6 +175,7 @@ class Snapshotter:
             if checks_files:
                 check_at = refresh_at if self._read_failure else now + FILE_CHECK_INTERVAL_S
                 await self._expect_what_the_log_needs()
+            # `_is_wanted` may wait, and the term may end meanwhile.
             if self._is_known and may_export() and await self._is_wanted() and may_export():
                 # After a failure, retry only after the next read of the repository.
                 self._is_known = await self._try_to_create()
@@ -192,6 +193,7 @@ class Snapshotter:
         This detects two problems: a snapshot has vanished while the node was down, or has become
         too old because the log was trimmed while the repository was failing.
         """
+        # An unread repository would count as empty, and could get a needless snapshot.
         if self._read_failure:
             return
         options = self._context.options
@@ -207,6 +209,7 @@ class Snapshotter:
     def _note(self, status: LatestSnapshot | None) -> None:
         if status is not None:
             self._expected = max(self._expected, status.newest.min_applied_lsn)
+            # Otherwise the log would be trimmed up to a snapshot that cannot be restored.
             status = None if self._repository.is_incomplete(status) else status
         if status != self._status:
             self._write_failure = None  # Another leader, or a put without an answer, has published.

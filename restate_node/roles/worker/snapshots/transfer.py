@@ -137,6 +137,7 @@ async def fetch_files(
     problems: list[str] = []
 
     async def fetch(file: SnapshotFile) -> None:
+        # Only for speed: the snapshot is useless already.
         if problems and not to_the_end:
             return
         problem = await _fetch(objects, f"{directory}/{file.name}", file, target, manifest)
