@@ -82,6 +82,7 @@ class Rereplicator:
             for log in sorted(self._reconfigurer.logs):
                 await self._move_all(log, follows_replication)
             # Only saves rounds while nothing changes: the sleep alone prevents a busy loop.
+            # The sleep comes second only for fairness: it lets the open segments move first.
             await wait_at_most(ROUND_S, first_change(*seen))
             await asyncio.sleep(SETTLE_S)
 
@@ -103,7 +104,7 @@ class Rereplicator:
         self, log: LogId, before: Lsn | None, follows_replication: bool
     ) -> RereplicationPlan | None:
         if log not in self._reconfigurer.logs:
-            # Another node writes the log now. Both would copy the same segments.
+            # Only saves load: another node writes the log now, and would copy the same segments.
             return None
         states = self._membership.states.value
         return next_move(

@@ -223,7 +223,7 @@ class ServerRepair:
                 raise RepairRefused(
                     f"log {log} cannot be moved off N{self._me.id}: {error}"
                 ) from None
-            # A marker would stop a log that still works, and no next segment may be possible.
+            # A seal would stop a log that still works: a next segment may find no nodeset.
             if not self._takes_appends(segment) and await self._seal_log(log, segment):
                 return
             await asyncio.sleep(PAUSE_S)

@@ -151,7 +151,7 @@ class RequestState:
             return MetadataUnavailable(text, maybe_executed=False)
         reasons = "; ".join(f"[{address}] {why}" for address, why in self._reasons.items())
         if ResponseKind.NOT_FOUNDED in self._findings.values() and not self._cluster_exists:
-            # Only if no server knows a cluster: the caller may react by founding a second one.
+            # Only if no server knows a cluster, or an outage would look like a new cluster.
             return NotProvisioned(reasons, maybe_executed=False)
         if all(finding is ResponseKind.NEVER for finding in self._findings.values()):
             return AllServersRejected(reasons, maybe_executed=False)

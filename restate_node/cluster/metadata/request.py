@@ -112,7 +112,7 @@ class HedgedRequest:
     def _replied(
         self, target: Target, name: str, round_: FailoverRound, reply: msgspec.Struct | RpcFailure
     ) -> None:
-        # A late reply must not change which server the next request asks first.
+        # Only for speed: a late reply would change which server the next request asks first.
         if self.response is not None:
             return
         if not isinstance(reply, KvReply | RpcFailure):

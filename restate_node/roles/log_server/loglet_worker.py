@@ -299,8 +299,8 @@ class LogletWorker:
     def _durable_parts(self, span: OffsetRange) -> list[OffsetRange]:
         """The parts of a stored span that are durable."""
         parts = [span]
-        for doubt in self._unsynced_backfills:
-            parts = [rest for one in parts for rest in loglet_runs.holes([doubt], one)]
+        for backfill in self._unsynced_backfills:
+            parts = [rest for one in parts for rest in loglet_runs.holes([backfill], one)]
         return parts
 
     def _stage(self, store: Store, admit: Admit, reply: Reply) -> None:
@@ -316,12 +316,12 @@ class LogletWorker:
                 return
         if admit.persist is not None:
             rows.append(persisted_row(self.state.loglet, admit.persist))
-        doubt = None
+        backfill = None
         if admit.backfill:
             # Until the sync, a repair must not count these rows as a copy: a crash may lose them.
-            self._unsynced_backfills.append(doubt := OffsetRange(admit.first_offset, admit.tail))
+            self._unsynced_backfills.append(backfill := OffsetRange(admit.first_offset, admit.tail))
         self._writes += 1
-        self._writer.stage(rows, partial(self._store_written, admit.tail, doubt, reply))
+        self._writer.stage(rows, partial(self._store_written, admit.tail, backfill, reply))
 
     def _write(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
         self._writes += 1
@@ -341,14 +341,14 @@ class LogletWorker:
         return [run_row(loglet, _part(store, span), known) for span in missing]
 
     def _store_written(
-        self, tail: LogletOffset, doubt: OffsetRange | None, reply: Reply, done: bool
+        self, tail: LogletOffset, backfill: OffsetRange | None, reply: Reply, done: bool
     ) -> None:
         self._writes -= 1
         if not done:
             reply(self.state.header(Status.DISABLED))
             return
-        if doubt is not None:
-            self._unsynced_backfills.remove(doubt)
+        if backfill is not None:
+            self._unsynced_backfills.remove(backfill)
         self.state.durable(tail)
         reply(self.state.header())
         if self._in_flight_waiters or self._tail_waiters:

@@ -148,7 +148,7 @@ class RaftStorage:
             ) from None
 
     def _check_complete(self) -> None:
-        # It could vote twice in a term, or help to elect a leader that lacks committed entries.
+        # This server could vote twice in a term, or elect a leader that lacks committed entries.
         if self._store.lost_writes:
             raise CorruptMetadata(
                 "the disk has lost metadata that this server had stored durably, so it must not "

@@ -177,7 +177,8 @@ class IncrementWriter:
         """Upload the records after the former increment, or begin a series. Returns the series."""
         if former is not None:
             try:
-                # Without all steps, a restore to an ambiguous time could choose the wrong records.
+                # The oldest clock step would be dropped, and a restore to an ambiguous time could
+                # choose the wrong records.
                 if len(former.steps) > STEPS_MAX:
                     raise LogDiverged("the clock of the cluster was set back too often")
                 await self._upload_records(former.positions)

@@ -98,6 +98,7 @@ class RecordFiles:
         return is_behind and log not in self.unreadable
 
     async def _read_log(self, bytes_max: float, until_s: float, log: PartitionId) -> None:
+        # Only for speed: this saves creating a reader that the loop below would not use.
         if not self._has_more(log):
             return
         context, known = self._context, self.positions[log]

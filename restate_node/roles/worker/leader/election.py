@@ -136,8 +136,8 @@ class LeaderElector:
     async def _campaign(self, replay: LogApplier) -> None:
         try:
             await self._context.log.ensure_log(self._partition.log_id)
-            # Only the tail shows that the store is not ahead of its log. With an epoch, such a
-            # replica would depose a sound leader, and could not lead itself.
+            # Only the tail shows whether the store is ahead of its log. A replica with such a
+            # store would depose a sound leader by its claim, and could not lead itself.
             await replay.target_found()
             metadata = await self._claim()
         except (LogError, MetadataError, CodecError) as error:

@@ -127,7 +127,7 @@ class Outbox:
             batch = self._term.batch_of(self._envelope(number, message))
             if (value := large_value_in(self._store, batch.body)) is not None:
                 await self._send_pieces(appender, number, message, value)
-            # At its hard limit, the appender would fail a message, and so end each term.
+            # At its hard limit, the appender would fail a message, and that would end the term.
             await appender.room()
             self._under_way[number] = False
             self._next = number + 1

@@ -149,7 +149,8 @@ class LogApplier:
         assert run.first == store.applied + 1, f"LSN {run.first} does not follow {store.applied}"
         rest, left = enumerate(records.iterate(run.batch.body), run.first), run.batch.count
         while left > 0:
-            # Partitions that catch up together would otherwise keep the loop from its heartbeats.
+            # Partitions that catch up together would otherwise delay the node's heartbeats.
+            # It precedes `began_s` only for speed: the wait would shorten the slice.
             await budget.room_for(SLICE_S_MAX)
             began_s, transaction = self._now_s(), store.begin()
             count, effects = self._apply_slice(rest, transaction, began_s)
@@ -197,6 +198,7 @@ class LogApplier:
     async def _write(self) -> None:
         """Write the store's buffer. As the longest step, it needs most of a loop turn's budget."""
         budget = self._context.turn_budget
+        # It precedes `began_s` only for speed: the wait would be charged to the budget, too.
         await budget.room_for(WRITE_S)
         began_s = self._now_s()
         with suppress(StoreBusy):  # the next commit or flush has to wait

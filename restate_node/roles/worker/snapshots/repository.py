@@ -224,7 +224,8 @@ class SnapshotRepository:
 
         Cancelled or failed: `latest.json` is valid; uploaded files are removed where that is safe.
         """
-        # Otherwise each unanswered put would leave another snapshot that cannot be deleted.
+        # Otherwise each unanswered put would leave another snapshot behind, until a sweep.
+        # It precedes the read only for speed: a stale read could cause a needless upload.
         await self._settle_doubt(partition)
         stored = await self._read_latest(partition)
         if stored.latest is not None and not self._is_superseded(stored.latest, min_applied_lsn):

@@ -193,7 +193,7 @@ class Snapshotter:
         This detects two problems: a snapshot has vanished while the node was down, or has become
         too old because the log was trimmed while the repository was failing.
         """
-        # An unread repository would count as empty, and could get a needless snapshot.
+        # Only saves work: an unread repository would count as empty, and get a needless snapshot.
         if self._read_failure:
             return
         options = self._context.options
