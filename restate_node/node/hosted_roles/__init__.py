@@ -3,5 +3,5 @@
 Each class wires the parts from its package in `restate_node.roles` to a node. These packages do not
 import each other. They exchange messages through the fabric, even inside one process.
 
-A new role needs a member of `types.nodes.Role`, a class here, and its lines in `node.start.order`.
+`node.start.order` starts them. `docs/contributing/recipes.md` says how to add a role.
 """

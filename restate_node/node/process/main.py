@@ -80,13 +80,16 @@ def _build(
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         children = member_processes(options, data_plane, members)
+        # The members of a host share its rate limits, through counters in one file.
+        shared_counters = None if children is None else children.numbers_file
+        # The data directory is private, unless an operator lets a proxy reach the sockets in it.
         sockets_for_group = group_sockets(options)
         node = build_node(
             options,
             data_plane,
             members.first_bytes,
             inferred,
-            numbers_file=children and children.numbers_file,
+            numbers_file=shared_counters,
             admits_group=bool(sockets_for_group),
         )
     except CANNOT_BUILD as error:
