@@ -107,7 +107,7 @@ def test_a_node_serves_on_its_sockets_with_the_same_tokens(nodes: list[SocketNod
 @pytest.mark.medium
 def test_a_group_reaches_the_socket_and_no_data(nodes: list[SocketNode]) -> None:
     """Goal: a proxy gets in after each start, but only with `listen-mode = "unix"`. How: open the
-    directory before two starts, and let a child process read the stores.
+    directory before each start, and let a child process read the stores.
     """
     node = nodes[0]
     directory = node.data / node.name
@@ -123,8 +123,11 @@ def test_a_group_reaches_the_socket_and_no_data(nodes: list[SocketNode]) -> None
     node.keys = ["default-num-partitions = 1", f'backup.destination = "file://{node.directory}/b"']
     assert node.start().wait_ready().terminate().code == 0
     assert node.name not in open_to_group()
-    directory.chmod(0o750)
     node.keys.append('ingress.listen-mode = "unix"')
+    directory.chmod(0o755)  # as `mkdir` leaves it
+    assert node.start().wait_ready().terminate().code == 0
+    assert node.name not in open_to_group()
+    directory.chmod(0o750)
     node.start().wait_until_healthy()
     for command in ("backup create", "backup drill"):
         assert node.ctl(*command.split()).code == 0

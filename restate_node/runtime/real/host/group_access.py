@@ -21,14 +21,16 @@ _NOT_OWNER: Final = 0o077
 
 
 def keep_group_access(directory: Path) -> bool:
-    """If the group may enter the directory, make all its entries private, also future ones.
+    """If only the group may enter the directory, make its entries private, also future ones.
 
     Returns whether the group keeps its access. If not, the caller MUST close the directory.
     """
     try:
-        if not directory.stat().st_mode & stat.S_IXGRP:
-            return False
+        permissions = directory.stat().st_mode
     except OSError:
+        return False
+    # A directory that everybody may enter is what `mkdir` makes, and no operator's decision.
+    if not permissions & stat.S_IXGRP or permissions & stat.S_IRWXO:
         return False
     try:
         directory.chmod(stat.S_IRWXU | stat.S_IXGRP)
@@ -41,6 +43,7 @@ def keep_group_access(directory: Path) -> bool:
         logger.warning("the group loses its access to the sockets", reason=str(error))
         return False
     os.umask(_NOT_OWNER)  # RocksDB and child processes create files, too.
+    logger.info("the directory's group may use the sockets", directory=str(directory))
     return True
 
 
