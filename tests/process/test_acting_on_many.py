@@ -271,11 +271,29 @@ def test_a_purge_spares_a_newer_run_of_a_workflow(
     assert [row["id"] for row in invocations.wait_for(1, "--service", "Letter")] == ids[:1]
 
 
+def test_a_filter_that_drifts_spares_no_call(
+    invocations: Invocations, node: NodeProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a call that nobody has touched is purged as confirmed. How: the filter depends on
+    another call, which is purged during the question.
+    """
+    one, other = failing(node, "drift", "d1", "d2")
+    invocations.wait_for(2, "--failure", "drift", "--status", "failed")
+
+    def confirm(*_: object) -> bool:
+        return node.ctl_json("invocations", "purge", other)["done"] == 1
+
+    monkeypatch.setattr(Session, "confirm", confirm)
+    where = f"(select count(*) from sys_invocation where id = '{other}') = 1"
+    assert "Purged 1 of 1" in invocations.text("purge", one, "--where", where).stdout
+
+
 def test_resume_names_the_rate(invocations: Invocations, node: NodeProcess) -> None:
     """Goal: the operator learns why nothing starts. How: the first attempt has used up the rate."""
     shop.limit(node, "slow", rate={"count": 2, "per": "hour"})
     id = call(node, "restate/scope/slow/send/Mail/bounce")["invocationId"]
     invocations.wait_for(1, id, "--status", "retrying")
-    said = invocations.text("resume", id, "--yes").stdout
-    assert f"{id} waits for rate limit `slow`: 2 per hour" in said
+    for _ in ("before the retry is due", "afterwards"):
+        said = invocations.text("resume", id, "--yes").stdout
+        assert f"{id} waits for rate limit `slow`: 2 per hour" in said
     assert invocations("kill", id)["done"] == 1

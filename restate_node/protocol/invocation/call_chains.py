@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
@@ -49,6 +50,16 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
     target_service_name: str | None = None
     target_service_key: str | None = None
     scope: str | None = None
+    modified_at: int | None = None
+
+    @property
+    def version(self) -> int:
+        """A number that changes when somebody acts on a paused or completed invocation.
+
+        A restart or a move to another deployment need not change `modified_at`.
+        """
+        parts = self.status, self.modified_at, self.restarted_as, self.pinned_deployment_id
+        return crc32(repr(parts).encode())
 
     @property
     def is_deduplicated(self) -> bool:

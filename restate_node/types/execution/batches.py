@@ -74,6 +74,16 @@ class ItemRejection(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether no leader has answered, so that the action may have taken effect."""
 
 
+class Recheck(msgspec.Struct, frozen=True):
+    """The filter of a batch, and the subjects that it has selected while they were paused or
+    completed. Others move on by themselves, so they need not match it any more.
+    """
+
+    selection: Selection
+    versions: dict[str, int]
+    """The version of each such subject at that time, by its id."""
+
+
 class BatchPlan(msgspec.Struct, frozen=True):
     """What the batch will do."""
 
@@ -92,9 +102,7 @@ class BatchPlan(msgspec.Struct, frozen=True):
     """Sentences that the operator must read before confirming."""
     warnings: list[str] = []
     """Why the selection may be a mistake."""
-    recheck: Selection | None = None
-    """The filter, with the ids of the subjects that it has selected while they were paused or
-    completed. Others move on by themselves, so they need not match it any more."""
+    recheck: Recheck | None = None
 
 
 class BatchPart(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -104,7 +112,7 @@ class BatchPart(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_
     batch: Annotated[int, msgspec.Meta(ge=0, lt=1 << BATCH_BITS)]
     subjects: Annotated[list[BatchItem], msgspec.Meta(max_length=SUBJECTS_MAX)]
     deployment: str | None = None
-    recheck: Selection | None = None
+    recheck: Recheck | None = None
     """The plan's `recheck`, with only the ids of this part. The action skips those that no longer
     match. Nodes before 0.12.0 answer `NO_RECHECK`, and the client then sends the part without it.
     """

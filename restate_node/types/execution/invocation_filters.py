@@ -141,6 +141,7 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
     idempotency_key: str | None = None
     job_name: str | None = None
     next_retry_at: int | None = None
+    modified_at: int | None = None
 
     @property
     def failure(self) -> str | None:

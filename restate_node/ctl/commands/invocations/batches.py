@@ -32,11 +32,13 @@ from restate_node.types.execution.batches import (
     NO_RECHECK,
     PLAN_PATH,
     BatchAction,
+    BatchItem,
     BatchPart,
     BatchPlan,
     BatchRequest,
     ItemRejection,
     PartResults,
+    Recheck,
 )
 from restate_node.types.execution.invocation_filters import Selection
 from restate_node.types.nodes import Role
@@ -132,7 +134,8 @@ async def act(
     totals = _BatchTotals(action, plan, list(plan.refusals))
     await _show(session, plan)
     if not plan.matched:
-        return totals.report(f"No invocation is left to {action}.")
+        limit = await _awaited_limit(session, request, plan)
+        return totals.report(*limit, f"No invocation is left to {action}.")
     if dry_run:
         return totals.report(
             f"Would {action} {counted(len(plan.subjects), 'invocation')}. Nothing was changed."
@@ -147,13 +150,16 @@ async def act(
     except (CtlError, asyncio.CancelledError):
         emit(f"{totals.summary} Run the command again for the rest.\n", to_stderr=True)
         raise
-    if action is BatchAction.RESUME and totals.done:
-        return totals.report(*await _awaited_limit(session, plan.subjects[-1].id), totals.summary)
-    return totals.report(totals.summary)
+    return totals.report(*await _awaited_limit(session, request, plan), totals.summary)
 
 
-async def _awaited_limit(session: Session, id: str) -> list[str]:
-    """A line that names the limit for which a resumed invocation waits, if there is one."""
+async def _awaited_limit(session: Session, batch: BatchRequest, plan: BatchPlan) -> list[str]:
+    """After a resume, a line that names the limit for which its last invocation waits, if any."""
+    # A retry that is due already is no subject, so a given id counts, too.
+    ids = [*batch.selection.ids[-1:], *(one.id for one in plan.subjects[-1:])]
+    if batch.action is not BatchAction.RESUME or not ids:
+        return []
+    id = ids[-1]
     request = ExplainInvocationRequest(id=id)
     with suppress(CtlError):  # The resume has succeeded all the same.
         found = await session.cluster.try_each(OperatorSvc.ExplainInvocation, request, Role.ADMIN)
@@ -196,8 +202,7 @@ async def _send(
     size = PART_SUBJECTS_MAX
     if rate is not None:
         size = max(1, min(size, rate // PARTS_PER_S_MIN))
-    recheck = totals.plan.recheck or Selection()
-    rechecked, next_s = set(recheck.ids), monotonic()
+    next_s = monotonic()
     try:
         for first in range(0, len(subjects), size):
             bar.draw(bar_line(action.capitalize(), first, len(subjects), "invocations"))
@@ -205,9 +210,8 @@ async def _send(
                 await asyncio.sleep(next_s - monotonic())
                 next_s = monotonic() + size / rate
             some = subjects[first : first + size]
-            part = BatchPart(action, totals.plan.batch, some, request.deployment)
-            if ids := tuple(one.id for one in some if one.id in rechecked):
-                part = replace(part, recheck=replace(recheck, ids=ids))
+            recheck = _recheck_of(totals.plan, some)
+            part = BatchPart(action, totals.plan.batch, some, request.deployment, recheck)
             sending = asyncio.create_task(_send_part(session, totals, part))
             try:
                 await shielded(sending)
@@ -217,6 +221,14 @@ async def _send(
                 raise
     finally:
         bar.clear()
+
+
+def _recheck_of(plan: BatchPlan, subjects: list[BatchItem]) -> Recheck | None:
+    """The plan's `recheck`, with only these subjects."""
+    if plan.recheck is None:
+        return None
+    known = plan.recheck.versions
+    return replace(plan.recheck, versions={o.id: known[o.id] for o in subjects if o.id in known})
 
 
 async def _send_part(session: Session, totals: _BatchTotals, part: BatchPart) -> None:

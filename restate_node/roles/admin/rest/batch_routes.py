@@ -47,6 +47,10 @@ class _SelectedRows(msgspec.Struct):
     rows: list[msgspec.Raw]
 
 
+_EXPRESSIONS: Final = {
+    "completion_failure": "left(completion_failure, 5) as completion_failure",
+    "modified_at": "cast(modified_at as bigint) as modified_at",
+}
 _row_decoder: Final = msgspec.json.Decoder(ChainRow)
 
 
@@ -91,8 +95,8 @@ class BatchRoutes:
     async def _apply(self, request: Request) -> Response:
         part = await read(request, BatchPart)
         audit(request, *(one.id for one in part.subjects), action=part.action.value)
-        unmatched = await self._batches.unmatched(part, self._select)
-        results = await self._batches.apply(part, operator_of(request), unmatched)
+        skipped = await self._batches.recheck(part, self._select)
+        results = await self._batches.apply(part, operator_of(request), skipped)
         audit(request, failed=len(results.refusals), new_id=" ".join(results.restarts.values()))
         return json_response(200, results)
 
@@ -116,10 +120,7 @@ class BatchRoutes:
             raise ApiError(503, f"cannot select the invocations: {error}") from None
 
     async def _query(self, condition: str, rows_max: int) -> list[ChainRow]:
-        code = "left(completion_failure, 5) as completion_failure"
-        columns = ", ".join(
-            code if name == "completion_failure" else name for name in CHAIN_COLUMNS
-        )
+        columns = ", ".join(_EXPRESSIONS.get(name, name) for name in CHAIN_COLUMNS)
         order = f"order by created_at, id limit {rows_max}"
         sql = f"select {columns} from sys_invocation where {condition} {order}"
         try:

@@ -1,7 +1,7 @@
 """Batches: one action on many invocations, for the web UI and for `restatectl`.
 
     plan     select ─▶ follow the chains ─▶ check each invocation
-    apply    check the filter again ─▶ act on a part of the plan
+    apply    check the filter again (`batch_recheck`) ─▶ act on a part of the plan
 
 `types.execution.batches` has the documents, and `protocol.invocation.call_chains` decides which
 invocation of a chain is taken. The partitions see to it that no part takes effect twice.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Container, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +36,7 @@ from restate_node.roles.admin.call_chains import (
     with_journals,
 )
 from restate_node.roles.admin.invocation_control import DELETING, InvocationControl
+from restate_node.roles.admin.rest.batch_recheck import Skipped, find_skipped, recheck_of
 from restate_node.roles.admin.rest.invocations import InvocationRoutes, parse_invocation, refusal_of
 from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.runtime.watch import Watch
@@ -119,8 +120,6 @@ _RULES: Final = {
     ),
     BatchAction.PURGE: _ActionSpec(ControlAction.PURGE, COMPLETED, "has not ended"),
 }
-_IMPLIED_STATUSES: Final = {BatchAction.RESUME: Status.PAUSED, BatchAction.RESTART: Status.FAILED}
-"""What a filter without a status selects: see `_needed`."""
 _NOT_REPEATED: Final = {
     RestartEffect.OMITTED: "its caller was, but no retained journal shows this call again; "
     "restart it by its id if it is still needed, or purge it",
@@ -273,7 +272,7 @@ class BatchExecutor:
             left_alone=len(rows) - len(outermost),
             has_workflows=draft.has_workflows,
             notes=[*draft.notes, *_later_note(tuple(draft.later_steps))],
-            recheck=_recheck(request, outermost),
+            recheck=recheck_of(request, outermost),
         )
 
     async def _explain_ids(self, draft: _PlanBuilder, rows: list[ChainRow]) -> None:
@@ -431,35 +430,36 @@ class BatchExecutor:
 
     # ------------------------------------------------------------ applying
 
-    async def unmatched(self, part: BatchPart, select: Select) -> set[str]:
-        """The ids in the part's `recheck` that no longer match it."""
-        if part.recheck is None or not (ids := part.recheck.ids):
-            return set()
-        for text in ids:
-            parse_invocation(text)
-        rows = await select(part.recheck.condition(self._formats()), len(ids))
-        return set(ids) - {row.id for row in rows}
+    async def recheck(self, part: BatchPart, select: Select) -> Skipped:
+        """Find the invocations of the part that have changed, and no longer match the filter."""
+        if part.recheck is None:
+            return Skipped()
 
-    async def apply(self, part: BatchPart, by: str, unmatched: Container[str] = ()) -> PartResults:
-        """Apply the action to the invocations of the part, except for the `unmatched` ones.
+        def matching(selection: Selection) -> Awaitable[list[ChainRow]]:
+            return select(selection.condition(self._formats()), len(selection.ids))
 
-        A refusal does not stop the others.
-        """
+        return await find_skipped(part.recheck, self._controls, matching)
+
+    async def apply(self, part: BatchPart, by: str, skipped: Skipped | None = None) -> PartResults:
+        """Apply the action to each invocation of the part. A refusal does not stop the others."""
         self._require_upgraded(part.action)
-        subjects = [one for one in part.subjects if one.id not in unmatched]
-        results = PartResults(gone=len(part.subjects) - len(subjects))
-        control = _RULES[part.action].control
+        results, control, skipped = PartResults(), _RULES[part.action].control, skipped or Skipped()
 
         async def act(subject: BatchItem) -> None:
             try:
-                _count(results, control, subject.id, await self._act(part, subject, by))
+                if subject.id in skipped.unanswered:
+                    raise skipped.unanswered[subject.id]
+                if subject.id in skipped.unmatched:
+                    results.gone += 1
+                else:
+                    _count(results, control, subject.id, await self._act(part, subject, by))
             except ApiError as refused:
                 results.refusals.append(ItemRejection(subject.id, refused.message))
             except LeaderTimeout as unanswered:
                 error = f"{subject.id} is not confirmed: {unanswered}; try again"
                 results.refusals.append(ItemRejection(subject.id, error, is_unconfirmed=True))
 
-        await for_each(subjects, act)
+        await for_each(part.subjects, act)
         return results
 
     async def _act(self, part: BatchPart, subject: BatchItem, by: str) -> ControlReply:
@@ -493,19 +493,6 @@ def _needed(request: BatchRequest) -> Condition:
     if action is BatchAction.RESTART and status in (None, Status.FAILED):
         needed &= FAILED & has("stop_reason", None)
     return needed
-
-
-def _recheck(request: BatchRequest, rows: list[ChainRow]) -> Selection | None:
-    """The filter that the paused and completed ones among `rows` must still match at the action.
-
-    Such a call changes only if somebody acts on it, and the action must not override that.
-    """
-    selection = request.selection
-    ids = tuple(row.id for row in rows if row.status in (Status.PAUSED, Status.COMPLETED))
-    if not ids or selection == Selection(selection.ids):
-        return None
-    implied = None if selection.ids else _IMPLIED_STATUSES.get(request.action)
-    return msgspec.structs.replace(selection, ids=ids, status=selection.status or implied)
 
 
 def _options(subject: BatchItem, deployment: str | None) -> dict[str, str]:
