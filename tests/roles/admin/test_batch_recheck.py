@@ -6,9 +6,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.invocation.call_chains import ChainRow
-from restate_node.roles.admin.rest.batch_recheck import find_skipped, recheck_of
+from restate_node.roles.admin.rest.batch_recheck import recheck_of, still_matches
 from restate_node.types.execution.batches import BatchAction, BatchRequest
 from restate_node.types.execution.invocation_filters import Selection, Status
 from restate_node.types.execution.invocations import id_text, raw_id
@@ -19,14 +18,12 @@ REQUEST = BatchRequest(BatchAction.KILL, Selection(service="Shop"))
 
 
 class Leader:
-    """It has one row, or none, or does not answer."""
+    """It has one row, or none."""
 
-    def __init__(self, row: ChainRow | LeaderTimeout | None) -> None:
+    def __init__(self, row: ChainRow | None) -> None:
         self.row = row
 
     async def columns_of(self, _invocation, _columns):
-        if isinstance(self.row, LeaderTimeout):
-            raise self.row
         return self.row and msgspec.structs.asdict(self.row)
 
 
@@ -40,7 +37,6 @@ class Leader:
         (replace(PAUSED, restarted_as="inv_2"), False, "unmatched"),
         (replace(PAUSED, pinned_deployment_id="dp_2"), False, "unmatched"),
         (None, True, "unmatched"),
-        (LeaderTimeout("no leader"), True, "unanswered"),
     ],
 )
 async def test_only_a_changed_call_must_match_again(row, matches: bool, outcome: str) -> None:
@@ -49,9 +45,8 @@ async def test_only_a_changed_call_must_match_again(row, matches: bool, outcome:
     async def select(_: Selection) -> list[ChainRow]:
         return [row] if matches else []
 
-    skipped = await find_skipped(recheck_of(REQUEST, [PAUSED]), Leader(row), select)
-    found = (ID in skipped.unmatched, ID in skipped.unanswered)
-    assert found == (outcome == "unmatched", outcome == "unanswered")
+    acts = await still_matches(ID, recheck_of(REQUEST, [PAUSED]), Leader(row), select)
+    assert acts == (outcome == "acts")
 
 
 def test_a_plan_records_only_what_cannot_move_on() -> None:

@@ -95,8 +95,7 @@ class BatchRoutes:
     async def _apply(self, request: Request) -> Response:
         part = await read(request, BatchPart)
         audit(request, *(one.id for one in part.subjects), action=part.action.value)
-        skipped = await self._batches.recheck(part, self._select)
-        results = await self._batches.apply(part, operator_of(request), skipped)
+        results = await self._batches.apply(part, operator_of(request), self._select)
         audit(request, failed=len(results.refusals), new_id=" ".join(results.restarts.values()))
         return json_response(200, results)
 

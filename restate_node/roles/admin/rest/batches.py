@@ -36,7 +36,7 @@ from restate_node.roles.admin.call_chains import (
     with_journals,
 )
 from restate_node.roles.admin.invocation_control import DELETING, InvocationControl
-from restate_node.roles.admin.rest.batch_recheck import Skipped, find_skipped, recheck_of
+from restate_node.roles.admin.rest.batch_recheck import recheck_of, still_matches
 from restate_node.roles.admin.rest.invocations import InvocationRoutes, parse_invocation, refusal_of
 from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.runtime.watch import Watch
@@ -430,29 +430,26 @@ class BatchExecutor:
 
     # ------------------------------------------------------------ applying
 
-    async def recheck(self, part: BatchPart, select: Select) -> Skipped:
-        """Find the invocations of the part that have changed, and no longer match the filter."""
-        if part.recheck is None:
-            return Skipped()
+    async def apply(self, part: BatchPart, by: str, select: Select | None = None) -> PartResults:
+        """Apply the action to each invocation of the part. A refusal does not stop the others.
+
+        A part with a `recheck` needs `select`.
+        """
+        self._require_upgraded(part.action)
+        results, control = PartResults(), _RULES[part.action].control
 
         def matching(selection: Selection) -> Awaitable[list[ChainRow]]:
-            return select(selection.condition(self._formats()), len(selection.ids))
-
-        return await find_skipped(part.recheck, self._controls, matching)
-
-    async def apply(self, part: BatchPart, by: str, skipped: Skipped | None = None) -> PartResults:
-        """Apply the action to each invocation of the part. A refusal does not stop the others."""
-        self._require_upgraded(part.action)
-        results, control, skipped = PartResults(), _RULES[part.action].control, skipped or Skipped()
+            assert select is not None, "the route passes it"
+            return select(selection.condition(self._formats()), 1)
 
         async def act(subject: BatchItem) -> None:
+            id, recheck = subject.id, part.recheck
             try:
-                if subject.id in skipped.unanswered:
-                    raise skipped.unanswered[subject.id]
-                if subject.id in skipped.unmatched:
-                    results.gone += 1
+                parse_invocation(id)
+                if recheck is None or await still_matches(id, recheck, self._controls, matching):
+                    _count(results, control, id, await self._act(part, subject, by))
                 else:
-                    _count(results, control, subject.id, await self._act(part, subject, by))
+                    results.gone += 1
             except ApiError as refused:
                 results.refusals.append(ItemRejection(subject.id, refused.message))
             except LeaderTimeout as unanswered:
