@@ -16,7 +16,7 @@ import pytest
 
 from tests.embedding.embedded_nodes import end_node
 from tests.tasks.endings.driver import HostDriver
-from tests.tasks.endings.rules import SIGNALS, Ending, Host, Kind, expected, kinds_of
+from tests.tasks.endings.rules import SIGNALS, Ending, Host, Kind, expected, kinds_of, may_crash
 
 pytestmark = pytest.mark.process
 
@@ -47,7 +47,11 @@ def test_a_job_ends_as_the_manual_says(driver_of, host: Host, ending: Ending, ki
     ledger.
     """
     rounds = ROUNDS if ending in SIGNALS else 1
-    assert driver_of(host).outcomes(kind, ending, rounds) == [expected(kind, ending)] * rounds
+    outcomes, promised = driver_of(host).outcomes(kind, ending, rounds), expected(kind, ending)
+    if may_crash(host, ending):  # The job may then lose its clean-up, but it must not fail.
+        assert all(one.status == promised.status and one.starts <= 2 for one in outcomes), outcomes
+    else:
+        assert outcomes == [promised] * rounds
 
 
 @pytest.mark.slow_after(7)

@@ -91,6 +91,16 @@ def kinds_of(host: Host, ending: Ending) -> list[Kind]:
     return [kind for kind in Kind if not (has_retry and kind in OF_DJANGO)]
 
 
+def may_crash(host: Host, ending: Ending) -> bool:
+    """Whether the host may end its process at any moment of the stop, as in a crash.
+
+    uWSGI's master repeats a signal that the whole group has got. The worker's main thread still
+    handles the first one, so any other thread gets the second, and exits. It does so without
+    restate-node, too.
+    """
+    return host is Host.UWSGI and ending in TO_GROUP
+
+
 def expected(kind: Kind, ending: Ending) -> Outcome:
     """What the manual promises. No rule depends on the host."""
     # A job runs again after a crash, for a retry, and if a signal has ended its subprocess. The
