@@ -125,7 +125,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        only: [slow, programs, seeds, mutants, chaos] # together, they exceed the limit of one job
+        only: [slow, programs, seeds, mutants, mutation, chaos] # together, they exceed the limit of one job
     steps:
       - uses: actions/checkout@v5
         with:
