@@ -56,7 +56,7 @@ async def capped_bench() -> Bench:
         ("Shop/handlers/plain", (None, None, None, None, 0)),
         ("Shop/handlers/greedy", ("1m", None, None, 3, 2)),
         ("Shop/handlers/modest", (None, "5s", None, 2, 0)),
-        ("Flow", ("1m", "2m", "3m", 3, 3)),
+        ("Flow", ("1m", "2m", "3m", None, 3)),  # Its default policy is unlimited.
     ],
 )
 async def test_views_show_the_value_in_effect(path: str, expected: tuple[Any, ...]) -> None:
