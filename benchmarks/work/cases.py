@@ -31,6 +31,7 @@ from restate_node.node.config.loading import load_config
 from restate_node.node.config.sources import read_text
 from restate_node.node.embedded.process import run_embedded
 from restate_node.node.process import main as process
+from restate_node.node.process import serve
 from restate_node.node.process.log_setup import configure_log
 from restate_node.node.serving import admin_api as admin_api  # once for all cases
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -82,7 +83,7 @@ def measure(case: Case, directory: Path) -> Work:
 
         await asyncio.gather(*map(work, range(in_flight)))
 
-    no_imports = replaced(process, "import_late_parts", lambda *_, **__: asyncio.sleep(0))
+    no_imports = replaced(serve, "import_late_parts", lambda *_, **__: asyncio.sleep(0))
     gc.disable()  # It only takes time.
     with patched([*machine.patches(), no_imports]):
         start = _start_embedded if case.workload == EMBEDDED else _start_served
