@@ -151,7 +151,9 @@ class _JobProcess:
 
 def _start_guard(lifeline: int, channel: int) -> subprocess.Popen[bytes]:
     """Start a guard. SIGTERM stays blocked in the guard until it has set its handler."""
-    python = interpreter() if "uwsgi" in sys.modules else sys.executable  # There it is the server.
+    # Under uWSGI, `sys.executable` is the server. Elsewhere it may be a Python with an unusual
+    # name, which `interpreter` would replace or refuse.
+    python = interpreter() if "uwsgi" in sys.modules else sys.executable
     program = [python, "-P", str(Path(__file__).with_name("guard.py"))]
     former = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     try:
