@@ -39,7 +39,8 @@ def meanings(targets: Mapping[str, str]) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(
-    "release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+    "release",
+    ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"],
 )
 def test_abbreviations_stay(release: str) -> None:
     """Goal: scripts keep working. How: all prefixes of the names and aliases of that release."""

@@ -168,7 +168,7 @@ async def test_no_step_runs_twice(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "earlier", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+    "earlier", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"]
 )
 async def test_nodes_and_workers_are_upgraded_under_load(tmp_path, earlier):
     """Goal: each accepted job succeeds, and afterwards a restart repeats no step. How: nodes and
