@@ -23,6 +23,7 @@ from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.slots import SlotPool
+from restate_node.roles.worker.invoker.throttles import Throttles
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
@@ -31,6 +32,7 @@ from restate_node.roles.worker.snapshots.repository import (
 )
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
+from restate_node.runtime.shared_numbers import LocalNumbers
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
@@ -371,6 +373,7 @@ class Worker:
 
     def _services(self) -> InvokerServices:
         world = self.world
+        throttles = Throttles.of(world.options.invoker, LocalNumbers(), SimClock(world.loop))
         return InvokerServices(
             world.services.mount(self.process),
             world.schema,
@@ -384,7 +387,9 @@ class Worker:
                 world.options.invoker.concurrent_invocations_limit,
                 world.queued_runs_max,
                 world.schema,
+                throttle=throttles.starts,
             ),
+            throttles=throttles,
             meters=self.meters,
             tracer=world.tracer,
             stream_addresses=lambda: "http://ingress/restate/streams/",
