@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -24,6 +25,28 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc"),
 ]
 UNIX = 'listen-mode = "unix"'
+PROXY_ID = 4242
+AS_PROXY = """
+import json, os, socket, sys
+
+user, paths, requests = json.loads(sys.argv[1])
+if os.geteuid() == 0:
+    os.setgroups([]), os.setgid(user), os.setuid(user)
+else:  # Only root can become another user, so the modes have to tell.
+    paths = [path for path in paths if os.stat(os.path.dirname(path)).st_mode & 0o011]
+    paths = [path for path in paths if os.stat(path).st_mode & 0o022]
+statuses = {}
+for path in paths:
+    for request in requests:
+        with socket.socket(socket.AF_UNIX) as connection:
+            try:
+                connection.connect(path)
+            except PermissionError:
+                continue
+            connection.sendall(f"{request} HTTP/1.1\\r\\nhost: x\\r\\n\\r\\n".encode())
+            statuses.setdefault(path, set()).add(int(connection.recv(4096).split()[1]))
+print(json.dumps({path: sorted(found) for path, found in statuses.items()}))
+"""
 chat = restate.Service("Chat")
 
 
@@ -132,6 +155,70 @@ def test_a_group_reaches_the_socket_and_no_data(nodes: list[SocketNode]) -> None
     for command in ("backup create", "backup drill"):
         assert node.ctl(*command.split()).code == 0
     assert open_to_group() == {node.name: 0o10, "ingress.sock": 0o66}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("modes", "reached"),
+    [
+        ([UNIX], ["admin.sock", "ingress.sock"]),
+        ([f"ingress.{UNIX}"], ["ingress.sock"]),
+        ([UNIX, 'admin.listen-mode = "all"', 'ingress.listen-mode = "all"'], []),
+    ],
+    ids=["all ports", "ingress", "fabric"],
+)
+def test_a_group_needs_a_token_on_each_socket(
+    nodes: list[SocketNode], modes: list[str], reached: list[str]
+) -> None:
+    """Goal: without a token, a proxy's group can read and change nothing. How: a user of that
+    group sends requests to each socket of a node with two members.
+    """
+    node = nodes[0]
+    directory, tokens = node.data / node.name, node.directory / "tokens.toml"
+    assert ctl(["tokens", "create", "a", "--role", "admin", "--file", str(tokens)]).code == 0
+    directory.mkdir(parents=True)
+    for path in (node.directory, node.data, directory):
+        path.chmod(0o750)
+        os.chown(path, -1, PROXY_ID if os.geteuid() == 0 else -1)
+    node.keys = [*modes, "members = 2", "default-num-partitions = 1", "use-random-ports = true"]
+    node.tables = ['auth.mode = "require"', f'auth.tokens-file = "{tokens}"']
+    node.variables = {"RESTATE_CLUSTER_SECRET": "5e" * 32}
+    node.start().wait_until_healthy()
+
+    sockets = [str(path) for path in directory.rglob("*") if path.is_socket()]
+    assert {str(node.socket(port)) for port in ("fabric", "member-2/fabric")} < set(sockets)
+    requests = ["GET /deployments", "POST /deployments", "POST /query", "POST /Chat/answer"]
+    command = [sys.executable, "-c", AS_PROXY, json.dumps([PROXY_ID, sockets, requests])]
+    statuses = json.loads(subprocess.check_output(command, timeout=60))
+    assert statuses == {str(directory / name): [401] for name in reached}
+
+
+@pytest.mark.medium
+def test_a_refused_start_changes_no_permission(nodes: list[SocketNode]) -> None:
+    """Goal: a start by mistake does not shut the proxy out of the running node. How: start it
+    again on other ports, with and without the option, and compare all modes.
+    """
+    node = nodes[0]
+    directory = node.data / node.name
+
+    def modes() -> dict[Path, int]:
+        paths = (directory, directory / "notes", *directory.glob("*.sock"))
+        return {path: path.stat().st_mode for path in paths}
+
+    directory.mkdir(parents=True)
+    directory.chmod(0o710)
+    node.keys = [UNIX, "default-num-partitions = 1"]
+    node.start().wait_until_healthy()
+    directory.chmod(0o750)
+    (directory / "notes").touch()
+    (directory / "notes").chmod(0o640)
+    before = modes()
+    for keys in ([], [UNIX]):
+        second = SocketNode(node.directory, node.name, keys)
+        nodes.append(second)
+        assert second.start().ended() != 0
+        assert "another process uses" in second.last_lines().splitlines()[-1]
+        assert modes() == before
 
 
 @pytest.mark.slow

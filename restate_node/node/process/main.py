@@ -33,6 +33,7 @@ from restate_node.node.reloading.reloader import ConfigFile, first_settings
 from restate_node.node.serving.listeners import tcp_addresses, why_no_socket
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.member_plan import MemberPlan
+from restate_node.runtime.real.host.group_access import keep_group_access
 from restate_node.runtime.telemetry import name_node
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
@@ -94,6 +95,9 @@ def _build(
         )
     except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
+    # The node holds the lock now, so these are not the permissions of a running node.
+    if sockets_for_group and not keep_group_access(sockets_for_group[0].parent):
+        sockets_for_group = ()
     if children is not None:
         name_node(partial(name_in_log, node), member=1)  # All members write to one log.
         node.members = supervise(node, children, members)

@@ -37,7 +37,7 @@ def test_the_lock_holds_against_another_process_and_ends_with_it(tmp_path: Path)
 def test_only_the_owner_reads_the_data(tmp_path: Path) -> None:
     """Goal: other users of the machine see no data, in old directories neither. How: its mode."""
     (tmp_path / "node").mkdir(mode=0o755)
-    RealDisk(tmp_path / "node")
+    RealDisk(tmp_path / "node").lock()
     assert (tmp_path / "node").stat().st_mode & 0o777 == 0o700
 
 

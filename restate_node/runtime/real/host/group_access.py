@@ -20,27 +20,31 @@ logger = structlog.get_logger(__name__)
 _NOT_OWNER: Final = 0o077
 
 
-def keep_group_access(directory: Path) -> bool:
-    """If only the group may enter the directory, make its entries private, also future ones.
-
-    Returns whether the group keeps its access. If not, the caller MUST close the directory.
-    """
+def admits_group(directory: Path) -> bool:
+    """Whether the group may enter the directory, and other users have no access to it."""
     try:
         permissions = directory.stat().st_mode
     except OSError:
         return False
     # A directory that everybody may enter is what `mkdir` makes, and no operator's decision.
-    if not permissions & stat.S_IXGRP or permissions & stat.S_IRWXO:
-        return False
+    return bool(permissions & stat.S_IXGRP) and not permissions & stat.S_IRWXO
+
+
+def keep_group_access(directory: Path) -> bool:
+    """Let the group only enter the directory, and make its entries private, also future ones.
+
+    If that fails, it closes the directory and returns False. The caller MUST have locked it.
+    """
     try:
         directory.chmod(stat.S_IRWXU | stat.S_IXGRP)
         for entry in directory.iterdir():
-            # The sockets may be those of a running node, at whose lock this start will fail.
             with suppress(FileNotFoundError):
-                if not entry.is_socket() and (mode := entry.stat().st_mode) & _NOT_OWNER:
+                if (mode := entry.stat().st_mode) & _NOT_OWNER:
                     entry.chmod(mode & stat.S_IRWXU)
     except OSError as error:
         logger.warning("the group loses its access to the sockets", reason=str(error))
+        with suppress(OSError):  # Another user owns the directory.
+            directory.chmod(stat.S_IRWXU)
         return False
     os.umask(_NOT_OWNER)  # RocksDB and child processes create files, too.
     logger.info("the directory's group may use the sockets", directory=str(directory))
