@@ -2,8 +2,8 @@
 
     restatectl ─▶ ClusterCtrl ─▶ the effective leader, as the collector saw it ─▶ SnapshotCreated
 
-Only the leader takes snapshots on request, because its state is the newest. If it was deposed in
-the meantime, it refuses the request, and the operator repeats it.
+Only the leader takes snapshots on request, because its state is the newest. If the request fails
+and the leader has moved in the meantime, the next leader gets the request.
 
 Statuses: after most errors, `restatectl` asks the next admin node. If only a change of
 configuration can help, all nodes would fail alike: the status is FAILED_PRECONDITION, at which
@@ -16,6 +16,7 @@ from typing import Final
 
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.controller.cluster_state import ClusterState, ClusterStateCollector
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
@@ -25,6 +26,9 @@ from restate_node.types.messages.processors import CreateSnapshot, RunMode, Snap
 SNAPSHOT_TIMEOUT_S: Final = 3600.0
 """The timeout for a snapshot's wait for its turn, export and upload. The operator's timeout may end
 the request earlier."""
+LEADER_WAIT_S_MAX: Final = 5.0
+"""How long a request waits while the partition has no leader, as during a move."""
+LEADERS_ASKED_MAX: Final = 3
 
 
 class SnapshotRequests:
@@ -39,21 +43,31 @@ class SnapshotRequests:
 
         Raises GrpcError. If the call is cancelled, the leader continues.
         """
-        leader = leader_of(await self._collector.settled(), partition)
-        if leader is None:
-            text = f"Can not find a suitable node to take snapshot of partition {partition}"
-            raise GrpcError(StatusCode.INTERNAL, text)
-        request = CreateSnapshot(partition, at_least)
-        try:
-            return await self._fabric.call(
-                leader, request, SnapshotCreated, timeout_s=SNAPSHOT_TIMEOUT_S
-            )
-        except RpcFailure as failure:
-            status = StatusCode.INTERNAL
-            if failure.code is RpcCode.FORBIDDEN:
-                status = StatusCode.FAILED_PRECONDITION
-            text = f"Failed to create snapshot: {failure.message}"
-            raise GrpcError(status, text) from None
+        request, failed = CreateSnapshot(partition, at_least), None
+        text = f"Can not find a suitable node to take snapshot of partition {partition}"
+        for _ in range(LEADERS_ASKED_MAX):
+            leader = await self._leader(partition)
+            if leader is None or leader == failed:
+                break
+            try:
+                return await self._fabric.call(
+                    leader, request, SnapshotCreated, timeout_s=SNAPSHOT_TIMEOUT_S
+                )
+            except RpcFailure as failure:
+                failed, text = leader, f"Failed to create snapshot: {failure.message}"
+                if failure.code is RpcCode.FORBIDDEN:
+                    raise GrpcError(StatusCode.FAILED_PRECONDITION, text) from None
+            await self._collector.refresh()
+        raise GrpcError(StatusCode.INTERNAL, text)
+
+    async def _leader(self, partition: PartitionId) -> GenerationalNodeId | None:
+        """The leader, or None if the partition gets none within `LEADER_WAIT_S_MAX`."""
+        collector = self._collector
+        if (leader := leader_of(await collector.settled(), partition)) is not None:
+            return leader
+        is_led = collector.state.until(lambda state: leader_of(state, partition) is not None)
+        await wait_at_most(LEADER_WAIT_S_MAX, is_led)
+        return leader_of(await collector.settled(), partition)
 
 
 def leader_of(state: ClusterState, partition: PartitionId) -> GenerationalNodeId | None:
