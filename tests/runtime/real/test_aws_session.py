@@ -198,6 +198,45 @@ async def test_a_source_of_credentials_fails_for_a_while(monkeypatch: pytest.Mon
     assert await credentials.get_frozen_credentials() == "key"
 
 
+@pytest.mark.parametrize(
+    ("profile", "variable", "chosen"),
+    [
+        ("endpoint_url = {url}/general\nservices = both", None, "section"),
+        ("services = both", None, "section"),
+        ("endpoint_url = {url}/general\nservices = other", None, "general"),
+        ("endpoint_url = {url}/general", None, "general"),
+        ("services = both", "AWS_ENDPOINT_URL", "variable"),
+        ("services = both", "AWS_ENDPOINT_URL_S3", "variable"),
+        (
+            "endpoint_url = {url}/general\nservices = both\nignore_configured_endpoint_urls = true",
+            None,
+            "general",
+        ),
+    ],
+)
+async def test_endpoints(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, profile: str, variable: str | None, chosen: str
+) -> None:
+    """Goal: a variable wins over a profile's `services` section, and that over its general URL.
+    How: each names another path on one server.
+    """
+    sts, s3 = "sts =\n  endpoint_url = {url}/sts\n", "s3 =\n  endpoint_url = {url}/section\n"
+    config = f"[default]\n{profile}\n[services both]\n{sts}{s3}[services other]\n{sts}"
+    async with aws(monkeypatch) as service:
+        (tmp_path / "config").write_text(config.format(url=service.url))
+        monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+        monkeypatch.setenv("HTTPS_PROXY", service.url)  # A wrong choice must not reach AWS.
+        if variable:
+            monkeypatch.setenv(variable, f"{service.url}/variable")
+        options = replace(OPTIONS, aws_endpoint_url=None)
+        objects = S3ObjectStore("bucket", options, random.Random(1))
+        try:
+            await objects.put("k", b"v", Unconditional())
+        finally:
+            await objects.close()
+        assert [asked.path for asked in service.asked] == [f"/{chosen}/bucket/k"]
+
+
 async def test_requests_as_services_take_them(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: no service is asked to continue before it gets a body, and an address may have a path.
     How: look at the request.

@@ -74,7 +74,7 @@ class S3Client:
         options = self._options
         session = open_session(options.aws_profile)
         profile = session.get_scoped_config()
-        endpoint = options.aws_endpoint_url or _usual_endpoint(profile)
+        endpoint = options.aws_endpoint_url or _usual_endpoint(session)
         if endpoint and not endpoint.startswith("https:"):
             asyncio.get_running_loop().getaddrinfo = self._resolve_without_tls
         # aiohttp would wait for a service's "100 Continue" without end, and not every one sends it.
@@ -137,10 +137,21 @@ def _watched_socket(address: Any) -> socket.socket:
     return made
 
 
-def _usual_endpoint(profile: Mapping[str, Any]) -> str | None:
+def _usual_endpoint(session: Any) -> str | None:
     """The S3 endpoint URL from the environment or the profile, where AWS's tools look for it."""
     variables = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")
-    return variables or profile.get("endpoint_url")
+    return (
+        variables or _services_endpoint(session) or session.get_scoped_config().get("endpoint_url")
+    )
+
+
+def _services_endpoint(session: Any) -> str | None:
+    """The URL for `s3` in the profile's `services` section, unless botocore would ignore it."""
+    if session.get_config_variable("ignore_configured_endpoint_urls"):
+        return None
+    name = session.get_scoped_config().get("services")
+    section: Any = session.full_config.get("services", {}).get(name, {}).get("s3")
+    return section.get("endpoint_url") if isinstance(section, dict) else None  # pyright: ignore
 
 
 def _addressing_style(profile: Mapping[str, Any]) -> str | None:
