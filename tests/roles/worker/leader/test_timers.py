@@ -12,15 +12,19 @@ import pytest
 from restate_node.protocol.partition.rows import tables, timer_table
 from restate_node.protocol.partition.rows.timer_table import Timer, without_timer, write_timer
 from restate_node.roles.worker.burst_throttle import BurstBudget
-from restate_node.roles.worker.leader.timers import EXPIRY_STEP_MS, TimerService
+from restate_node.roles.worker.leader.timers import EXPIRY_STEP_MS, FIRST_ROWS, TimerService
 from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.read_ahead import ReadAhead
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.patching import patched, replaced
 from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.ids import PartitionId
+from tests.waiting import until
+from tests.worlds import simulated
 
 SPAN_MS = 20_000
 LATE_MS_MAX = 10
@@ -92,3 +96,30 @@ def test_a_portion_reads_no_later_timers(monkeypatch) -> None:
     monkeypatch.setattr(timer_table, "_timer", lambda *row: keys.append(row[0]) or decode(*row))
     fire(1200, 0)
     assert len(keys) <= 1200 * 6
+
+
+@pytest.mark.parametrize("expiries", [1, FIRST_ROWS])
+@simulated()
+async def test_a_hold_stops_the_timers_that_are_being_read(loop: SimLoop, expiries: int) -> None:
+    """Goal: they fire only after the hold, also in a surge. How: it begins during the prefetch."""
+    rng, clock, is_held, fired = Random(1), SimClock(loop), Watch(False), []
+    disk = SimDisk(SimVolume("node", rng), loop.boot("node"))
+    store = await PartitionStore.open(disk, PartitionId(0))
+    timers = [Timer(clock.unix_ms(), TimerKind.FORGET, rng.randbytes(24)) for _ in range(expiries)]
+    transaction = store.begin()
+    transaction.put([*map(write_timer, timers), tables.write_applied(store.partition, 1)])
+    store.commit(transaction)
+
+    async def hold(*_: object) -> None:
+        is_held.set(True)
+
+    term = SimpleNamespace(is_full=False, propose=lambda _, command: fired.append(command))
+    service = TimerService(store, term, clock, None, is_held, BurstBudget().of_timers)
+    running = asyncio.create_task(service.run())
+    with patched([replaced(ReadAhead, "invocations", hold)]):
+        await until(lambda: is_held.value)
+    await asyncio.sleep(5)
+    assert not fired
+    is_held.set(False)
+    await until(lambda: len(fired) == expiries)
+    running.cancel()
