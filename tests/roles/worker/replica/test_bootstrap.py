@@ -8,6 +8,7 @@ import pytest
 import structlog
 
 from restate_node.bifrost.errors import LogUnavailable
+from restate_node.roles.worker.replica import bootstrap
 from restate_node.roles.worker.replica.bootstrap import AHEAD, DAMAGED
 from restate_node.roles.worker.replica.errors import RebuildRequested
 from restate_node.roles.worker.replica.partition_store import store_path
@@ -23,7 +24,7 @@ from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
 from tests.roles.worker.peer_fabric import connect_peers
 from tests.roles.worker.snapshots.test_worker_snapshots import leader_with_records
-from tests.roles.worker.worker_world import P0, MemoryLogs, Worker, World, run
+from tests.roles.worker.worker_world import P0, MemoryLogs, MemoryReader, Worker, World, run
 from tests.waiting import until
 
 STORE = store_path(P0)
@@ -187,6 +188,29 @@ def test_a_store_ahead_of_its_log_is_replaced_and_kept() -> None:
         await world.caught_up(one)
         assert one.hash() == two.hash() and paths(one, AHEAD)
 
+    run(main, options=NO_TRIMS)
+
+
+def test_a_new_replica_needs_no_old_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: it gets a peer's store, although it meets no trim gap. How: the first records of an
+    untrimmed log cannot be read, as when their log servers are lost.
+    """
+    read = MemoryReader.next
+
+    async def without_the_first(reader: MemoryReader, bytes_max: int):
+        if reader._position <= 3:
+            await asyncio.Event().wait()
+        return await read(reader, bytes_max)
+
+    async def main(world: World) -> None:
+        connect_peers(world)
+        one = await leader_with_records(world)
+        monkeypatch.setattr(MemoryReader, "next", without_the_first)
+        await join(world, two := world.workers[1])
+        await world.caught_up(one, two)
+        assert two.hash() == one.hash()
+
+    monkeypatch.setattr(bootstrap, "WORTH_A_TRANSFER", 5)
     run(main, options=NO_TRIMS)
 
 
