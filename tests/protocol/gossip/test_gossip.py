@@ -129,6 +129,14 @@ def sends(effects: list[Effect]) -> list[SendGossip]:
             id="an older process of one generation",
         ),
         pytest.param(
+            [
+                gossip(beat(2, 5, instance=9)),
+                gossip(beat(3, 1), beat(2, 6, instance=8, phase=LifecyclePhase.FAILING_OVER)),
+            ],
+            NodeLiveness.ALIVE,
+            id="a rumour that an older process leaves",
+        ),
+        pytest.param(
             [gossip(beat(2, 5)), gossip(beat(3, 1), beat(2, 1, generation=3))],
             NodeLiveness.SUSPECT,
             id="a rumour of its next life",

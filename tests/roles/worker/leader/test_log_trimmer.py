@@ -9,12 +9,16 @@ import pytest
 import structlog
 
 from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
+from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots import snapshotter
+from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.types.data_format import Format
 from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
+from restate_node.wire.metadata_keys import epoch_metadata_key
+from restate_node.wire.partitions import encode_epoch_metadata
 from tests.roles.worker.peer_fabric import connect_peers
 from tests.roles.worker.worker_world import P0, MemoryLogs, Worker, World, run
 
@@ -248,6 +252,54 @@ def test_a_replica_that_is_down_keeps_the_log_where_all_count() -> None:
         await asyncio.sleep(300)
         assert world.log.trimmed >= 10
         assert two.hash() == one.hash()
+
+    run(main, options=options(DurabilityMode.REPLICA_SET_ONLY))
+
+
+def test_a_trim_waits_for_the_disk_of_each_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: records that a follower has only applied are kept. How: its flush hangs."""
+    flush = PartitionStore.flush
+
+    async def main(world: World) -> None:
+        one, two = await world.add_workers(2)
+        is_repaired = asyncio.Event()
+
+        async def hanging(store: PartitionStore) -> None:
+            if current_incarnation.get().host == two.host:
+                await is_repaired.wait()
+            await flush(store)
+
+        monkeypatch.setattr(PartitionStore, "flush", hanging)
+        await world.elect(one)
+        await write(one, 10)
+        await world.caught_up(two)
+        await asyncio.sleep(300)
+        assert world.log.trimmed == 0
+        is_repaired.set()
+        await asyncio.sleep(300)
+        assert world.log.trimmed >= 10
+
+    run(main, options=options(DurabilityMode.REPLICA_SET_ONLY))
+
+
+def test_a_trim_waits_for_the_target_of_a_move() -> None:
+    """Goal: the next replica set counts like the current one. How: its only node is down."""
+
+    async def main(world: World) -> None:
+        one, two = await world.add_workers(2)
+        world.place(1)
+        two.kill()
+        epoch = world.metadata.epoch(P0)
+        moving = epoch.reconfigure(epoch.current.replication, (two.id,), 0)
+        world.metadata.values[epoch_metadata_key(P0)] = encode_epoch_metadata(moving, P0)
+        await world.elect(one, to=[one])
+        await write(one, 10)
+        await asyncio.sleep(300)
+        assert world.log.trimmed == 0
+        await two.boot()
+        await world.order(one)
+        await asyncio.sleep(300)
+        assert world.log.trimmed >= 10
 
     run(main, options=options(DurabilityMode.REPLICA_SET_ONLY))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -12,7 +13,9 @@ from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
+from restate_node.types.wal import NOTHING, Invoke, TruncateOutbox
 from restate_node.wire import value_splitter
+from restate_node.wire.wal import decode_record
 from tests.roles.worker.invocation_playground import Playground, submit
 from tests.roles.worker.worker_world import P0, MemoryAppender, MemoryLogs, Worker, World, run
 from tests.waiting import until
@@ -35,6 +38,8 @@ async def send(world: World, arguments: list[bytes]) -> tuple[Worker, list[bytes
         return b""
 
     play = Playground(world, {"Greeter/spread": spread, "Counter/add": add})
+    # A retained call would hide a duplicate of its message.
+    world.defaults = replace(world.defaults, idempotency_retention_ms=0)
     world.table.set(PartitionTable.equal_ranges(2))
     (worker,) = await world.add_workers(1)
     world.place(1, partition=OTHER)
@@ -63,6 +68,57 @@ def test_a_message_whose_append_has_failed_is_sent_again(monkeypatch: pytest.Mon
         monkeypatch.undo()
         await world.elect(worker)
         await until(lambda: OTHER_LOG in world.logs.logs and world.logs.logs[OTHER_LOG].records)
+
+    run(main)
+
+
+def test_the_next_term_completes_a_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a message in flight stays in the outbox, and arrives. How: the other log commits only
+    the first of two, and the leader crashes after it has truncated its outbox.
+    """
+    accept = MemoryAppender.submit
+
+    def only_the_first(appender: MemoryAppender, batch, on_committed) -> None:
+        if appender._log != OTHER_LOG or not appender._pending:
+            accept(appender, batch, on_committed)
+
+    async def main(world: World) -> None:
+        def has_truncated() -> bool:
+            commands = (decode_record(record).command for record in world.log.records)
+            return any(isinstance(one, TruncateOutbox) and one != NOTHING for one in commands)
+
+        monkeypatch.setattr(MemoryAppender, "submit", only_the_first)
+        worker, arrived = await send(world, [b"1", b"2"])
+        await until(has_truncated)
+        assert len(world.logs.logs[OTHER_LOG].records) == 1
+        monkeypatch.undo()
+        worker.kill()
+        await worker.boot()
+        await world.elect(worker)
+        await world.elect(worker, OTHER)
+        await until(lambda: arrived == [b"1", b"2"])
+
+    run(main)
+
+
+def test_a_message_that_two_terms_send_runs_once() -> None:
+    """Goal: the other partition drops the duplicate, also if it has forgotten the call. How: the
+    leader crashes before it truncates its outbox, and returns after the call has ended.
+    """
+
+    async def main(world: World) -> None:
+        worker, arrived = await send(world, [b"1"])
+        other = world.logs.create(OTHER_LOG)
+        await until(lambda: other.records)
+        worker.kill()
+        await worker.boot()
+        await world.elect(worker, OTHER)
+        await until(lambda: arrived)
+        await asyncio.sleep(5)
+        await world.elect(worker)
+        await asyncio.sleep(5)
+        assert sum(isinstance(decode_record(one).command, Invoke) for one in other.records) == 2
+        assert arrived == [b"1"]
 
     run(main)
 
