@@ -135,7 +135,7 @@ def on_three_nodes(scenario: Callable[[Cluster], Awaitable[None]]) -> Callable[[
     return simulated(run)
 
 
-@pytest.mark.slow
+@pytest.mark.medium
 @on_three_nodes
 async def test_only_large_rounds_are_shared(cluster: Cluster) -> None:
     """Goal: all leaders write then, and leave nothing else. A backlog takes several increments."""
@@ -163,7 +163,7 @@ async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster
     assert await cluster.round() == {"n1", "n2"}
 
 
-@pytest.mark.slow
+@pytest.mark.medium
 @on_three_nodes
 async def test_leaders_with_other_destinations(cluster: Cluster) -> None:
     """Goal: no file is named that went elsewhere. How: an empty bucket, which must stay empty,
