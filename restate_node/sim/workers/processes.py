@@ -17,7 +17,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workers.shop import Shop
 from restate_node.sim.world import World
-from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, ServeRequest
+from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, LEASE, ServeRequest
 
 APPLICATION: Final = "shop"
 STOP_TIMEOUT_S: Final = 1.0
@@ -80,9 +80,12 @@ class ShopProcess:
 
 
 def _attempts_on(link: LinkConnection) -> set[str]:
-    heads = (dict(stream.head[2]) for stream in link.served.values() if stream.head[0] == "POST")
-    return {
-        one[INVOCATION_HEADER]
-        for one in heads
-        if INVOCATION_HEADER in one and CHECK_HEADER not in one
-    }
+    """The invocations with an attempt on the link, except those with a lease there."""
+    attempts, leased = set[str](), set[str]()
+    for stream in link.served.values():
+        method, path, headers = stream.head[0], stream.head[1], dict(stream.head[2])
+        if path == LEASE:
+            leased.add(headers[INVOCATION_HEADER])
+        elif method == "POST" and INVOCATION_HEADER in headers and CHECK_HEADER not in headers:
+            attempts.add(headers[INVOCATION_HEADER])
+    return attempts - leased
