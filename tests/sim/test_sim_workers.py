@@ -9,11 +9,20 @@ import sys
 import pytest
 
 from restate_node.sim.mutants.workers import MUTANTS
-from restate_node.sim.workers.run import run_seed
-
-pytestmark = pytest.mark.slow
+from restate_node.sim.workers.run import run_moves, run_seed
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_move_starts_no_step_on_a_second_worker(seed: int) -> None:
+    """Goal: K6, and the moves can violate it. How: an operator pins the leaders to one node after
+    another while calls begin, without and with the planted bug."""
+    assert run_moves(seed) == ()
+    findings = run_moves(seed, MUTANTS["former-run-is-new"].patches)
+    assert any(line.startswith("K6") for line in findings)
+
+
+@pytest.mark.slow
 def test_a_seed_holds_and_decides_everything() -> None:
     """Goal: K1 to K6, and one trace. How: a run here, and one with other hashes of strings."""
     outcome = run_seed(1)
@@ -23,6 +32,7 @@ def test_a_seed_holds_and_decides_everything() -> None:
     assert f"trace {outcome.trace_hash[:12]}" in printed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "code"),
     [
@@ -30,6 +40,7 @@ def test_a_seed_holds_and_decides_everything() -> None:
         ("node-ignores-ticket", "K2"),
         ("leaving-is-failing", "K3"),
         ("new-leader-ignores-leases", "K6"),
+        ("former-run-is-new", "K6"),
         ("dropped-link-ends-lease", "K6"),
         ("unstored-result-is-dropped", "K6"),
         ("calls-never-overflow", "K7"),

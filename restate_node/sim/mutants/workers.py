@@ -7,9 +7,11 @@ from typing import Final
 from restate_node.client.steps.execution import Execution
 from restate_node.client.steps.runner import StepRunner
 from restate_node.node.worker_gateway.apis import LinkApis
+from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.protocol.workers.versions import VersionStatus
 from restate_node.roles.worker.invoker.leases import TermLeases
+from restate_node.roles.worker.replica import processor
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.services import EndpointAddress, ExchangeBroken, FailureCause
@@ -54,6 +56,12 @@ async def new_leader_ignores_leases(_: Original, *_arguments: object) -> bool:
     return False
 
 
+@mutant(processor, "without_inherited_runs")
+def former_run_is_new(_: Original, effects: list[Effect]) -> list[Effect]:
+    """A new leader takes the runs in the batch of its announcement for its own; see K6."""
+    return effects
+
+
 @mutant(LeaseManager, "disconnect")
 def dropped_link_ends_lease(
     disconnect: Original, leases: LeaseManager, worker: Worker, _: float
@@ -86,6 +94,7 @@ _ALL: Final = (
     node_ignores_ticket,
     leaving_is_failing,
     new_leader_ignores_leases,
+    former_run_is_new,
     dropped_link_ends_lease,
     unstored_result_is_dropped,
     calls_never_overflow,

@@ -1,6 +1,6 @@
 """One seed: three nodes, four workers and two callers, which all meet faults.
 
-    graceful stops ─▶ short faults ─▶ long faults, and often a release ─▶ healing ─▶ idle: check
+    graceful stops ─▶ short faults ─▶ long faults, and often a release ─▶ healing ─▶ moves ─▶ check
 
 K1  a worker never gets or runs more attempts than it has slots, across all leaders
 K2  a call is one invocation, also if a new link repeats it; an accepted one is booked once
@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import cycle
 from typing import Final
 
 from restate_node.runtime.simulated.hosts import CrashKind
@@ -27,11 +28,13 @@ from restate_node.sim.faults.injection import carry_out
 from restate_node.sim.faults.links import plan_cut
 from restate_node.sim.faults.nemesis import plan
 from restate_node.sim.history.timeline import Sink
+from restate_node.sim.operators.console import Console
 from restate_node.sim.restoring.bank import idle_stores
 from restate_node.sim.restoring.harness import HarnessRun
 from restate_node.sim.restoring.site import ConditionTimeout, Site, SiteOptions, until
 from restate_node.sim.runner import run_to_end
 from restate_node.sim.workers.dialer import open_port
+from restate_node.sim.workers.moves import LaggingMoves
 from restate_node.sim.workers.processes import ShopProcess
 from restate_node.sim.workers.rollouts import RolloutScenario
 from restate_node.sim.workers.shop import FRAGILE, ORDERS, Shop
@@ -51,6 +54,7 @@ ABSENT_SECONDS: Final = (0.1, 1.0, 4.0, 14.0)
 CALM_SECONDS_MAX: Final = 3.0
 CALL_PAUSE_SECONDS: Final = 0.3
 RELEASE_PROBABILITY: Final = 0.6
+MOVES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +84,8 @@ class _WorkersRun(HarnessRun):
         self._world = self._site.world
         self._world.on_life = self._open_port
         self.shop = Shop(self.clock, loop.streams.stream("shop"), self.findings.append)
+        console = Console(self._world, loop.streams.stream("moves"), self.findings.append)
+        self._moves = LaggingMoves(console)
         self._processes: dict[str, ShopProcess] = {}
         self._calls: list[asyncio.Task[None]] = []
         self._version = "v1"
@@ -87,8 +93,8 @@ class _WorkersRun(HarnessRun):
         self.fault_count = 0
 
     def patches(self) -> Sequence[Patch]:
-        """Return no patches: frequent trims would only cost time here."""
-        return ()
+        """The patches of the moves, without `PACE`: frequent trims would only cost time here."""
+        return self._moves.patches()
 
     def logged(self, who: str, level: str, text: str) -> None:
         """Record a node's log line, and report a finding if it shows a needless pause.
@@ -105,20 +111,24 @@ class _WorkersRun(HarnessRun):
         super().logged(who, "excused" if self._world.is_excused(who) else level, text)
 
     async def play(self) -> None:
-        self._site.start()
-        await until(lambda: self._site.has_replicas(COPIES), "the cluster starts")
-        for host in (*WORKERS, *CALLERS):
-            self._start(host)
-        await until(lambda: all(one.is_linked for one in self._processes.values()), "all join")
-        await until(lambda: all(self._versions()), "all nodes know the application")
+        await self._boot()
         await self._under_load(FRAGILE, self._stop_in_order)
         await until(lambda: not self.shop.has_open_calls, "the calls end after orderly stops")
         await self._under_load(ORDERS, self._interrupt)
         self.shop.steps.may_leases_expire = True
         await self._under_load(ORDERS, self._inject_faults)
         await self._settle()
+        await self._move_leaders()
         self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
         await RolloutScenario(self._world, self.clock).play()
+
+    async def _boot(self) -> None:
+        self._site.start()
+        await until(lambda: self._site.has_replicas(COPIES), "the cluster starts")
+        for host in (*WORKERS, *CALLERS):
+            self._start(host)
+        await until(lambda: all(one.is_linked for one in self._processes.values()), "all join")
+        await until(lambda: all(self._versions()), "all nodes know the application")
 
     def _open_port(self, life: NodeIncarnation) -> None:
         open_port(life.node, life.incarnation, self._world.network)
@@ -136,13 +146,16 @@ class _WorkersRun(HarnessRun):
         self.fault_count += 1
         self.timeline.add(self.loop.time(), "nemesis", "fault", fault)
 
+    def _call(self, host: str, service: str, *, is_slow: bool = False) -> None:
+        caller = self._processes[host]
+        call = self.shop.call(caller.ingress, service, is_slow=is_slow)
+        self._calls.append(self.loop.spawn(caller.life, call, "call"))
+
     async def _under_load(self, service: str, work: Callable[[], Awaitable[None]]) -> None:
         async def keep_calling() -> None:
             rng = self.loop.streams.stream("calls")
             while True:
-                caller = self._processes[rng.choice(CALLERS)]
-                call = self.shop.call(caller.ingress, service)
-                self._calls.append(self.loop.spawn(caller.life, call, "call"))
+                self._call(rng.choice(CALLERS), service)
                 await asyncio.sleep(rng.expovariate(1 / CALL_PAUSE_SECONDS))
 
         calling = asyncio.ensure_future(keep_calling())
@@ -174,6 +187,16 @@ class _WorkersRun(HarnessRun):
         await until(lambda: not life.incarnation.alive, f"{life.host} stops")
         self._world.excuse(life.host, False)
         await until(lambda: self._site.has_replicas(COPIES), f"{life.host} returns")
+
+    # ------------------------------------------------------------ planned moves
+
+    async def _move_leaders(self) -> None:
+        callers = cycle(CALLERS)
+        for _ in range(MOVES):
+            await until(lambda: self._site.has_replicas(COPIES), "all replicas catch up")
+            self._note("leaders are pinned to another node, and replicas lag")
+            await self._moves.move(lambda: self._call(next(callers), ORDERS, is_slow=True))
+            await until(lambda: not self.shop.has_open_calls, "the calls end after a move")
 
     # ------------------------------------------------------------ faults
 
@@ -261,6 +284,20 @@ class _WorkersRun(HarnessRun):
             await idle_stores(self._site)
             await self._processes["old"].stop()
         await until(is_settled, "all calls end, and only the newest version stays")
+
+
+class _MovesRun(_WorkersRun):
+    """Only the planned moves of a run."""
+
+    async def play(self) -> None:
+        await self._boot()
+        await self._move_leaders()
+        self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
+
+
+def run_moves(seed: int, bug: Sequence[Patch] = ()) -> tuple[str, ...]:
+    """Run only the planned moves of a seed, and return the findings."""
+    return run_to_end(lambda loop: _MovesRun(loop, None), seed, bug).first_findings()
 
 
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> WorkersOutcome:

@@ -2,8 +2,8 @@
 
     caller ─▶ Orders/run or Fragile/run ─ a step ─ call ─▶ Ledger/book ─ [sleep] ─▶ its name
 
-Callers use no idempotency key and never retry, so only the link can repeat a call. `Fragile` has
-one attempt: the first failure ends its invocation.
+Callers never retry, so only the link can repeat a call, and few use an idempotency key. `Fragile`
+has one attempt: the first failure ends its invocation.
 """
 
 from __future__ import annotations
@@ -121,16 +121,24 @@ class Shop:
 
     # ------------------------------------------------------------ callers
 
-    async def call(self, ingress: IngressClient, service: str) -> None:
-        """Make a new order, in the process of a caller."""
+    async def call(self, ingress: IngressClient, service: str, *, is_slow: bool = False) -> None:
+        """Make a new order, in the process of a caller.
+
+        A slow one has the longest step, and a key: without one, a series of calls would stay in one
+        partition.
+        """
         rng, order = self._rng, Order(f"order-{len(self.orders)}")
         self.orders[order.name] = order
         is_sent = service == ORDERS and rng.random() < 0.3
         ledger, sleep_ms = f"l{rng.randrange(LEDGERS)}", rng.choice(SLEEPS_MS)
-        body = json.dumps([order.name, ledger, rng.choice(STEP_SECONDS), sleep_ms]).encode()
+        waits = (max(STEP_SECONDS), 0) if is_slow else (rng.choice(STEP_SECONDS), sleep_ms)
+        body = json.dumps([order.name, ledger, *waits]).encode()
         path = f"/{service}/run{'/send' * is_sent}"
+        headers = {"content-type": "application/json"}
+        if is_slow:
+            headers["idempotency-key"] = order.name
         try:
-            answer = await ingress.request("POST", path, {"content-type": "application/json"}, body)
+            answer = await ingress.request("POST", path, headers, body)
             status, text = answer.status_code, answer.text
         except EmbeddingError as error:
             status, text = 0, str(error)
