@@ -82,12 +82,9 @@ def _streams(options: RunOptions, sink: Sink | None) -> SeedResult:
 
 
 def failure_text(report: Report, mutant: str | None = None, arguments: str = "--seed") -> str:
-    """The violations, the last events and faults, and the command that repeats the run."""
+    """The last events, the faults, the command that repeats the run, and last the violations."""
     planted = "" if mutant is None else f" --mutant {mutant}"
     lines = [
-        "",
-        f"seed {report.seed} failed",
-        *(f"  {finding}" for finding in report.findings),
         "",
         f"the last {len(report.story)} events:",
         *report.story,
@@ -97,6 +94,8 @@ def failure_text(report: Report, mutant: str | None = None, arguments: str = "--
         "",
         f"replay: python -m restate_node.sim {arguments} {report.seed}{planted} --verbose",
         "",
+        f"seed {report.seed} failed",
+        *(f"  {finding}" for finding in report.findings),
     ]
     return "\n".join(lines)
 

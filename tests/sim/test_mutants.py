@@ -104,6 +104,7 @@ def test_a_planted_bug_is_found_and_reported() -> None:
     assert f"--seed {report.seed} --mutant {name} --verbose" in text
     assert any("violated" in finding for finding in report.findings)
     assert all(str(fault) in text for fault in report.faults)
+    assert text.endswith(report.findings[-1])
 
 
 EAGER_SNAPSHOTS = Scenario(

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import time
+from multiprocessing import active_children
+
 import pytest
 
-from restate_node.sim.__main__ import failure_text, main
+from restate_node.sim.__main__ import _side_by_side, failure_text, main
 from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.simulators import SIMULATORS, SeedResult, Simulator
@@ -52,6 +55,28 @@ def test_the_command_tells_the_story(capsys: pytest.CaptureFixture[str]) -> None
     out = capsys.readouterr().out
     assert "seconds  who       what       details" in out
     assert "n1#1      ready" in out and "seed 3      ok" in out
+
+
+def test_the_command_ends_with_the_violation(
+    monkeypatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Goal: the last line shows what a mutant has violated. How: its second seed fails."""
+
+    def run(options: RunOptions, _: object) -> SeedResult:
+        return SeedResult(options.seed, "", ("V5 violated",) if options.seed == 2 else ())
+
+    monkeypatch.setitem(SIMULATORS, "cluster", Simulator(run, "catalog"))
+    assert main(["--seeds", "1-50", "--processes", "1", "--mutant", "no-detour"]) == 0
+    assert capsys.readouterr().out.endswith("with seed 2, after 2 seeds\n  V5 violated\n")
+
+
+@pytest.mark.medium
+def test_no_run_outlasts_the_search() -> None:
+    """Goal: the command ends when it has found a mutant. How: all later jobs take an hour."""
+    before = set(active_children())
+    for _ in _side_by_side(time.sleep, [0, *[3600] * 20], 2):
+        break
+    assert set(active_children()) <= before
 
 
 def test_the_command_refuses_nonsense() -> None:
