@@ -70,7 +70,11 @@ IsAlive = Callable[[GenerationalNodeId], bool]
 
 
 class ReplicatedLoglet:
-    """Implements `bifrost.loglet.Loglet`."""
+    """Implements `bifrost.loglet.Loglet`.
+
+    Invariants: all records before `known_tail` are committed. Its offset never decreases, and a
+    sealed tail never becomes open again. Once `_sealed_tail` is set, it never changes.
+    """
 
     def __init__(
         self,
@@ -88,18 +92,30 @@ class ReplicatedLoglet:
         self._cache = cache
         self._is_alive = is_alive
         self._sequencer = sequencer
+        """The loglet's sequencer if it runs in this process, otherwise None."""
         self._counts = (meters or Meters()).counts
         self._quorum = QuorumOperations(nodes, fabric, rng)
         self._remote_tail = Watch(LogletTail(TailState.OPEN, OLDEST_OFFSET))
+        """The highest committed tail that replies and searches have reported. It is sealed once a
+        search has found the seal, but its offset may then be below the end of the loglet."""
         self._sealed_tail: LogletTail | None = None
+        """The end of the loglet according to the first search that found it sealed. Later calls of
+        `find_tail` return it without a search."""
         self._prefer_own = True
+        """Whether the next poll favours the first log server of the reading order, which is the
+        local one if there is one. False after a poll that was not delivered, or that the log server
+        ended without the awaited tail, because of a seal or of too many readers."""
         self._confirmed_tail: LogletOffset | None = None
-        """The tail, if the sequencer had nothing new when a poll last asked it."""
+        """The tail, if the sequencer had nothing new when a poll last asked it. While the tail
+        stays there, the loglet counts as idle, and polls have the timeout `IDLE_POLL_S`."""
         self._read_timeout = AdaptiveReadTimeout(READ_TIMEOUT_S)
+        """The timeout of the next read from a log server, which grows after each timeout."""
         self.params = nodes.params
         self.id = nodes.params.loglet_id
+        assert sequencer is None or sequencer.params.loglet_id == self.id, "a foreign sequencer"
         self.keeps_order = self.tells_tail = sequencer is not None
         self.known_tail = self._remote_tail if sequencer is None else sequencer.known_tail
+        """The tail up to which readers may read."""
 
     # ------------------------------------------------------------ append
 
