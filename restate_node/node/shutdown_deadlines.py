@@ -1,7 +1,7 @@
 """How a node divides `shutdown-timeout`.
 
     0 ─── open requests may end ─── 3/4 ─── the others get 503 ─── 7/8 ─── 1
-                                                                    └ no wait for other members
+                                                                    └ no wait for steps or members
 
 Each step ends as soon as its work is done, and the partitions are handed over in the remaining
 time. So a call that waits for hours delays the hand-over, but cannot use up its time.

@@ -119,9 +119,8 @@ class AsgiRequest:
     async def receive(self) -> Message:
         """Receive the next ASGI message of the request. Cancellation-safe: no data is lost."""
         if self._is_read:
-            # A disconnect is reported only when the caller is gone. The application notices that by
-            # its cancellation. Nothing else ends this wait.
-            await asyncio.get_running_loop().create_future()
+            await self._call.disconnected()
+            return {"type": "http.disconnect"}
         try:
             data = await self._call.receive()
         except CallerDisconnected:

@@ -75,9 +75,9 @@ def proposed(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """The records of leaders, by kind."""
     counts, propose = Counter[str](), Term.propose
 
-    def counting(term: Term, key: int, command: object, *rest: object) -> None:
+    def counting(term: Term, key: int, command: object, *rest: object) -> int:
         counts[type(command).__name__] += 1
-        propose(term, key, command, *rest)
+        return propose(term, key, command, *rest)
 
     monkeypatch.setattr(Term, "propose", counting)
     return counts

@@ -134,6 +134,7 @@ class _EmbeddedServer:
         plane = LoopbackTransport(str(options.advertised_address))
         node = build_node(options, plane, memory_bytes)
         node.workers.schemes += (APPLICATION_URI,)
+        node.waits_for_steps = False  # The application's next start would wait for this node.
         if options.checks_tokens:
             node.live.apply(settings)
         publish_sockets(home, sockets, resources)

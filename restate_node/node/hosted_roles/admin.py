@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.cluster.formation import ClusterFormation
+from restate_node.fabric.router import Reply
 from restate_node.node.cluster_access import ClusterAccess, LogClient
 from restate_node.node.core import NodeCore
 from restate_node.node.hosted_roles.role import HostedRole
@@ -26,6 +27,8 @@ from restate_node.runtime.real.http.server import (
     options_within,
 )
 from restate_node.runtime.task_center import TaskKind
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.processors import ControlAccepted, NodeStopping
 
 OPEN_FILES_DIVISOR: Final = 4
 """Divides the admin port's share of the open files, since that port has few clients."""
@@ -81,6 +84,12 @@ class AdminRole(HostedRole):
         self.query_service = QueryService(cluster_engine(self.sources, node.queries))
         if node.queries.processes is not None:
             node.tasks.spawn(TaskKind.BACKGROUND, "query processes", node.queries.processes.run())
+
+        def poll_now(_: Peer, __: NodeStopping, reply: Reply) -> None:
+            collector.hurry()
+            reply(ControlAccepted())
+
+        node.fabric.router.on(NodeStopping, poll_now)
         collector.start(node.tasks)
         controller.start(node.tasks)
         self.retirements = RetirementService(

@@ -151,7 +151,10 @@ class _ChildMember:
             why_not_ready=self._not_ready.value,
         )
 
-    async def _end_requests(self, _: Peer, __: DrainRequests) -> RequestsDrained:
+    async def _end_requests(self, _: Peer, request: DrainRequests) -> RequestsDrained:
+        self._node.begin_stop()
         if self._ingress is not None:
             await self._ingress.drain()
+        if request.finishes_steps:
+            await self._node.finish_steps()
         return RequestsDrained()

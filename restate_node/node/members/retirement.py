@@ -114,4 +114,5 @@ class MemberRetirement:
     async def _ask(self, dry_run: bool) -> RetireNodeResponse:
         if (node := self.node) is None:
             return RetireNodeResponse()
-        return await self._service.retire_node(RetireNodeRequest(node=node.id, dry_run=dry_run))
+        request = RetireNodeRequest(node=node.id, dry_run=dry_run, waits_for_steps=True)
+        return await self._service.retire_node(request)

@@ -3,7 +3,7 @@ updates their settings, and chooses a member for each connection. A `runtime.sup
 keeps its process running.
 
 A request to one member may need a partition of another. So at a stop, all members first end their
-open requests, and only then does any give up its partitions.
+open requests, then their running steps, and only then does any give up its partitions.
 """
 
 from __future__ import annotations
@@ -222,6 +222,10 @@ class MemberSupervisor:
         asked = (one.ask(ReadMemberMetrics(), MemberMetrics) for one in self._serving())
         return [answer.page for answer in await asyncio.gather(*asked) if answer and answer.page]
 
+    async def finish_steps(self) -> None:
+        """At a stop, let the members end the steps that no other node can take over."""
+        await self._drain(DrainRequests(finishes_steps=True))
+
     def loads(self) -> dict[int, int]:
         """The connections of each member that takes new ones."""
         loads = {number: member.load() for number, member in self._members.items()}
@@ -312,6 +316,12 @@ class MemberSupervisor:
         try:
             await asyncio.Event().wait()
         finally:
-            timeout_s = ShutdownDeadlines.of(self._first.options).processes_s
-            ends = (one.ask(DrainRequests(), RequestsDrained, timeout_s) for one in self._serving())
+            await self._drain(DrainRequests())
+
+    async def _drain(self, request: DrainRequests) -> None:
+        first, now_s = self._first, self._first.ports.clock.monotonic()
+        spent_s = 0.0 if first.stop_began_s is None else now_s - first.stop_began_s
+        timeout_s = ShutdownDeadlines.of(first.options).processes_s - spent_s
+        if timeout_s > 0:
+            ends = (one.ask(request, RequestsDrained, timeout_s) for one in self._serving())
             await asyncio.gather(*ends)

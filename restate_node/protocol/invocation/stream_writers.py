@@ -27,6 +27,11 @@ class StreamWriters:
         self._cancelled_steps = 0
         self._cancelled_writers: frozenset[str] = frozenset()
 
+    @property
+    def has_open_writer(self) -> bool:
+        """Whether a writer has not sent its last write."""
+        return len(self._counts) > len(self._ended)
+
     def cancel(self, steps: int) -> None:
         """Record that the invocation was cancelled when `steps` steps had begun.
 

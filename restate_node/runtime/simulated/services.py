@@ -170,6 +170,11 @@ class _Pipe:
             await self._waiters.wait()
         return self.head
 
+    async def broken(self) -> None:
+        """Wait until the receiver has got an error."""
+        while self.error is None:
+            await self._waiters.wait()
+
     def discard(self) -> None:
         """The receiver drops everything that still arrives."""
         self._is_discarded = True
@@ -223,6 +228,10 @@ class ServiceCall:
             return await self._request.receive()
         except ServiceError as error:
             raise CallerDisconnected(str(error)) from error
+
+    async def disconnected(self) -> None:
+        """Wait until the caller breaks the exchange. After the request's end, only this tells."""
+        await self._response.broken()
 
     def start(self, status: int, headers: Headers = ()) -> None:
         """Send the head of the response. Call it once, before `send`."""

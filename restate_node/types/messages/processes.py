@@ -47,6 +47,9 @@ class MemberMetrics(msgspec.Struct, frozen=True, array_like=True):
 class DrainRequests(msgspec.Struct, frozen=True, array_like=True):
     """Tells a member that its host is stopping: finish client requests, but keep partitions."""
 
+    finishes_steps: bool = False
+    """No member has open requests any more, so the member lets its running steps end, too."""
+
 
 class RequestsDrained(msgspec.Struct, frozen=True, array_like=True):
     """The answer to DrainRequests: the member has no clients any more."""

@@ -195,14 +195,16 @@ class RepairProgress(_message.Message):
     def __init__(self, dry_run: _Optional[bool] = ..., phase: _Optional[str] = ..., storage_state_before: _Optional[str] = ..., storage_state: _Optional[str] = ..., loglets_total: _Optional[int] = ..., loglets_done: _Optional[int] = ..., records_total: _Optional[int] = ..., records_checked: _Optional[int] = ..., records_copied: _Optional[int] = ..., bytes_copied: _Optional[int] = ..., logs_closed: _Optional[_Iterable[int]] = ..., problems: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[_Union[MissingRecords, _Mapping]]] = ..., vote_restored: _Optional[bool] = ...) -> None: ...
 
 class RetireNodeRequest(_message.Message):
-    __slots__ = ("node", "dry_run", "together")
+    __slots__ = ("node", "dry_run", "together", "waits_for_steps")
     NODE_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     TOGETHER_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_STEPS_FIELD_NUMBER: _ClassVar[int]
     node: int
     dry_run: bool
     together: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, node: _Optional[int] = ..., dry_run: _Optional[bool] = ..., together: _Optional[_Iterable[int]] = ...) -> None: ...
+    waits_for_steps: bool
+    def __init__(self, node: _Optional[int] = ..., dry_run: _Optional[bool] = ..., together: _Optional[_Iterable[int]] = ..., waits_for_steps: _Optional[bool] = ...) -> None: ...
 
 class RetirementStep(_message.Message):
     __slots__ = ("name", "count")

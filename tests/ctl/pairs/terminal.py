@@ -200,7 +200,8 @@ def _held(owner, name, write_of):
 
 
 async def _held_ask_each(fabric, nodes, request, *arguments, **options):
-    await _RUN.get().before(type(request).__name__)
+    if not READING_MESSAGE.match(name := type(request).__name__):
+        await _RUN.get().before(name)
     async for reply in ask_each(fabric, nodes, request, *arguments, **options):
         yield reply
 

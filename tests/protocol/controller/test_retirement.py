@@ -45,7 +45,7 @@ def of_first(
 
 def test_the_steps_are_in_a_safe_order() -> None:
     """Goal: data moves before the vote goes. How: the steps before and after the first one."""
-    retirement = of_first()
+    retirement = replace(of_first(), kept={1: 3})
     assert list(retirement.remaining()) == [
         step for step in RetirementStep if step is not RetirementStep.LEADERS
     ]

@@ -23,6 +23,7 @@ from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.controller.retirement import Retirement, RetirementStep, joint_steps
+from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness, dead_in
 from restate_node.roles.admin.controller.stored_metadata import refresh_cache
@@ -39,6 +40,7 @@ from restate_node.types.messages.metadata import (
     RemoveFromMetadataCluster,
     VoterChangeStatus,
 )
+from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.pb import operator_pb2 as messages
@@ -78,6 +80,8 @@ class RetirementService:
             )
             if retirement is None:
                 return messages.RetireNodeResponse()
+            if request.waits_for_steps:
+                retirement = replace(retirement, kept=await self._count_kept(retirement))
             leaving = retirement.with_members()
             steps = joint_steps(leaving)
             refusal = next(filter(None, (one.refusal() for one in reversed(leaving))), None)
@@ -107,6 +111,19 @@ class RetirementService:
         dead = dead_in(self._liveness.states.value)
         return Retirement(known[left[0]], nodes, logs, table, epochs, dead, frozenset(left[1:]))
 
+    async def _count_kept(self, retirement: Retirement) -> dict[PlainNodeId, int]:
+        """Ask the leaving nodes. One that does not answer cannot hand over its steps either."""
+        leaving = [one.node.id for one in retirement.with_members()]
+        living = [node for node in leaving if node not in retirement.dead]
+        answers = ask_each(
+            self._fabric, living, GetNodeState(), NodeState, timeout_s=ANSWER_TIMEOUT_S
+        )
+        return {
+            state.node.id: state.kept_invocations
+            async for _, state in answers
+            if isinstance(state, NodeState)
+        }
+
     async def _take(self, step: RetirementStep, retirement: Retirement) -> None:
         node = retirement.node
         match step:
@@ -121,7 +138,12 @@ class RetirementService:
                 await self._remove_vote(retirement)
             case RetirementStep.REMOVAL:
                 await self._edit(retirement, lambda now: now.removed(node.id, now.modified_at))
-            case RetirementStep.LEADERS | RetirementStep.REPLICAS | RetirementStep.OLD_SEGMENTS:
+            case (
+                RetirementStep.LEADERS
+                | RetirementStep.REPLICAS
+                | RetirementStep.OLD_SEGMENTS
+                | RetirementStep.RUNNING_STEPS
+            ):
                 return
             case _:
                 assert_never(step)

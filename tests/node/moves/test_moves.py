@@ -1,0 +1,310 @@
+"""A move of a leader spares the running steps of HTTP services, and each hold ends."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from restate_node import testing
+from restate_node.node.start import join
+from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, UNASKED_S_MAX
+from restate_node.protocol.log.record_limit import RecordTooLarge
+from restate_node.roles.worker.leader.term_reports import TermReports
+from restate_node.runtime.simulated.links import LinkOptions
+from restate_node.types.messages.fabric import Swimlane
+from restate_node.types.wal import StorePiece
+from tests.node.counting_cluster import run_for
+from tests.node.moves.moving_cluster import MovingCluster, now_s, run
+from tests.node.test_hold import set_hold
+from tests.waiting import until
+
+AT_ONCE_S = 0.3
+
+# ---------------------------------------------------------------- steps that are spared
+
+
+def test_a_step_survives_a_move() -> None:
+    """Goal: it begins once, `why` names its node, and other calls do not wait for it."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        waiting = await moving.begin("w/waits")
+        call = await moving.begin("a/one", 6)
+        former = await moving.move()
+        node = moving.id_of(former)
+        assert await call.waits_for() == f"its step that still runs on {node}, the former leader"
+        assert (await waiting.status()).status == "running"
+        began_s = now_s()
+        assert await moving.cluster.call("Shop/b/one", 0) == "b"
+        assert now_s() - began_s < AT_ONCE_S
+        assert await call.attach() == "a"
+        assert not moving.ledger.repeated() and moving.outcomes() == {"finished": 1}
+        await waiting.kill()
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("handler", "argument"), [("parallel", 200), ("large", 3 << 20), ("writes", "before")]
+)
+def test_results_of_any_number_and_size_arrive(handler: str, argument: object) -> None:
+    """Goal: answers come in pages, and the attempt's backpressure ends. How: one call of each."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin(f"a/{handler}", argument)
+        await moving.move()
+        assert await call.attach() == ("a" if handler == "writes" else argument)
+        assert not moving.ledger.repeated()
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_an_attempt_begins_only_when_the_reports_are_applied() -> None:
+    """Goal: it replays them. How: a slow log, so that the new leader's records take long."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/chain", [2, 0])
+        await moving.move()
+        network, slow = moving.cluster._parts.network, LinkOptions(0.1, 0, 0.1)
+        for name in set(moving.cluster.nodes) - {moving.leader}:
+            network.shape(moving.leader, name, slow)
+        assert await call.attach() == 2 and not moving.ledger.repeated()
+
+    run(scenario)
+
+
+def test_a_kept_step_has_its_inactivity_and_abort_timeout() -> None:
+    """Goal: the move takes none of its 6 + 2 seconds, and adds none. How: steps of 7 and 60 s."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        in_time, late = await moving.begin("a/limited", 7), await moving.begin("b/limited", 60)
+        await moving.move()
+        assert await in_time.attach() == "a"
+        with pytest.raises(testing.HandlerFailed, match="abort timeout"):
+            await late.attach()
+        assert moving.ledger.cuts["b"] - moving.ledger.starts["b"][0] == pytest.approx(8, abs=0.1)
+        assert [len(moving.ledger.starts[name]) for name in "ab"] == [1, 2]
+
+    run(scenario)
+
+
+def test_the_failure_of_a_kept_attempt_counts() -> None:
+    """Goal: a policy of two attempts gives two. How: the first fails after the move."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/fails")
+        await moving.move()
+        with pytest.raises(testing.HandlerFailed, match="declined"):
+            await call.attach()
+        assert len(moving.ledger.starts["a"]) == 2
+
+    run(scenario)
+
+
+# ---------------------------------------------------------------- how a hold ends
+
+
+@pytest.mark.parametrize("operation", ["cancel", "kill", "pause"])
+def test_an_operator_ends_a_hold(operation: str) -> None:
+    """Goal: that call's step is cut off at once, and no other."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call, other = await moving.begin("a/one", 4), await moving.begin("b/one", 4)
+        await moving.move()
+        await getattr(call, operation)()
+        await until(lambda: "a" in moving.ledger.cuts, AT_ONCE_S)
+        if operation == "pause":
+            await call.resume()
+            assert await call.attach() == "a" and len(moving.ledger.starts["a"]) == 2
+        else:
+            with pytest.raises(testing.HandlerFailed, match=r"cancelled|killed"):
+                await asyncio.wait_for(call.attach(), AT_ONCE_S)
+        assert await other.attach() == "b" and len(moving.ledger.starts["b"]) == 1
+        assert moving.outcomes() == {"finished": 1, "given-up": 1}
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_a_timer_ends_a_hold() -> None:
+    """Goal: a timeout around a step fires in time. How: 3 s around a step of 30 s."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/races")
+        await moving.move()
+        assert await call.attach() == "timer"
+        assert now_s() - moving.ledger.starts["a"][0] < 3 + AT_ONCE_S
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("when", ["early", "late"])
+def test_a_step_that_writes_to_its_stream_runs_again(when: str) -> None:
+    """Goal: a refused write is not its result. How: the first write before or after the move."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/writes", when)
+        await moving.move()
+        assert len(moving.ledger.starts["a/words"]) == (2 if when == "early" else 1)
+        assert await call.attach() == "words" and len(moving.ledger.starts["a/words"]) == 2
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_a_second_move_aborts_the_step() -> None:
+    """Goal: it does not run beside its repeat. How: move the leader away, and back."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/one", 6)
+        await moving.move()
+        await moving.move()
+        assert await call.attach() == "a"
+        assert moving.ledger.cuts["a"] < moving.ledger.starts["a"][1] + 0.1
+        assert moving.outcomes() == {"given-up": 1}
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_nodes_of_an_older_release_get_no_handover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the step does not run beside its repeat. How: all nodes report the older version."""
+    monkeypatch.setattr(join, "binary_version", lambda: "0.12.0+format.11")
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/one", 6)
+        await moving.move()
+        assert await call.attach() == "a"
+        assert moving.ledger.cuts["a"] < moving.ledger.starts["a"][1] + 0.1
+
+    run(scenario)
+
+
+def test_a_hold_of_the_cluster_aborts_the_step() -> None:
+    """Goal: no handler runs on hold, also at a former leader."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/one", 6)
+        await moving.move()
+        await set_hold(moving.cluster, 1)
+        await until(lambda: moving.ledger.cuts, AT_ONCE_S)
+        await run_for(1)
+        assert len(moving.ledger.starts["a"]) == 1
+        await set_hold(moving.cluster, None)
+        assert await call.attach() == "a"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("fault", ["killed", "paused", "cut off"])
+def test_a_silent_former_leader_is_given_up(fault: str) -> None:
+    """Goal: the call goes on, and the former leader frees everything. Its large result is ready
+    only when nobody asks for it any more.
+    """
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/large", 1 << 20)
+        former, machines = await moving.move(), moving.cluster._machines
+        if fault == "killed":
+            moving.cluster.kill(former)
+        elif fault == "paused":
+            machines.processes.pause(machines.find(former).incarnation)
+        else:
+            machines.network.cut(moving.leader, former, Swimlane.INGRESS)
+        await until(lambda: moving.ledger.repeated(), ANSWER_TIMEOUT_S + AT_ONCE_S)
+        assert moving.outcomes() == {"given-up": 1}
+        await run_for(UNASKED_S_MAX)
+        if fault == "paused":
+            machines.processes.resume(machines.find(former).incarnation)
+        assert await call.attach() == 1 << 20
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+# ---------------------------------------------------------------- reports that must not count
+
+
+def test_reports_of_another_invocation_with_the_same_id_do_not_count() -> None:
+    """Goal: after a kill that the former leader has missed, the id's next invocation gets none of
+    them. How: the kept run has another seed.
+    """
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/one", 4)
+        invoker = moving.node(moving.leader).partitions.processor(0).work.invoker
+        invoker.find(call.raw_id).random_seed += 1
+        await moving.move()
+        await until(lambda: moving.ledger.repeated(), AT_ONCE_S)
+        assert await call.attach() == "a"
+
+    run(scenario)
+
+
+def test_reports_behind_lost_records_do_not_count() -> None:
+    """Goal: no gap in a journal. How: the former leader has applied more than the log has."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/one", 4)
+        await run_for(2)
+        moving.node(moving.leader).partitions.processor(0).work.reports.last_applied += 1000
+        await moving.move()
+        await until(lambda: moving.ledger.repeated(), AT_ONCE_S)
+        assert await call.attach() == "a"
+
+    run(scenario)
+
+
+def test_reports_behind_a_refused_one_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: no result without its pieces. How: the new leader refuses one piece as too large."""
+    write, refused = TermReports.write, []
+
+    def refusing(reports, invocation, record, written):
+        if isinstance(record, StorePiece) and not reports.term.over.is_set() and not refused:
+            refused.append(record)
+            raise RecordTooLarge("too large")
+        write(reports, invocation, record, written)
+
+    monkeypatch.setattr(TermReports, "write", refusing)
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/large", 3 << 20)
+        await moving.move()
+        assert await call.attach() == 3 << 20 and moving.ledger.repeated() == ["a"]
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+@pytest.mark.medium
+@pytest.mark.slow_after(2)
+@pytest.mark.parametrize("seed", range(1, 21))
+def test_a_storm_of_moves(seed: int) -> None:
+    """Goal: each command counts once, and no slot or memory is left. How: under short steps, a node
+    steps down each second. In even seeds, it is sometimes cut off instead.
+    """
+    rng = Random(seed)
+
+    async def scenario(moving: MovingCluster) -> None:
+        cluster = moving.cluster
+        steps = [[rng.choice((0.001, 0.02, 0.2, 0.6)) for _ in range(60)] for _ in range(6)]
+        calls = [await cluster.send(f"Shop/{key}/chain", one) for key, one in enumerate(steps)]
+        for turn in range(25):
+            await asyncio.sleep(rng.uniform(0, 1))
+            name = rng.choice(cluster.nodes)
+            if seed % 2 == 0 and turn % 8 == 3:
+                cluster.partition([name], [other for other in cluster.nodes if other != name])
+                await asyncio.sleep(rng.uniform(0.1, 3))
+                cluster.heal()
+            else:
+                moving.node(name).partitions.step_down()
+        assert [await call.attach() for call in calls] == [60] * 6
+        assert not [line for line in cluster.log if "mismatch" in line.lower()]
+        assert moving.outcomes()["finished"]
+        await run_for(UNASKED_S_MAX)
+        await moving.check_nothing_is_left()
+
+    run(scenario, partitions=2, seed=seed)

@@ -1,0 +1,121 @@
+"""Who is held after a move of a leader, and when each side of a handover gives up."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.protocol.invocation.handover import (
+    HandoverDeadline,
+    HoldOutcome,
+    Holds,
+    Release,
+    knows_handover,
+)
+from restate_node.protocol.partition.effects import EntriesStored, RunInvocation, StopRun
+from restate_node.types.messages.handover import KeptRun, LateReport, LateReports
+from restate_node.types.wal import AttemptProgress
+
+A, B, C = b"a", b"b", b"c"
+FINISHED, GIVEN_UP = HoldOutcome
+A_RUNS = LateReports((), (A,), (KeptRun(A, 1, 7),))
+NOTIFIED = EntriesStored(A, 1, 3, 2, ())
+REPORTED = EntriesStored(A, 1, 3, 2, (), is_report=True)
+STOPPED, RESTARTED = StopRun(A), RunInvocation(A, 2, "Shop", "order")
+
+
+def test_the_first_answer_says_who_is_held():
+    """Goal: all wait for it, and only those with an attempt or a report wait longer."""
+    holds = Holds()
+    assert holds.has(C) and holds.awaited() is None and not holds.is_over
+    first = LateReports((LateReport(B, AttemptProgress(B, 1)),), (A,), A_RUNS.kept)
+    assert holds.begin(first) == [B, A]
+    assert [holds.accepts(one) for one in (A, B, C)] == [True, True, False]
+    assert holds.release(None, first) == [Release(B, True, None)]
+    assert [holds.has(one) for one in (A, B, C)] == [True, False, False]
+    assert holds.release((A,), LateReports((), (C,))) == [Release(A, True, FINISHED)]
+    assert holds.is_over and not holds.accepts(A) and not holds.accepts(C)
+
+
+@pytest.mark.parametrize("is_before_first_answer", [False, True])
+@pytest.mark.parametrize(
+    ("effects", "accepts", "release"),
+    [
+        ([], True, None),
+        ([REPORTED], True, None),
+        ([StopRun(B), RunInvocation(B, 2, "Shop", "order")], True, None),
+        ([NOTIFIED], True, Release(A, True, GIVEN_UP)),
+        ([STOPPED], False, Release(A, True, GIVEN_UP)),
+        ([STOPPED, NOTIFIED], False, Release(A, True, GIVEN_UP)),
+        ([RESTARTED], False, Release(A, False, GIVEN_UP)),
+        ([RESTARTED, STOPPED], False, Release(A, False, GIVEN_UP)),
+    ],
+)
+def test_what_the_log_does_to_a_hold(effects, accepts, release, is_before_first_answer):
+    """Goal: the former leader is told first, and cannot prolong the hold."""
+    holds = Holds()
+    holds.applied(effects if is_before_first_answer else ())
+    holds.begin(A_RUNS)
+    holds.applied(() if is_before_first_answer else effects)
+    assert holds.accepts(A) == accepts
+    assert holds.release(None, A_RUNS) == []
+    assert holds.awaited() == (() if release else (A,))
+    assert holds.release(holds.awaited(), A_RUNS) == ([release] if release else [])
+
+
+@pytest.mark.parametrize(
+    ("event", "answer", "outcome"),
+    [
+        (lambda holds: None, None, GIVEN_UP),
+        (lambda holds: holds.void(A), LateReports(), GIVEN_UP),
+        (lambda holds: holds.applied([NOTIFIED]), LateReports(), FINISHED),
+    ],
+)
+def test_an_event_during_a_request(event, answer, outcome):
+    """Goal: an attempt has finished only if its reports count. How: a table."""
+    holds = Holds()
+    holds.begin(A_RUNS)
+    awaited = holds.awaited()
+    event(holds)
+    assert holds.release(awaited, answer) == [Release(A, True, outcome)]
+
+
+@pytest.mark.parametrize(
+    ("events", "due_s"),
+    [
+        ([], 5),
+        ([("asked", 3)], 8),
+        ([("leader", 1, 6), ("leader", 2, 6)], 3),
+        ([("leader", 4, 6)], 5),
+        ([("leader", 1, 6), ("asked", 2), ("leader", 3, 6)], 7),
+        ([("asked", 1), ("leader", 1, 6), ("leader", 2, 7)], 2),
+        ([("older leader", 1, 6)], 1),
+    ],
+)
+def test_when_the_former_leader_aborts(events, due_s):
+    """Goal: no step runs for long beside its repeat. How: events with their times and epochs."""
+    deadline, last_s = HandoverDeadline(0), 0
+    for kind, last_s, *epoch in events:
+        assert not deadline.has_passed(last_s)
+        if kind == "asked":
+            deadline.asked(last_s)
+        else:
+            deadline.saw_leader(*epoch, last_s, can_ask=kind == "leader")
+    assert deadline.has_passed(due_s)
+    assert due_s == last_s or not deadline.has_passed(due_s - 0.01)
+
+
+@pytest.mark.parametrize(
+    ("version", "knows"),
+    [
+        (None, False),
+        ("0.9.0+format.9", False),
+        ("0.12.0+format.11", False),
+        ("0.13.0+format.11", True),
+        ("0.13.0.dev1+local.format.11", True),
+        ("1.0.0+format.12", True),
+        ("unknown", False),
+    ],
+)
+def test_which_releases_know_handovers(version, knows):
+    """Goal: releases compare as numbers. How: a table."""
+    assert knows_handover(version) == knows
