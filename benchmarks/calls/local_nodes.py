@@ -66,9 +66,11 @@ class LocalNodes:
         )
 
     @asynccontextmanager
-    async def stopped(self, place: Place) -> AsyncIterator[None]:
+    async def stopped(
+        self, place: Place, within_s: float = processes.STOP_WITHIN_S
+    ) -> AsyncIterator[None]:
         """Stop one node, and start it again afterwards, without waiting for it."""
-        await asyncio.to_thread(processes.stop, [self._children[place.number - 1]])
+        await asyncio.to_thread(processes.stop, [self._children[place.number - 1]], within_s)
         yield
         self._children[place.number - 1] = self._start(place)
 

@@ -39,7 +39,7 @@ def start_program(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
         )
 
 
-def stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
+def stop(children: Sequence[subprocess.Popen[bytes]], within_s: float = STOP_WITHIN_S) -> None:
     """Ask them to stop, then insist."""
     for child in children:
         if child.stdin is not None:
@@ -47,7 +47,7 @@ def stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
                 child.stdin.close()
         if child.poll() is None:
             child.send_signal(signal.SIGTERM)
-    deadline = monotonic() + STOP_WITHIN_S
+    deadline = monotonic() + within_s
     for child in children:
         try:
             child.wait(max(0.1, deadline - monotonic()))
