@@ -11,6 +11,7 @@ from restate_node import testing
 from restate_node.node.start import join
 from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, UNASKED_S_MAX
 from restate_node.protocol.log.record_limit import RecordTooLarge
+from restate_node.roles.worker.leader.takeover import Takeover
 from restate_node.roles.worker.leader.term_reports import TermReports
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.types.messages.fabric import Swimlane
@@ -228,18 +229,25 @@ def test_a_silent_former_leader_is_given_up(fault: str) -> None:
 # ---------------------------------------------------------------- reports that must not count
 
 
-def test_reports_of_another_invocation_with_the_same_id_do_not_count() -> None:
+def test_reports_of_another_invocation_with_the_same_id_do_not_count(monkeypatch) -> None:
     """Goal: after a kill that the former leader has missed, the id's next invocation gets none of
-    them. How: the kept run has another seed.
+    them. How: the kept run has another seed, and its result is in the first answer.
     """
+    run_takeover = Takeover.run
+
+    async def late(takeover: Takeover) -> None:
+        await asyncio.sleep(1)
+        await run_takeover(takeover)
+
+    monkeypatch.setattr(Takeover, "run", late)
 
     async def scenario(moving: MovingCluster) -> None:
-        call = await moving.begin("a/one", 4)
+        call = await moving.begin("a/one", 0.5)
         invoker = moving.node(moving.leader).partitions.processor(0).work.invoker
         invoker.find(call.raw_id).random_seed += 1
         await moving.move()
-        await until(lambda: moving.ledger.repeated(), AT_ONCE_S)
         assert await call.attach() == "a"
+        assert moving.ledger.repeated() == ["a"] and not moving.ledger.cuts
 
     run(scenario)
 
