@@ -62,6 +62,9 @@ class WorkloadSpec:
     """Operators cancel and restart chains of calls in batches."""
     has_streams: bool = False
     """Steps write to streams, and readers follow them."""
+    has_maintenance: bool = False
+    """Steps take time, and operators restart nodes in order and pin leaders: first among the
+    faults, and at the end without any."""
 
     def patches(self) -> list[Patch]:
         """Replace constants of the product during a run."""
@@ -91,6 +94,7 @@ LIMITS_PROBABILITY: Final = 0.35
 FEW_SLOTS_PROBABILITY: Final = 0.15
 MOVES_PROBABILITY: Final = 0.3
 BATCHES_PROBABILITY: Final = 0.3
+MAINTENANCE_PROBABILITY: Final = 0.3
 
 
 def choose_load(rng: Random) -> WorkloadSpec | None:
@@ -145,6 +149,13 @@ def with_batches(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     if load is None or rng.random() >= BATCHES_PROBABILITY:
         return load
     return replace(load, has_batches=True)
+
+
+def with_maintenance(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
+    """Add restarts and pinned leaders to some of the runs with invocations."""
+    if load is None or rng.random() >= MAINTENANCE_PROBABILITY:
+        return load
+    return replace(load, has_maintenance=True)
 
 
 def with_streams(load: WorkloadSpec | None) -> WorkloadSpec:

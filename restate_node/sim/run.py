@@ -58,6 +58,7 @@ from restate_node.sim.load import (
     with_failures,
     with_few_slots,
     with_limits,
+    with_maintenance,
     with_moves,
     with_streams,
 )
@@ -98,6 +99,7 @@ from restate_node.sim.workloads import (
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
+from restate_node.sim.workloads.maintenance import Maintenance
 from restate_node.sim.workloads.registration import ADDRESSES, STORIES
 from restate_node.sim.workloads.workload import WorkloadContext
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX, NodeIncarnation, World, WorldOptions
@@ -175,7 +177,8 @@ class SimulatedRun:
         self.faults = plan_all(loop.streams, setting.hosts, options.budget, setting.scenario)
         self.world = World(loop, setting, self.recorder, self.found, self._serve)
         self.stage.load = setting.scenario.load
-        self.services = ServiceFleet(self.world.services, self._handlers().service(), ADDRESSES)
+        self._handlers = self._build_handlers()
+        self.services = ServiceFleet(self.world.services, self._handlers.service(), ADDRESSES)
         releases = migrations.ServiceVersion(
             self.recorder, loop.streams.stream("releases"), SimClock(loop).unix_ms
         )
@@ -196,6 +199,7 @@ class SimulatedRun:
         rng = loop.streams.stream("operator")
         self.operator = Operator(self.world, rng, self.found, self.scenario.losses)
         self.eyes = Console(self.world, loop.streams.stream("survey"), self.found)
+        self._maintenance = Maintenance(self.world, self._handlers, self._is_well)
 
     def found(self, text: str) -> None:
         """Add a finding that does not come from an invariant of the history."""
@@ -239,7 +243,7 @@ class SimulatedRun:
             self._schedules = schedules.ScheduleLoad(moments, self.recorder, rng)
         return self._schedules
 
-    def _handlers(self) -> Handlers:
+    def _build_handlers(self) -> Handlers:
         """The handlers of the users' services. They use the time of the world."""
         now_ms, skew_seconds = SimClock(self.loop).unix_ms, CLOCK_SKEW_MS_MAX / 1000
         if any(isinstance(fault, ClockSkew) for fault in self.faults):
@@ -282,6 +286,7 @@ class SimulatedRun:
         await self._fail_a_disk()
         await self._reboot()
         polling.cancel()
+        await self._maintenance.run_alone()
         self._judge()
 
     def failed(self, error: SimulationFailed) -> None:
@@ -325,8 +330,9 @@ class SimulatedRun:
         self.targeted_pause.armed = self.options.budget.faults_max > 0
         working = asyncio.ensure_future(self._operate())
         leaving = asyncio.ensure_future(self._fail_services())
-        await carry_out(self.faults, self.world, self.recorder)
-        await asyncio.sleep(max(0.0, deadline - self.recorder.now()))
+        with self._maintenance.among_faults():
+            await carry_out(self.faults, self.world, self.recorder)
+            await asyncio.sleep(max(0.0, deadline - self.recorder.now()))
         working.cancel()
         leaving.cancel()
         self.targeted_pause.armed = False
@@ -357,6 +363,9 @@ class SimulatedRun:
     async def _heal(self) -> None:
         self.world.heal()
         self.services.heal()
+        if self.scenario.has_maintenance:
+            await self._maintenance.console.wait_for_abandoned()
+            await self.operator.unpin()
         if self.scenario.has_operator:
             await self.operator.restore()
             await self.operator.leave_out()
@@ -524,6 +533,8 @@ def _scenario(streams: RandomStreams) -> Scenario:
     load = with_moves(load, streams.stream("moves"))
     load = with_batches(load, streams.stream("batches"))
     load = with_failures(load, streams.stream("failures"))
+    if scenario.losses in (DataLossKind.NONE, DataLossKind.ROT, DataLossKind.REPLICA):
+        load = with_maintenance(load, streams.stream("maintenance"))
     return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 
 

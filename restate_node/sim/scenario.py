@@ -109,6 +109,10 @@ class Scenario:
     replacement_delay_ms: int | None = 5_000
     """Short, so that faults move replicas. None: the default, and the run ends with a reboot."""
 
+    @property
+    def has_maintenance(self) -> bool:
+        return self.load is not None and self.load.has_maintenance
+
 
 PLAIN: Final = Scenario()
 

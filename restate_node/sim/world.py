@@ -127,6 +127,8 @@ class Host:
     """How long each callback of a process keeps the CPU busy."""
     wanted: bool = False
     """Whether a process should run on this host."""
+    stopping: Incarnation | None = None
+    """The last process that was told to stop."""
     excuses: int = 0
     """The number of causes that explain the host's errors and exits, such as a disk fault or an
     operator."""
@@ -232,6 +234,22 @@ class World:
         machine = self.machines[host]
         machine.wanted = False
         self._bury(machine, death, death.value)
+
+    def stop(self, host: str) -> None:
+        """Send SIGTERM to the host's process, or kill it if it is not ready. It stays down until
+        `start`.
+        """
+        machine = self.machines[host]
+        if (life := machine.life) is None:
+            self.crash(host, CrashKind.KILLED)
+            return
+        machine.wanted, machine.stopping = False, life.incarnation
+        context = life.incarnation.context.copy()
+        self.loop.call_soon(life.node.tasks.request_shutdown, "SIGTERM", context=context)
+
+    def is_down(self, host: str) -> bool:
+        incarnation = self.machines[host].incarnation
+        return incarnation is None or not incarnation.alive
 
     def pause(self, host: str) -> None:
         incarnation = self.machines[host].incarnation
@@ -347,7 +365,8 @@ class World:
 
     def _ended(self, machine: Host, incarnation: Incarnation, reason: str) -> None:
         """Handle a process that has ended by itself. This runs outside of all processes."""
-        if not machine.excuses and not machine.has_lost_store:
+        is_ordered = machine.stopping is incarnation and reason == "SIGTERM"
+        if not is_ordered and not machine.excuses and not machine.has_lost_store:
             self.on_finding(f"{incarnation!r} ended by itself: {reason}")
         if machine.incarnation is incarnation:
             self._bury(machine, CrashKind.KILLED, reason)

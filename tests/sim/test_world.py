@@ -9,7 +9,7 @@ from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.sim.faults.injection import carry_out
-from restate_node.sim.faults.nemesis import Crash, DiskError, DiskOperation, Fault
+from restate_node.sim.faults.nemesis import Crash, DiskError, DiskOperation, Fault, Restart
 from restate_node.sim.history.events import History, NodeEnded, NodeReady, NodeStarted
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
@@ -49,6 +49,14 @@ def test_a_node_that_ends_by_itself_is_reported_and_started_again() -> None:
     assert [event.node for event in history.of(NodeStarted)] == ["n1#1", "n1#2"]
     assert [event.node for event in history.of(NodeReady)] == ["n1#1", "n1#2"]
     assert findings == ["n1#1 ended by itself: a test wants it"]
+
+
+def test_an_orderly_stop_is_no_finding() -> None:
+    """Goal: the node ends by itself, and returns when it is told to. How: restart it."""
+    history, findings = live((Restart(2.0, "n1", 3.0),), 3.0)
+    assert [event.reason for event in history.of(NodeEnded)] == ["SIGTERM"]
+    assert [event.at for event in history.of(NodeStarted)] == [0.0, 5.0]
+    assert findings == []
 
 
 def test_a_crash_is_no_finding() -> None:

@@ -54,6 +54,7 @@ from restate_node.sim.checkers import (
     short_absence,
     snapshot_and_replay,
     snapshot_monotonicity,
+    steps_start_once,
     store_deletion_safety,
     stream_consistency,
     tail_monotone,
@@ -130,5 +131,6 @@ CHECKERS: Final[tuple[Checker, ...]] = (
     disk_failover.CHECKER,
     disks_bounded.CHECKER,
     short_absence.CHECKER,
+    steps_start_once.CHECKER,
 )
 """All invariants of a cluster that has lost no more than it tolerates."""

@@ -31,6 +31,7 @@ from restate_node.sim.faults.nemesis import (
     LossyLink,
     Pause,
     PowerOutage,
+    Restart,
     Stall,
 )
 from restate_node.sim.faults.rollback import roll_back
@@ -79,6 +80,8 @@ async def _strike(fault: Fault, world: World) -> None:
             world.crash(fault.host, fault.death)
             await asyncio.sleep(fault.seconds)
             world.start(fault.host)
+        case Restart():
+            await _restart(fault, world)
         case PowerOutage():
             await _black_out(fault, world)
         case Pause():
@@ -171,6 +174,13 @@ async def _fill_disk(fault: FullDisk, volume: SimVolume) -> None:
     volume.capacity_bytes = volume.used_bytes - reserved_bytes + fault.free_bytes
     await asyncio.sleep(fault.seconds)
     volume.capacity_bytes = None
+
+
+async def _restart(fault: Restart, world: World) -> None:
+    world.stop(fault.host)
+    await asyncio.sleep(fault.seconds)
+    world.crash(fault.host, CrashKind.KILLED)
+    world.start(fault.host)
 
 
 async def _black_out(fault: PowerOutage, world: World) -> None:

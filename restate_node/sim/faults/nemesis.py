@@ -6,6 +6,7 @@ And a changed product meets the same faults.
     seed, hosts, FaultBudget ─▶ plan ─▶ (Fault, Fault, …) by time ─▶ `injection`, one task each
 
     crash      kill -9, or the power goes; the host is started again later
+    restart    SIGTERM, for one host after the other; a process that is too slow is killed
     blackout   the power of all hosts goes at once; they return one by one
     pause      SIGSTOP; the world goes on without the process
     isolation  a host is cut off: both ways, only what it sends, only what it is sent; all of it
@@ -68,6 +69,16 @@ class Crash:
 
     def __str__(self) -> str:
         return f"{self.host} {self.death.value}, back after {self.seconds:.3f}s"
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    at: float
+    host: str
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"{self.host} stops in order, back after {self.seconds:.3f}s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +187,7 @@ class BusyDisk:
 
 Fault: TypeAlias = (
     Crash
+    | Restart
     | PowerOutage
     | Pause
     | Isolation
@@ -190,12 +202,23 @@ Fault: TypeAlias = (
     | CutLink
 )
 
-IMPAIRING: Final = (Crash, Pause, Isolation, Stall, DiskError, FullDisk, HungDisk, SlowDisk)
+IMPAIRING: Final = (
+    Crash,
+    Restart,
+    Pause,
+    Isolation,
+    Stall,
+    DiskError,
+    FullDisk,
+    HungDisk,
+    SlowDisk,
+)
 """The faults that take a host away, which the budget counts."""
 COMPANION_PROBABILITY: Final = 0.6
 LONG_CUT_PROBABILITY: Final = 0.1
 FAILING_DISK_PROBABILITY: Final = 0.1
 LONG_SECONDS: Final = (8.5, 12.0)
+RESTART_SECONDS: Final = (0.1, 0.6, 1.5, 1.5)
 DRAWS_MAX: Final = 20
 """How often a fault is drawn before it is left out of a full schedule."""
 RECOVERY_SECONDS_MAX: Final = 1.0
@@ -240,7 +263,26 @@ def plan_all(
     for loss in storage:
         if type(loss) is StoreLoss and losses.random() < COMPANION_PROBABILITY:
             faults.append(_companion(losses, loss, hosts, budget))
+    if scenario.has_maintenance and budget.faults_max > 0:
+        faults += _rolling_restart(streams.stream("nemesis/restarts"), hosts, budget, faults)
     return tuple(sorted(faults, key=lambda fault: fault.at))
+
+
+def _rolling_restart(
+    rng: Random, hosts: Sequence[str], budget: FaultBudget, others: Sequence[Fault]
+) -> list[Fault]:
+    """Restart one host after the other, each as soon as the budget allows."""
+    restarts: list[Fault] = []
+    at = rng.uniform(0, budget.seconds / 3)
+    for host in rng.sample(hosts, len(hosts)):
+        seconds = rng.choice(RESTART_SECONDS)
+        while at < budget.seconds:
+            restart = Restart(round(at, 3), host, seconds)
+            at += rng.uniform(0, RECOVERY_SECONDS_MAX)
+            if _fits(restart, [*others, *restarts], budget, 0.0):
+                restarts.append(restart)
+                break
+    return restarts
 
 
 def _long_fault(

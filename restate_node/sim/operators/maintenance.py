@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
+from restate_node.sim.history.cluster import CommandResult
 from restate_node.sim.operators.commands import change_partition
-from restate_node.sim.operators.console import Console
+from restate_node.sim.operators.console import Console, OperationRefused
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.processors import DetailedRunMode, ReplayStatus
 from restate_node.types.partitions import EpochMetadata, NodeAffinity
+
+PIN_PAUSE_SECONDS_MAX: Final = 3.0
 
 
 def followed_by(life: NodeIncarnation) -> list[PartitionId]:
@@ -32,5 +37,26 @@ async def pin_leaders(console: Console, life: NodeIncarnation) -> list[Partition
         policy = replace(present.leadership_policy, affinity=NodeAffinity(me.id))
         return present.with_leadership_policy(policy)
 
-    await asyncio.gather(*(change_partition(console, pinned, one) for one in partitions))
+    edits = (change_partition(console, pinned, one) for one in partitions)
+    # An edit that went on after another's refusal could undo the operator's next command.
+    for result in await asyncio.gather(*edits, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
     return partitions
+
+
+async def pin_somewhere(console: Console) -> None:
+    """Pin to a random node all partitions that it follows, unless the cluster refuses."""
+    if lives := [life for life in console.world.lives if followed_by(life)]:
+        life, recorder = console.rng.choice(lives), console.world.recorder
+        with suppress(OperationRefused):
+            pinned = await pin_leaders(console, life)
+            text = f"partitions leadership pin {pinned} --node {life.host}"
+            recorder.add(CommandResult(recorder.now(), text))
+
+
+async def keep_pinning(console: Console) -> None:
+    """Pin leaders until cancelled. Some moves follow each other before a handover has ended."""
+    while True:
+        await asyncio.sleep(console.rng.uniform(0, PIN_PAUSE_SECONDS_MAX))
+        await pin_somewhere(console)

@@ -65,12 +65,11 @@ class Operator:
     async def restore(self) -> None:
         """Restore the initial state, with retries. It is a finding if that fails."""
         await self._operator_state.console.wait_for_abandoned()
-        deadline = self._world.recorder.now() + ORDER_SECONDS_MAX
-        while not await self.give("order", self._restore):
-            if self._world.recorder.now() > deadline:
-                self._found(f"the cluster cannot be put in order within {ORDER_SECONDS_MAX:.0f}s")
-                return
-            await asyncio.sleep(ORDER_PAUSE_SECONDS)
+        await self._put_in_order(self._restore)
+
+    async def unpin(self) -> None:
+        """Remove the policies of all partitions, with retries. It is a finding if that fails."""
+        await self._put_in_order(self._free_partitions)
 
     async def leave_out(self) -> None:
         """Perhaps drain one worker and take one log server out, where that is safe."""
@@ -93,6 +92,20 @@ class Operator:
 
     # ------------------------------------------------------------ inside
 
+    async def _put_in_order(self, command: Callable[[], Awaitable[str]]) -> None:
+        deadline = self._world.recorder.now() + ORDER_SECONDS_MAX
+        while not await self.give("order", command):
+            if self._world.recorder.now() > deadline:
+                self._found(f"the cluster cannot be put in order within {ORDER_SECONDS_MAX:.0f}s")
+                return
+            await asyncio.sleep(ORDER_PAUSE_SECONDS)
+
+    async def _free_partitions(self) -> str:
+        console = self._operator_state.console
+        for partition in sorted((await read_table(console)).partitions):
+            await change_partition(console, free_partition, partition)
+        return "no partition is pinned or frozen"
+
     async def _restore(self) -> str:
         console = self._operator_state.console
         wanted = await read_configuration(console)
@@ -104,8 +117,7 @@ class Operator:
             if not self._world.machines[node.name].has_lost_store:
                 await edit_node(console, node, _as_it_was)
         await write_configuration(console, wanted, force=True)
-        for partition in sorted((await read_table(console)).partitions):
-            await change_partition(console, free_partition, partition)
+        await self._free_partitions()
         if self._operator_state.declared_lost is not None:
             self._world.excuse(self._operator_state.declared_lost, False)
             self._operator_state.declared_lost = None

@@ -13,8 +13,9 @@ a clean-up step.
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any, Final
 
@@ -47,6 +48,7 @@ STOPPED: Final = "stopped"
 LONG_EVERY: Final = 4
 LONG_MS: Final = 450
 """Some calls hold a key for so long that they are suspended meanwhile."""
+SLOW_STEP_SECONDS: Final = (0.0, 0.02, 0.1, 0.5)
 CHILD_SCOPES: Final = (None, "left", "right")
 ALWAYS: Final = -1
 """The number of a pseudo step: a value that must be the same in every attempt."""
@@ -80,6 +82,8 @@ class Handlers:
         self._late_stops: set[str] = set()
         """Steps that were held up, as by a pause, until their child may have woken."""
         self._skew_seconds = skew_seconds
+        self.has_slow_steps = False
+        """Whether steps take time, so that some of them run while their leader moves."""
 
     def service(self) -> Service:
         """All handlers, as one service at one address."""
@@ -330,11 +334,14 @@ class Handlers:
 
     # ------------------------------------------------------------ inside
 
-    def _draw(self) -> bytes:
+    def _draw(self) -> bytes | Awaitable[bytes]:
         """Return a unique number. Now and then the step hangs."""
         if self._rng.random() < HANG_PROBABILITY:
             raise HungStepError
-        return f"#{self._recorder.next_number()}".encode()
+        number = f"#{self._recorder.next_number()}".encode()
+        if self.has_slow_steps:
+            return asyncio.sleep(self._rng.choice(SLOW_STEP_SECONDS), number)
+        return number
 
     def _stumble(self) -> None:
         if self._rng.random() < STUMBLE_PROBABILITY:

@@ -44,6 +44,8 @@ TRIPS: Final = "http://trips:9080"
 """The address of the service in `batch_operations`."""
 STORIES: Final = "http://stories:9080"
 """The address of the service in `streaming`."""
+SHIFTS: Final = "http://shifts:9080"
+"""The address of the service in `maintenance`."""
 STORIES_KEPT_MS: Final = 4_000
 TRIPS_KEPT_MS: Final = 600_000
 """The retention of trips. It exceeds a run, because a batch cannot follow a chain through a deleted
@@ -100,6 +102,9 @@ def schema(load: WorkloadSpec) -> Schema:
     if load.has_streams:
         kept, story = replace(_OVERRIDES, idempotency_retention_ms=STORIES_KEPT_MS), {"tell": PLAIN}
         deployments.append(deployment_of("dp_stories", STORIES, programs, {"Story": story}, kept))
+    if load.has_maintenance:
+        shifts = {"Shift": {"work": EXCLUSIVE}}
+        deployments.append(deployment_of("dp_shifts", SHIFTS, programs, shifts))
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
 
 

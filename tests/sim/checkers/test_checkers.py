@@ -43,6 +43,7 @@ from tests.sim.checkers import (
     ingestion_histories,
     invocation_histories,
     link_histories,
+    maintenance_histories,
     move_histories,
     schedule_histories,
     stream_histories,
@@ -291,8 +292,8 @@ GOOD |= move_histories.GOOD | stream_histories.GOOD
 BAD |= move_histories.BAD | stream_histories.BAD
 GOOD |= batch_histories.GOOD
 BAD |= batch_histories.BAD
-GOOD |= link_histories.GOOD
-BAD |= link_histories.BAD
+GOOD |= link_histories.GOOD | maintenance_histories.GOOD
+BAD |= link_histories.BAD | maintenance_histories.BAD
 GOOD |= failure_histories.GOOD
 BAD |= failure_histories.BAD
 GOOD |= disk_histories.GOOD

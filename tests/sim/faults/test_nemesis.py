@@ -46,10 +46,10 @@ def test_the_budget_holds_at_every_instant(impaired: int) -> None:
 
 def test_all_kinds_of_faults_occur() -> None:
     """Goal: no kind is planned away by the budget. How: the kinds of 200 schedules. Failing
-    disks last longer, and are planned before these.
+    disks last longer, and are planned before these. Restarts are planned after them.
     """
     kinds = {type(fault).__name__ for seed in range(200) for fault in schedule(seed)}
-    assert kinds == {kind.__name__ for kind in IMPAIRING} - {"HungDisk", "SlowDisk"} | {
+    assert kinds == {kind.__name__ for kind in IMPAIRING} - {"HungDisk", "SlowDisk", "Restart"} | {
         "PowerOutage",
         "LossyLink",
         "ConnectionResets",
