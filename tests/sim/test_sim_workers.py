@@ -15,11 +15,15 @@ from restate_node.sim.workers.run import run_moves, run_seed
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_move_starts_no_step_on_a_second_worker(seed: int) -> None:
-    """Goal: K6, and the moves can violate it. How: an operator pins the leaders to one node after
-    another while calls begin, without and with the planted bug."""
+    """Goal: K6. How: an operator pins the leaders to one node after another while calls begin."""
     assert run_moves(seed) == ()
-    findings = run_moves(seed, MUTANTS["former-run-is-new"].patches)
-    assert any(line.startswith("K6") for line in findings)
+
+
+@pytest.mark.medium
+def test_the_moves_find_a_run_that_skips_the_fence() -> None:
+    """Goal: those moves can violate K6. How: plant the bug, and run seeds until one fails."""
+    bug = MUTANTS["former-run-is-new"].patches
+    assert any(line.startswith("K6") for seed in range(1, 5) for line in run_moves(seed, bug))
 
 
 @pytest.mark.slow

@@ -18,6 +18,7 @@ from typing import Final
 
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.reader import LogReader
+from restate_node.roles.worker.leader.election import LeaderElector
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.runtime.watch import Watch
@@ -37,14 +38,15 @@ class LaggingMoves:
     def __init__(self, console: Console) -> None:
         self._console = console
         self._lagging = Watch(frozenset[str]())
-        """The hosts that read no log."""
+        """The hosts that read no log, and do not hear of a new leader from gossip."""
         self._may_announce = Watch(True)
         self._has_candidate = False
 
     def patches(self) -> list[Patch]:
-        """The patches that hold back reads of logs, and announcements."""
+        """The patches that hold back reads of logs, news of other leaders, and announcements."""
         return [
             around(LogReader, "next", self._read),
+            around(LeaderElector, "yield_to", self._yield_to),
             around(Bifrost, "_take_over", self._take_over),
         ]
 
@@ -85,6 +87,11 @@ class LaggingMoves:
         if (life := current_incarnation.get()) is not None:
             await self._lagging.until(lambda hosts: life.host not in hosts)
         return deliveries
+
+    def _yield_to(self, yield_to: Original, *arguments: object) -> None:
+        life = current_incarnation.get()
+        if life is None or life.host not in self._lagging.value:
+            yield_to(*arguments)
 
     async def _take_over(self, take_over: Original, *arguments: object) -> object:
         segment = await take_over(*arguments)
