@@ -374,6 +374,7 @@ class Worker:
     def _services(self) -> InvokerServices:
         world = self.world
         throttles = Throttles.of(world.options.invoker, LocalNumbers(), SimClock(world.loop))
+        limit = world.options.invoker.concurrent_invocations_limit
         return InvokerServices(
             world.services.mount(self.process),
             world.schema,
@@ -383,12 +384,7 @@ class Worker:
             journal_codec,
             service_control,
             MemoryBudget(1024 * 1024),
-            slots=SlotPool(
-                world.options.invoker.concurrent_invocations_limit,
-                world.queued_runs_max,
-                world.schema,
-                throttle=throttles.starts,
-            ),
+            slots=SlotPool(limit, world.queued_runs_max, world.schema, throttle=throttles.starts),
             throttles=throttles,
             meters=self.meters,
             tracer=world.tracer,
