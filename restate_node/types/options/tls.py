@@ -65,5 +65,10 @@ class TlsOptions:
         ),
     ] = ()
     refresh_interval_ms: Annotated[
-        int, duration("Pause between two checks of the files for new certificates.")
+        int,
+        duration(
+            "Pause between two checks of the certificates, which read the files again and log a "
+            "warning before an expiry. A node notices a changed file within seconds, whatever "
+            "this value is."
+        ),
     ] = HOUR_MS
