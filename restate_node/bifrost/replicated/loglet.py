@@ -109,8 +109,10 @@ class ReplicatedLoglet:
         """The tail, if the sequencer had nothing new when a poll last asked it. While the tail
         stays there, the loglet counts as idle, and polls have the timeout `IDLE_POLL_S`."""
         self._read_timeout = AdaptiveReadTimeout(READ_TIMEOUT_S)
-        """The timeout of the next read from a log server, which grows after each timeout."""
+        """The timeout of the next read from a log server. Timeouts raise it up to a limit, and an
+        answer resets it."""
         self.params = nodes.params
+        """The loglet's parameters. The provider may replace them, but only with an equal object."""
         self.id = nodes.params.loglet_id
         assert sequencer is None or sequencer.params.loglet_id == self.id, "a foreign sequencer"
         self.keeps_order = self.tells_tail = sequencer is not None
