@@ -15,11 +15,16 @@ from h2.settings import SettingCodes, Settings
 
 from restate_node.node.reloading.live_settings import Settings as NodeSettings
 from restate_node.node.worker_gateway.tunnel_handler import TunnelContext, TunnelHandler
+from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.real.services.identity import Ed25519Signer
 from restate_node.runtime.services import EndpointAddress, FailureCause, RequestHead, ServiceError
+from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.journal import MessageType
 from restate_node.types.options.auth import AuthOptions
 from restate_node.types.options.workers import WorkersOptions
+from restate_node.wire.pb import service_protocol_pb2 as pb
 from tests.access.guarded_node import entry, token
+from tests.protocol.invocation.test_session import frame
 from tests.waiting import until
 from tests.workers.shop_app import Steps
 from tests.workers.worker_world import WorkerWorld, run
@@ -27,6 +32,7 @@ from tests.workers.worker_world import WorkerWorld, run
 MANIFEST = b"""{"protocolMode": "BIDI_STREAM", "minProtocolVersion": 5, "maxProtocolVersion": 5,
 "services": [{"name": "Shop", "ty": "SERVICE", "handlers": [{"name": "work"}]}]}"""
 MANIFEST_TYPE = ("content-type", "application/vnd.restate.endpointmanifest.v1+json")
+INVOCATION_TYPE = ("content-type", "application/vnd.restate.invocation.v5")
 ADDRESS, ATTEMPT = EndpointAddress("connect://shop-v1"), RequestHead("POST", "/invoke/Shop/work")
 ENTRIES = (
     entry("shop", "serve"),
@@ -209,6 +215,31 @@ def test_strangers_are_closed() -> None:
         talking.flush()
         await until(lambda: not talking.tunnel.is_open, 0.1)
         await until(lambda: not silent.tunnel.is_open, 7)
+
+    with_tunnels(story)
+
+
+def test_an_attempt_on_a_tunnel_outlives_its_term() -> None:
+    """Goal: a tunnel has no leases, so the next leader takes the result of its attempt. How: the
+    leader steps down and is elected again, and only then does the handler end.
+    """
+
+    async def story(world: WorkerWorld, tunnels: TunnelContext) -> None:
+        node, worker = tunnels.port.node, ScriptedWorker(tunnels)
+        await until(lambda: node.cache.schema.value.service_count)
+        handler = node.cache.schema.value.handler("Shop", "work")
+        client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
+        made = client.invocation(CallRequest(handler, None, b"", (), "key"))
+        call = asyncio.ensure_future(client.submit(made, wait=True))
+        await until(lambda: worker.attempts)
+        await asyncio.sleep(0.1)
+        node.partitions.step_down()
+        await until(lambda: world.leads("node-1") == 2)
+        await asyncio.sleep(0.5)
+        output = pb.OutputCommandMessage(value=pb.Value(content=b"1"))
+        body = frame(MessageType.OUTPUT_COMMAND, output) + frame(MessageType.END, pb.EndMessage())
+        worker.respond(worker.attempts[0], 200, INVOCATION_TYPE, body=body)
+        assert (await call).outcome == Success(b"1") and len(worker.attempts) == 1
 
     with_tunnels(story)
 

@@ -114,6 +114,15 @@ def with_special_steps(service: restate.VirtualObject, ledger: Ledger, rng: Rand
         await ctx.run_typed("fail", fail)
 
     @service.handler()
+    async def fails_once(ctx: restate.ObjectContext) -> None:
+        async def fail() -> None:
+            await ledger.step(ctx.key(), 2)
+            if not ledger.repeated():
+                raise ConnectionError("refused")
+
+        await ctx.run_typed("fail", fail, restate.RunOptions(max_attempts=1))
+
+    @service.handler()
     async def writes(ctx: restate.ObjectContext, when: str) -> str:
         async def write(text: str, seconds: float) -> str:
             async with restate_node.stream(ctx, "answer") as out:

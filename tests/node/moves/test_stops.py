@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from restate_node import testing
+from restate_node.protocol.invocation import handover
 from restate_node.runtime.task_center import TaskKind
 from tests.node.counting_cluster import run_for
 from tests.node.moves.moving_cluster import MovingCluster, now_s, run
@@ -82,6 +83,22 @@ def test_a_failure_during_the_stop_of_a_single_node_counts() -> None:
         assert len(moving.ledger.starts["a"]) == 2
 
     run(scenario, nodes=1)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_stop_does_not_fail_a_step_for_good(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a step without retries that meets the closed port runs again. How: it raises during the
+    stop, in an SDK that counts as another than Python's.
+    """
+    monkeypatch.setattr(handover, "PYTHON_SDK", "another")
+
+    async def scenario(moving: MovingCluster) -> None:
+        call, leader = await moving.begin("a/fails_once"), moving.leader
+        await stop(moving, leader)
+        await moving.cluster.start(leader)
+        assert await call.attach() is None and moving.ledger.repeated() == ["a"]
+
+    run(scenario, nodes=nodes)
 
 
 def test_leaders_move_while_open_requests_drain() -> None:
