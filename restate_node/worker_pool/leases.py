@@ -102,13 +102,14 @@ class LeaseManager:
     def connect(self, worker: Worker, invocations: Iterable[str]) -> None:
         """Record the leases that an admitted worker reports."""
         assert worker.process is not None and worker.process.id is not None
-        known = self._local.holders.get(worker.process.id.process)
-        newest = known and known.process and known.process.id
+        process, connection = worker.process.id
+        known = self._local.holders.get(process)
+        newest = _report_of(known) if known else self._absent.get(process)
         # A link that the process has given up may be admitted after its next one. In that one's
-        # place, it would take the process out of the table when it closes, and out of each fence.
-        if newest is not None and newest.connection > worker.process.id.connection:
+        # place, it would take the newer leases out of the table, and the process out of each fence.
+        if newest is not None and newest.connection > connection:
             return
-        self._local.holders[worker.process.id.process] = worker
+        self._local.holders[process] = worker
         worker.process.on_leases = self._changed
         for invocation in invocations:
             worker.process.add_lease(invocation)
