@@ -123,6 +123,24 @@ def with_special_steps(service: restate.VirtualObject, ledger: Ledger, rng: Rand
         await ctx.run_typed("fail", fail, restate.RunOptions(max_attempts=1))
 
     @service.handler()
+    async def fans_out(ctx: restate.ObjectContext, count: int) -> int:
+        """Sends `count` calls before a step, and again in the message with its result."""
+
+        def send() -> None:
+            for _ in range(count):
+                ctx.generic_send("Shop", "add", b"1", key="sum")
+
+        async def fail_once() -> None:
+            await ledger.step(ctx.key(), 2)
+            asyncio.get_running_loop().call_soon(send)
+            if not ledger.repeated():
+                raise ConnectionError("refused")
+
+        send()
+        await ctx.run_typed("fail", fail_once, restate.RunOptions(max_attempts=1))
+        return int(await ctx.generic_call("Shop", "add", b"0", key="sum"))
+
+    @service.handler()
     async def writes(ctx: restate.ObjectContext, when: str) -> str:
         async def write(text: str, seconds: float) -> str:
             async with restate_node.stream(ctx, "answer") as out:

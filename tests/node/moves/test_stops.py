@@ -9,6 +9,7 @@ import pytest
 
 from restate_node import testing
 from restate_node.protocol.invocation import handover
+from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.runtime.task_center import TaskKind
 from tests.node.counting_cluster import run_for
 from tests.node.moves.moving_cluster import MovingCluster, now_s, run
@@ -99,6 +100,20 @@ def test_a_stop_does_not_fail_a_step_for_good(nodes: int, monkeypatch: pytest.Mo
         assert await call.attach() is None and moving.ledger.repeated() == ["a"]
 
     run(scenario, nodes=nodes)
+
+
+def test_calls_behind_a_dropped_result_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: no gap in the journal. How: a fan-out, whose calls are reported in portions."""
+    monkeypatch.setattr(handover, "PYTHON_SDK", "another")
+
+    async def scenario(moving: MovingCluster) -> None:
+        count = NEAR_CALLS_MAX + 1
+        call = await moving.begin("a/fans_out", count)
+        await stop(moving, "n1")
+        await moving.cluster.start("n1")
+        assert await call.attach() == 2 * count and moving.ledger.repeated() == ["a"]
+
+    run(scenario, nodes=1)
 
 
 def test_leaders_move_while_open_requests_drain() -> None:
