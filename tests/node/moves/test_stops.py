@@ -51,6 +51,19 @@ def test_a_stop_does_not_wait_for_a_handler_that_waits(nodes: int) -> None:
     run(scenario, nodes=nodes)
 
 
+def test_a_frozen_leader_stores_the_result_of_its_step() -> None:
+    """Goal: it does not wait for a successor, although the partition has another replica."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        await moving.ctl("partitions leadership freeze 0 --reason test")
+        call, leader = await moving.begin("a/one", 2), moving.leader
+        assert await stop(moving, leader) == pytest.approx(2, abs=0.2)
+        await moving.cluster.start(leader)
+        assert await call.attach() == "a" and not moving.ledger.repeated()
+
+    run(scenario)
+
+
 def test_a_node_that_must_stop_quickly_waits_for_no_step() -> None:
     """Goal: an embedded node makes room for the next one at once."""
 
