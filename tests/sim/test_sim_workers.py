@@ -5,11 +5,35 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
+from restate_node.runtime.link.connection import LinkConnection
 from restate_node.sim.mutants.workers import MUTANTS
+from restate_node.sim.workers.processes import ObservedClient
 from restate_node.sim.workers.run import run_moves, run_seed
+from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, LEASE
+from tests.waiting import until
+
+
+async def test_only_an_attempt_for_a_lease_needs_no_slot() -> None:
+    """Goal: K1 exempts it, also after the lease is returned, and counts any other retry."""
+    client = ObservedClient(None, None)
+    node, link = LinkConnection(lambda *_: None), client.new_link()
+    node.attach(SimpleNamespace(write=link.data_received, is_closing=bool))
+
+    def send(method: str, path: str, invocation: str, *headers: tuple[str, str]):
+        return node.open(method, path, [(INVOCATION_HEADER, invocation), *headers])
+
+    send("POST", "/invoke/S/h", "retried").abort()
+    send("GET", LEASE, "returned").abort()
+    send("GET", LEASE, "leased")
+    send("POST", "/invoke/S/h", "checked", (CHECK_HEADER, "1"))
+    for invocation in ("new", "retried", "returned", "leased"):
+        send("POST", "/invoke/S/h", invocation)
+    await until(lambda: link.served)
+    assert client.attempts_without_lease(link) == {"new", "retried"}
 
 
 @pytest.mark.medium

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 from random import Random
 from typing import Final
@@ -14,6 +15,7 @@ from restate_node.client.connection.reconnecting_client import ReconnectingClien
 from restate_node.client.errors import EmbeddingError
 from restate_node.client.steps.attempt_runner import HandlerConfig
 from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.stream import LinkStream
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workers.shop import Shop
 from restate_node.sim.world import World
@@ -22,6 +24,27 @@ from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, LEA
 APPLICATION: Final = "shop"
 STOP_TIMEOUT_S: Final = 1.0
 SLOTS: Final = (1, 1, 2, 3, None)
+
+
+class ObservedClient(ReconnectingClient):
+    """The product's client, which also tells K1 what its links carry."""
+
+    def __init__(self, dialer: SimDialer, handlers: HandlerConfig | None) -> None:
+        super().__init__(dialer, handlers)
+        self._leased = defaultdict[LinkConnection, set[str]](set)
+        """The invocations that have got a lease on each link. The process may have returned one
+        already, while an attempt for it is on its way."""
+
+    def _on_request(self, link: LinkConnection, stream: LinkStream) -> None:
+        if stream.head[1] == LEASE:
+            self._leased[link].add(dict(stream.head[2])[INVOCATION_HEADER])
+        super()._on_request(link, stream)
+
+    def attempts_without_lease(self, link: LinkConnection) -> set[str]:
+        """The invocations with an open attempt on the link that never had a lease there."""
+        heads = (dict(one.head[2]) for one in link.served.values() if one.head[0] == "POST")
+        attempts = (one for one in heads if INVOCATION_HEADER in one and CHECK_HEADER not in one)
+        return {one[INVOCATION_HEADER] for one in attempts} - self._leased[link]
 
 
 class ShopProcess:
@@ -39,9 +62,7 @@ class ShopProcess:
         process = shop.steps.add_process(self.life)
         self._offer = ServeRequest(version, rng.choice(SLOTS), STOP_TIMEOUT_S, process=process)
         handlers = version and HandlerConfig(shop.application(self._check_slots), self._offer)
-        self._link = self.life.context.copy().run(
-            ReconnectingClient, self._dialer, handlers or None
-        )
+        self._link = self.life.context.copy().run(ObservedClient, self._dialer, handlers or None)
         self.ingress = IngressClient(self._link, rng.randbytes)
         self.is_linked = False
         self._main = world.loop.spawn(self.life, self._live(), "main")
@@ -66,26 +87,13 @@ class ShopProcess:
         finally:
             await self._link.close()
 
-    def _check_slots(self, running: int, retried: set[str]) -> None:
+    def _check_slots(self, running: int) -> None:
         """Check K1: the worker neither runs nor receives more attempts than it has slots.
 
         A surplus attempt would wait in the process unnoticed, so the attempts on its links are
-        counted, too. Retried attempts are exempt: they may come for a lease, and need no free
-        concurrency slot.
+        counted, too. An attempt for a lease is exempt: it needs no free concurrency slot.
         """
-        sent = max((len(_attempts_on(link) - retried) for link in self._dialer.pipes), default=0)
+        sent = max(map(len, map(self._link.attempts_without_lease, self._dialer.pipes)), default=0)
         if (slots := self._offer.slots) is not None and max(running, sent) > slots:
             text = f"{self.life!r} has {slots} slots, runs {running} attempts, and has got {sent}"
             self._found(f"K1 violated: {text}")
-
-
-def _attempts_on(link: LinkConnection) -> set[str]:
-    """The invocations with an attempt on the link, except those with a lease there."""
-    attempts, leased = set[str](), set[str]()
-    for stream in link.served.values():
-        method, path, headers = stream.head[0], stream.head[1], dict(stream.head[2])
-        if path == LEASE:
-            leased.add(headers[INVOCATION_HEADER])
-        elif method == "POST" and INVOCATION_HEADER in headers and CHECK_HEADER not in headers:
-            attempts.add(headers[INVOCATION_HEADER])
-    return attempts - leased

@@ -67,13 +67,12 @@ class Shop:
 
     # ------------------------------------------------------------ workers
 
-    def application(self, on_attempt: Callable[[int, set[str]], None]) -> AsgiApplication:
+    def application(self, on_attempt: Callable[[int], None]) -> AsgiApplication:
         """Build the ASGI application of one process.
 
-        `on_attempt` is called as an attempt begins. It gets the number of running invocations, and
-        the invocations that have had an attempt here before.
+        `on_attempt` is called as an attempt begins. It gets the number of running invocations.
         """
-        running, retried = Counter[str](), set[str]()
+        running = Counter[str]()
 
         async def invoke(call: ServiceCall) -> None:
             is_check = CHECK_HEADER in dict(call.head.headers)
@@ -83,10 +82,8 @@ class Shop:
             if is_check:
                 return await served(handlers, lambda _invocation, _reason: None)(call)
             invocation = dict(call.head.headers)[INVOCATION_HEADER]
-            if invocation in running:
-                retried.add(invocation)
             running[invocation] += 1
-            on_attempt(len(+running), retried | {one for one in running if not running[one]})
+            on_attempt(len(+running))
             try:
                 await served(handlers, self._broken)(call)
             finally:
