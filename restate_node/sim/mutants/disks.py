@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.roles.admin.controller.driver import Controller
-from restate_node.roles.worker.manager import PartitionManager
+from restate_node.roles.worker.leader.election import LeaderElector
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 
@@ -17,7 +17,7 @@ def alive_is_enough(inner: Original, controller: Controller) -> ClusterView:
     return replace(inner(controller), failing=frozenset())
 
 
-@mutant(PartitionManager, "yield_to")
+@mutant(LeaderElector, "yield_to")
 def successor_only_in_log(*_: object) -> None:
     """A leader waits for the announcement of its successor, which its hung store never lets it
     apply. So it takes the log back (V6).

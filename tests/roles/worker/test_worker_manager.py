@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from restate_node.types.ids import INVALID_VERSION, GenerationalNodeId, PartitionId
+from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.processors import (
     Assignment,
     ControlProcessors,
@@ -61,6 +62,21 @@ def test_a_replica_that_is_moved_away_stops_and_may_return() -> None:
         await world.order(one)
         await world.caught_up(one, two)
         assert one.hash() == two.hash() == world.expected_hash()
+
+    run(main)
+
+
+def test_a_leader_yields_to_a_later_epoch_in_gossip() -> None:
+    """Goal: it needs neither the announcement nor a request of its successor."""
+
+    async def main(world: World) -> None:
+        one, two = await world.add_workers(2)
+        await world.elect(one)
+        epoch = world.metadata.epoch(P0).epoch
+        for heard, last_event in ((epoch, one.events[-1]), (epoch + 1, "follower 0")):
+            one.process.context.copy().run(one.manager.yield_to, [Leadership(P0, heard, two.me)])
+            await asyncio.sleep(0)
+            assert one.events[-1] == last_event
 
     run(main)
 
