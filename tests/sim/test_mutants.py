@@ -18,6 +18,7 @@ from restate_node.sim.faults.storage import (
     HostLoss,
     ObjectFault,
     ObjectStoreFailure,
+    ReplicaCorruption,
     Rollback,
     StoreLoss,
 )
@@ -229,9 +230,12 @@ OCCASIONS = {
         (HostLoss(4, "n2", 0),),
     ),
     "import-short-file": (
-        WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),
-        FaultBudget(seconds=12),
-        (Crash(2, "n2", CrashKind.KILLED, 8.5), ObjectStoreFailure(2, ObjectFault.SHORT, 0.6, 10)),
+        WorldOptions(partitions=3, scenario=replace(EAGER_SNAPSHOTS, losses=DataLossKind.REPLICA)),
+        FaultBudget(seconds=10),
+        (
+            ObjectStoreFailure(2, ObjectFault.SHORT, 0.6, 8),
+            *(ReplicaCorruption(3, "n2", partition) for partition in range(3)),
+        ),
     ),
 }
 """Clusters and faults for the bugs that few random schedules reveal."""
