@@ -9,7 +9,7 @@ import pytest
 
 from restate_node import testing
 from restate_node.node.start import join
-from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, UNASKED_S_MAX
+from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, POLL_S, UNASKED_S_MAX
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.roles.worker.leader.takeover import Takeover
 from restate_node.roles.worker.leader.term_reports import TermReports
@@ -59,6 +59,18 @@ def test_results_of_any_number_and_size_arrive(handler: str, argument: object) -
         assert await call.attach() == ("a" if handler == "writes" else argument)
         assert not moving.ledger.repeated()
         await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_a_large_result_arrives_without_pauses() -> None:
+    """Goal: it fits into a stop. How: 12 pieces, each of which follows the last one's receipt."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/large", 3 << 20)
+        await moving.move()
+        await call.attach()
+        assert now_s() - (moving.ledger.starts["a"][0] + 2) < 4 * POLL_S
 
     run(scenario)
 
