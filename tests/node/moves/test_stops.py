@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -11,6 +12,7 @@ from restate_node import testing
 from restate_node.protocol.invocation import handover
 from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.runtime.task_center import TaskKind
+from restate_node.types.nodes import DEFAULT_ROLES, Role
 from tests.node.counting_cluster import run_for
 from tests.node.moves.moving_cluster import MovingCluster, now_s, run
 from tests.waiting import until
@@ -59,6 +61,28 @@ def test_a_frozen_leader_stores_the_result_of_its_step() -> None:
         call, leader = await moving.begin("a/one", 2), moving.leader
         assert await stop(moving, leader) == pytest.approx(2, abs=0.2)
         await moving.cluster.start(leader)
+        assert await call.attach() == "a" and not moving.ledger.repeated()
+
+    run(scenario)
+
+
+def test_the_only_admin_node_stores_the_result_of_its_step() -> None:
+    """Goal: it does not wait for a successor, because its controller stops with it."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        cluster, machines, admin = moving.cluster, moving.cluster._machines, moving.leader
+        await moving.ctl(f"partitions leadership pin 0 --node {moving.id_of(admin)}")
+        roles = tuple(role for role in DEFAULT_ROLES if role is not Role.ADMIN)
+        machines.options = [
+            one if one.node_name == admin else replace(one, roles=roles) for one in machines.options
+        ]
+        for name in sorted(set(cluster.nodes) - {admin}):
+            await cluster.stop(name)
+            await cluster.start(name)
+        await until(lambda: machines.survives_any_kill)
+        call = await moving.begin("a/one", 2)
+        assert await stop(moving, admin) == pytest.approx(2, abs=0.2)
+        await cluster.start(admin)
         assert await call.attach() == "a" and not moving.ledger.repeated()
 
     run(scenario)
