@@ -66,8 +66,8 @@ def test_a_frozen_leader_stores_the_result_of_its_step() -> None:
     run(scenario)
 
 
-def test_the_only_admin_node_stores_the_result_of_its_step() -> None:
-    """Goal: it does not wait for a successor, because its controller stops with it."""
+def test_the_stop_of_the_only_admin_node_repeats_no_step() -> None:
+    """Goal: it does not end its controller, and then wait for a successor that nobody appoints."""
 
     async def scenario(moving: MovingCluster) -> None:
         cluster, machines, admin = moving.cluster, moving.cluster._machines, moving.leader
