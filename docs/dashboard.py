@@ -68,7 +68,7 @@ def _panels() -> list[Panel]:
 
     panels = grid(_overview_numbers(), [], columns=6, height=4)
     panels += grid(_overview_graphs(), panels, columns=3, height=7)
-    for topic in (one for one in metrics.TOPICS if one is not metrics.FORMER):
+    for topic in metrics.TOPICS:
         row = {"type": "row", "title": topic.title, "collapsed": True}
         panels += grid([row], panels, columns=1, height=1)
         panels[-1]["panels"] = grid(map(_panel, topic.metrics), panels, columns=2, height=8)

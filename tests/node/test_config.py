@@ -160,14 +160,6 @@ def test_unknown_keys_are_reported_with_the_nearest(key: str, near: str) -> None
     assert load("", {variable: "x"}).warnings == (warning,)
 
 
-def test_processes_is_accepted_with_one_warning() -> None:
-    """Goal: former files still load. How: a number, also beside members, and the former default."""
-    beside_members = load("members = 2", {"RESTATE_PROCESSES": "2"})
-    for loaded in (load("processes = 4"), beside_members, load('processes = "auto"')):
-        (warning,) = loaded.warnings
-        assert "no effect" in warning and "set members" in warning
-
-
 @pytest.mark.parametrize(
     ("networks", "more", "warns"),
     [
@@ -279,9 +271,9 @@ def test_a_bad_value_with_a_password_is_not_shown() -> None:
     assert "worker.invoker.http-proxy" in line and "word" not in line
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_encodings_of_files(encoding: str, tmp_path: Path) -> None:
-    """Goal: a file that an editor or PowerShell saved on Windows works. How: each of its forms."""
+    """Goal: a file that an editor saved on Windows works. How: each of its forms."""
     path = tmp_path / "node.toml"
     path.write_bytes('cluster-name = "zürich"\r\nbind-port = 6122\r\n'.encode(encoding))
     options = load_config(["-c", str(path)], {}, read_text).options

@@ -1,6 +1,6 @@
 """Lists the public API that `docs/upgrading.md` names: for each owner, the names that it has.
 
-    python -m tests.promises.public_api > tests/promises/public_api_0.12.0.txt
+    python -m tests.promises.public_api > tests/promises/public_api_0.13.0.txt
 
 records it for a release. Run it on the code of that release.
 """

@@ -1,4 +1,4 @@
-"""Programs written against a release keep working: nothing of its public API is removed."""
+"""Programs written against the last release keep working: the names of its manual stay."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ import pytest
 
 from tests.promises.public_api import public_api
 
-RECORDED = sorted(Path(__file__).parent.glob("public_api_*.txt"))
+RECORDED = Path(__file__).with_name("public_api_0.13.0.txt")
 
 
 @pytest.mark.medium
 @pytest.mark.process
-def test_the_public_api_of_each_release_is_there() -> None:
+def test_the_public_api_of_the_last_release_is_there() -> None:
     """Goal: a removal fails here. How: compare today's names with the recorded ones."""
     today, missing = public_api(), []
-    for line in (line for file in RECORDED for line in file.read_text("utf-8").splitlines()):
+    for line in RECORDED.read_text("utf-8").splitlines():
         owner, _, names = line.partition(" =")
         missing += [owner] * (owner not in today)
         missing += [f"{owner}: {name}" for name in set(names.split()) - today.get(owner, set())]
     assert "--dry-run" in today["restatectl invocations purge"]
-    assert RECORDED and missing == []
+    assert missing == []

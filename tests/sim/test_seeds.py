@@ -44,7 +44,7 @@ def test_long_troubles(seed: int) -> None:
 
 def test_the_command_lists_mutants(capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: a newcomer finds what can be planted. How: ask."""
-    assert main(["--list-plants"]) == 0
+    assert main(["--list-mutants"]) == 0
     assert "ack-before-fsync" in capsys.readouterr().out
 
 

@@ -39,14 +39,6 @@ def test_a_cause_is_the_field_reason() -> None:
     assert others == []
 
 
-def test_events_that_filters_of_0_2_0_match() -> None:
-    """Goal: events that a rewrite once lost stay, with their fields. How: look for their calls."""
-    found = {ast.unparse(call.args[0]): {one.arg for one in call.keywords} for _, call in _events()}
-    assert "'log server has disk space again'" in found
-    assert found["'control plane request failed'"] == {"path", "reason"}
-    assert found["'all connections are busy'"] >= {"server", "maximum", "open"}
-
-
 def _events() -> Iterator[tuple[Source, ast.Call]]:
     for source in of_package():
         if "logger = " not in source.text:

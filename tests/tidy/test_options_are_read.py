@@ -96,7 +96,7 @@ def unread(options: Any) -> list[str]:
 
 def test_every_option_is_read() -> None:
     """Goal: no option is a stub. How: find a read of each field of each option class."""
-    assert unread(NodeOptions()) == ["processes"]  # Only a warning reads it.
+    assert unread(NodeOptions()) == []
 
 
 def test_reloaded_options_have_only_live_readers() -> None:
