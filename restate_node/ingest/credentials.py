@@ -16,7 +16,8 @@ from typing import Final
 
 import structlog
 
-from restate_node.types.texts.text_files import file_text, plain_pem
+from restate_node.runtime.trust_store import read_pem
+from restate_node.types.texts.text_files import file_text
 
 logger = structlog.get_logger(__name__)
 
@@ -59,7 +60,7 @@ class TokenFile:
 
 def read_ca_bundle(path: str) -> bytes:
     """Certificates for gRPC. Raises ValueError and OSError."""
-    content = plain_pem(Path(path).read_bytes())
+    content = read_pem(path)
     if b"-----BEGIN" not in content:
         raise ValueError(f"{path} holds no certificates in PEM format")
     return content

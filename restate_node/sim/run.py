@@ -9,7 +9,7 @@ hash in any process.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -63,7 +63,6 @@ from restate_node.sim.load import (
     with_streams,
 )
 from restate_node.sim.members import with_members
-from restate_node.sim.mutant import Mutant
 from restate_node.sim.operators.cluster_observer import say_status, survey
 from restate_node.sim.operators.console import Console
 from restate_node.sim.operators.operator import Operator
@@ -550,19 +549,12 @@ def _setting(streams: RandomStreams, has_streams: bool = False) -> WorldOptions:
     return with_members(options, streams.stream("members"))
 
 
-def known_mutants() -> Mapping[str, Mutant]:
-    """The mutants by name. The source tree has them, and an installed package has none."""
-    try:
-        from restate_node.sim.mutants.catalog import MUTANTS
-    except ModuleNotFoundError:
-        return {}
-    return MUTANTS
-
-
 def run_seed(options: RunOptions, sink: Sink | None = None, bug: Sequence[Patch] = ()) -> Report:
     """Run one seed of the cluster simulator. `bug` is a mutant of another simulator."""
     if options.mutant is not None and not bug:
-        bug = known_mutants()[options.mutant].patches
+        from restate_node.sim.mutants.catalog import MUTANTS  # Only the source tree has them.
+
+        bug = MUTANTS[options.mutant].patches
     limits = LoopOptions(steps_max=options.steps_max, order=options.order)
     run = run_to_end(lambda loop: SimulatedRun(loop, options, sink), options.seed, bug, limits)
     return _report(options, run)

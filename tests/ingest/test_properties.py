@@ -9,7 +9,7 @@ from restate_node.ingest.properties import for_librdkafka, parse_properties
 LOGIN = "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
 def test_encodings_and_line_ends(encoding: str, line_end: str) -> None:
     """Goal: the editor makes no difference. How: one text in each form."""
@@ -87,3 +87,10 @@ def test_stores_that_only_java_reads(java: str, replacement: str) -> None:
 
 def tls_entries(text: str) -> list[tuple[str, str]]:
     return parse_properties("\n".join(f"ssl.{entry}" for entry in text.split()).encode())
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "latin-1"])
+def test_another_encoding_is_named(encoding: str) -> None:
+    """Goal: no password is misread."""
+    with pytest.raises(ValueError, match="save it as UTF-8"):
+        parse_properties("a=grün".encode(encoding))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.__main__ import main
-from restate_node.runtime.terminal import print_any_text, visible
+from restate_node.runtime.terminal import print_any_text, save_documents_as_utf8, visible
 
 
 def output_in(encoding: str, monkeypatch: pytest.MonkeyPatch) -> io.BytesIO:
@@ -25,15 +25,13 @@ def output_in(encoding: str, monkeypatch: pytest.MonkeyPatch) -> io.BytesIO:
 @pytest.mark.parametrize(
     ("encoding", "text", "expected"),
     [
-        ("ascii", "├─▶ 3…", b"+-> 3..."),
-        ("ascii", "⚙️ Configuration", b"# Configuration"),
-        ("ascii", "zürich", rb"z\u00fcrich"),
-        ("latin-1", "zürich ─ 2 µs", b"z\xfcrich - 2 \xb5s"),
+        ("ascii", "zürich", rb"z\xfcrich"),
+        ("latin-1", "zürich ─ 2 µs", b"z\xfcrich \\u2500 2 \xb5s"),
         ("utf-8", "zürich ▶ ✅", "zürich ▶ ✅".encode()),
         ("utf-8", "/data/\udcff", rb"/data/\udcff"),
     ],
 )
-def test_marks_become_plain_and_letters_escapes(
+def test_missing_letters_become_escapes(
     encoding: str, text: str, expected: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Goal: no text stops a program that prints it. How: a table of encodings."""
@@ -71,8 +69,9 @@ def test_documents_keep_their_values(
 
 
 def test_json_keeps_its_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: JSON from an ASCII terminal is the same. How: read it."""
+    """Goal: JSON that is saved in an ASCII locale is the same. How: read it."""
     printed = output_in("ascii", monkeypatch)
     print_any_text()
+    save_documents_as_utf8()
     sys.stdout.write(json.dumps("ü\U0001f600", ensure_ascii=False))
     assert json.loads(printed.getvalue()) == "ü\U0001f600"

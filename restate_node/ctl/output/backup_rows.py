@@ -13,7 +13,7 @@ import msgspec
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.columns import Column, Columns
 from restate_node.ctl.output.progress import Progress
-from restate_node.ctl.output.render import Block, Json, Report, size_text
+from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.ctl.output.times import compact, spoken
 from restate_node.types.archives.backups import TimeRange
 from restate_node.types.messages.backups import (
@@ -27,6 +27,7 @@ from restate_node.types.messages.backups import (
 )
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.texts.plurals import counted
+from restate_node.types.texts.sizes import size_text
 from restate_node.types.texts.time_parsing import moment_text
 from restate_node.wire.pb import backup_pb2
 

@@ -21,7 +21,6 @@ from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
-from restate_node.ctl.output.render import size_text
 from restate_node.ctl.output.times import TimeFormat, TimeStyle, iso8601
 from restate_node.runtime.terminal import visible
 from restate_node.types.execution.invocations import (
@@ -40,6 +39,7 @@ from restate_node.types.execution.timers import TIMER_HEAD, TimerKind
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.records import MalformedBatch, iterate
 from restate_node.types.partitions import KeyRange
+from restate_node.types.texts.sizes import size_text
 from restate_node.types.wal import UndecodableRecord
 from restate_node.wire.journal_rendering import CalleeInfo, describe, headers_of, shown_headers
 from restate_node.wire.pb.operator_pb2 import LogStretch

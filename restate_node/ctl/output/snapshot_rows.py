@@ -8,9 +8,10 @@ from enum import Enum
 
 from restate_node.ctl.id_ranges import ranges_text
 from restate_node.ctl.output.columns import Column, Columns, Instant
-from restate_node.ctl.output.render import Cell, Report, Style, size_text
+from restate_node.ctl.output.render import Cell, Report, Style
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import PartitionId
+from restate_node.types.texts.sizes import size_text
 from restate_node.wire.pb.operator_pb2 import RetainedSnapshot
 
 

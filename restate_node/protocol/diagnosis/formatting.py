@@ -10,7 +10,6 @@ from restate_node.types.texts.plurals import counted
 
 NAMED_MAX: Final = 4
 _TIME_UNITS: Final = ((86_400_000, "days"), (3_600_000, "h"), (60_000, "min"))
-_SIZE_UNITS: Final = ((1024**4, "TiB"), (1024**3, "GiB"), (1024**2, "MiB"))
 
 
 def listed(names: Iterable[object]) -> str:
@@ -54,9 +53,3 @@ def span(duration_ms: int) -> str:
         if duration_ms >= 2 * unit_ms:
             return f"{round(duration_ms / unit_ms)} {unit}"
     return f"{max(1, round(duration_ms / 1000))} s"
-
-
-def size(size_bytes: int) -> str:
-    """Format a size, such as `1.5 GiB`."""
-    unit_bytes, unit = next((u for u in _SIZE_UNITS if size_bytes >= u[0]), _SIZE_UNITS[-1])
-    return f"{size_bytes / unit_bytes:.1f} {unit}"

@@ -12,7 +12,6 @@ from restate_node.protocol.diagnosis.formatting import (
     node_ids,
     nodes_listed,
     numbered,
-    size,
     some,
 )
 from restate_node.types.diagnosis.facts import BlockedReason, ReplicaFacts
@@ -21,6 +20,7 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.processors import StoreTransfer, source_text
 from restate_node.types.nodes import Role, WorkerState
 from restate_node.types.texts.plurals import counted
+from restate_node.types.texts.sizes import size_text
 
 Replicas: TypeAlias = Sequence[tuple[PlainNodeId, ReplicaFacts]]
 
@@ -100,7 +100,8 @@ def _progress(transfer: StoreTransfer) -> str:
     source = source_text(transfer.source)
     if not transfer.size_bytes:
         return f"waits for its store from {source}"
-    return f"has {size(transfer.received_bytes)} of {size(transfer.size_bytes)} from {source}"
+    received, size = size_text(transfer.received_bytes), size_text(transfer.size_bytes)
+    return f"has {received} of {size} from {source}"
 
 
 def _finding(

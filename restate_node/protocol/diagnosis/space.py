@@ -8,12 +8,13 @@ from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
-from restate_node.protocol.diagnosis.formatting import node_ids, size, span
+from restate_node.protocol.diagnosis.formatting import node_ids, span
 from restate_node.protocol.diagnosis.trends import is_filling
 from restate_node.protocol.disk_space import is_low, reserve_bytes, room_needed
 from restate_node.types.diagnosis.facts import UNFINISHED, DiskFacts, DiskUsage, StoredRows
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.texts.sizes import size_text
 
 LARGEST_OBJECTS: Final = (
     "select service_name, service_key, sum(value_length) as bytes from state "
@@ -70,23 +71,27 @@ def _space(node: PlainNodeId, disk: DiskFacts) -> str:
     if not disk.size_bytes:
         return f"N{node} reports a full disk"
     used = f"{1 - disk.free_bytes / disk.size_bytes:.0%}".replace("%", " %")
-    return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
+    free, size = size_text(disk.free_bytes), size_text(disk.size_bytes)
+    return f"N{node} has {free} free: {used} of {size} are used"
 
 
 def _contents(node: PlainNodeId, disk: DiskFacts, *, is_log_paused: bool) -> Iterable[str]:
     if (usage := disk.usage) is None:
         return
     other_bytes = _other_bytes(disk, usage)
-    holds, partitions = f"the disk of N{node} holds", f"{size(usage.partition_bytes)} of partitions"
+    holds, partitions = (
+        f"the disk of N{node} holds",
+        f"{size_text(usage.partition_bytes)} of partitions",
+    )
     if is_log_paused:
-        rest = size(usage.log_bytes + other_bytes)
+        rest = size_text(usage.log_bytes + other_bytes)
         yield f"{holds} {partitions}, and {rest} of log and other files"
     else:
-        log, other = size(usage.log_bytes), size(other_bytes)
+        log, other = size_text(usage.log_bytes), size_text(other_bytes)
         yield f"{holds} {log} of log, {partitions}, and {other} of other files"
     if usage.rows:
         large = (one for one in usage.rows if 100 * one.size_bytes >= usage.rows[0].size_bytes)
-        parts = (f"{size(one.size_bytes)} of {one.kind} of {one.service}" for one in large)
+        parts = (f"{size_text(one.size_bytes)} of {one.kind} of {one.service}" for one in large)
         yield f"before compression, its partitions hold about {', '.join(parts)}"
 
 

@@ -35,13 +35,10 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, TypeVar
 
+from uvloop import new_event_loop
+
 from restate_node.runtime.real.resolver import use_resolver
 from restate_node.runtime.summary import Summary
-
-try:
-    from uvloop import new_event_loop
-except ModuleNotFoundError:
-    from asyncio import new_event_loop
 
 __all__ = ["LoopStall", "LoopWatchdog", "LoopWatchdogOptions", "StallCause", "run"]
 

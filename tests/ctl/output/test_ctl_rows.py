@@ -22,7 +22,6 @@ from restate_node.ctl.output.render import (
     render,
     render_json,
     render_table,
-    size_text,
 )
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.types.ids import (
@@ -47,6 +46,7 @@ from restate_node.types.log.chains import (
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodeLocation, NodesConfiguration, Role, StorageState
+from restate_node.types.texts.sizes import size_text
 from restate_node.wire.pb import cluster_ctrl_pb2, cluster_pb2, common_pb2, metadata_server_svc_pb2
 from restate_node.wire.pb.node_ctl_svc_pb2 import IdentResponse
 

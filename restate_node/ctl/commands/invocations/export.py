@@ -10,7 +10,7 @@ from restate_node.ctl.client.deployments import ask
 from restate_node.ctl.command import Session, command, emit, part
 from restate_node.ctl.errors import parsing
 from restate_node.ctl.output.render import PRINTED, Report
-from restate_node.runtime.terminal import save_documents_as_utf8, visible
+from restate_node.runtime.terminal import visible
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.wire.pb.deployments_pb2 import ExportRequest
 from restate_node.wire.pb.methods import DeploymentsSvc
@@ -34,7 +34,6 @@ async def export(
     with parsing():
         for text in ids:
             parse_id_text(text)
-    save_documents_as_utf8()
     for text in dict.fromkeys(ids):
         line = await ask(session.cluster, DeploymentsSvc.Export, ExportRequest(invocation=text))
         emit(visible(line.decode().rstrip("\n")) + "\n")

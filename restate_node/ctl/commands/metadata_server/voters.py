@@ -17,10 +17,11 @@ from restate_node.ctl.edits.replication_check import conflict_after_write
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, ResultRow, via
-from restate_node.ctl.output.render import Cell, Json, Report, Style, size_text
+from restate_node.ctl.output.render import Cell, Json, Report, Style
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
+from restate_node.types.texts.sizes import size_text
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus
 from restate_node.wire.pb.metadata_server_svc_pb2 import (
     MetadataServerConfiguration,

@@ -7,13 +7,12 @@ used again for the same path and key until a sixth of its time has passed.
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.request_identity import Claims, key_id, signed_headers, signed_token
 from restate_node.runtime.services import Headers
-from restate_node.types.texts.text_files import plain_pem
+from restate_node.runtime.trust_store import read_pem
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -50,7 +49,7 @@ class Ed25519Signer:
 
         option = f"request-identity-private-key-pem-file = {path!r}"
         try:
-            key = load_pem_private_key(plain_pem(Path(path).read_bytes()), password=None)
+            key = load_pem_private_key(read_pem(path), password=None)
         except OSError as error:
             raise IdentityKeyError(f"{option}: {error.strerror}; name a readable file") from error
         except (ValueError, TypeError) as error:

@@ -15,16 +15,19 @@ import asyncio
 import ssl
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.runtime.trust_store import load_authorities, load_identity, with_usual_trust
+from restate_node.runtime.trust_store import (
+    load_authorities,
+    load_identity,
+    read_pem,
+    with_usual_trust,
+)
 from restate_node.types.diagnosis.facts import CertificateFacts
 from restate_node.types.options.tls import TlsOptions
 from restate_node.types.texts.durations import duration_text
-from restate_node.types.texts.text_files import plain_pem
 
 if TYPE_CHECKING:
     from restate_node.runtime.real.sockets.certificate_expiry import ValidityPeriod
@@ -121,7 +124,7 @@ class CertificateStore:
         found: list[bytes] = []
         for name in (options.cert_file, options.key_file, *options.ca_files):
             try:
-                found.append(plain_pem(Path(name or "").read_bytes()))
+                found.append(read_pem(name or ""))
             except OSError as error:
                 raise CertificateError(f"[tls]: cannot read {name}: {error.strerror}") from None
         return tuple(found)
@@ -162,7 +165,7 @@ class CertificateStore:
 
         name = self._options.cert_file
         with suppress(x509.ExtensionNotFound, ValueError, OSError):
-            own = x509.load_pem_x509_certificate(plain_pem(Path(name or "").read_bytes()))
+            own = x509.load_pem_x509_certificate(read_pem(name or ""))
             usages = own.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
             if ExtendedKeyUsageOID.CLIENT_AUTH not in usages:
                 logger.warning(
@@ -191,5 +194,6 @@ class CertificateStore:
 
 
 def _reason(error: OSError) -> str:
-    named = error.reason if isinstance(error, ssl.SSLError) else error.strerror
-    return (named or type(error).__name__).lower().replace("_", " ")
+    if isinstance(error, ssl.SSLError):
+        return (error.reason or type(error).__name__).lower().replace("_", " ")
+    return error.strerror or type(error).__name__

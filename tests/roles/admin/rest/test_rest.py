@@ -181,15 +181,6 @@ async def test_body_must_be_declared_as_json(bench: Bench) -> None:
         assert "application/json" in reply.refused(415)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-async def test_json_in_other_encodings(bench: Bench, encoding: str) -> None:
-    """Goal: what Windows' editors and shells write is read. How: 422 means that it was read."""
-    reply = await bench.call("POST", "/deployments", '["ä"]'.encode(encoding))
-    assert "not what is expected" in reply.refused(422)
-    latin = await bench.call("POST", "/deployments", b'{"uri": "\xe4"}')
-    assert "cannot be read" in latin.refused(400)
-
-
 @pytest.mark.parametrize("error", [LeaderTimeout("no leader"), OutcomeUnknown("no answer")])
 async def test_no_leader_in_time_is_unavailable(bench: Bench, error: Exception) -> None:
     """Goal: 503 with the reason, so that clients try again."""
@@ -197,3 +188,12 @@ async def test_no_leader_in_time_is_unavailable(bench: Bench, error: Exception) 
     bench.patches.error = error
     text = (await bench.call("POST", STATE, state())).refused(503)
     assert str(error) in text and ("nothing was written" in text) == (type(error) is LeaderTimeout)
+
+
+async def test_the_encoding_of_json(bench: Bench) -> None:
+    """Goal: a byte-order mark is read, another encoding named. How: 422 means that it was read."""
+    reply = await bench.call("POST", "/deployments", '["ä"]'.encode("utf-8-sig"))
+    assert "not what is expected" in reply.refused(422)
+    for encoding in ("utf-16", "latin-1"):
+        reply = await bench.call("POST", "/deployments", '["ä"]'.encode(encoding))
+        assert "save it as UTF-8" in reply.refused(400)
