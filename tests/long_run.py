@@ -44,7 +44,6 @@ class StepResult:
 def all_steps(seeds: int, minutes: float) -> dict[str, list[str]]:
     """The commands by the names of their steps. Real nodes get the machine to themselves."""
     from restate_node.sim.simulators import SIMULATORS  # takes a second, and only this needs it
-    from tests.promises.test_released_programs import RELEASES
 
     pytest = [*SLOW_TESTS, "-o", f"faulthandler_timeout={TEST_S_MAX}"]
     marked = (path for path in ROOT.glob("tests/*/**/*.py") if "mark.slow" in path.read_text())
@@ -52,7 +51,7 @@ def all_steps(seeds: int, minutes: float) -> dict[str, list[str]]:
     steps = {f"slow-{folder}": [*pytest, f"tests/{folder}"] for folder in folders}
     steps["slow-sim"] += ["-n", "auto", "--ignore", MUTANTS]
     steps["slow-promises"] += ["--ignore", PROGRAMS]
-    steps |= {f"programs-{release}": [*pytest, PROGRAMS, "-k", release] for release in RELEASES}
+    steps["programs"] = [*pytest, PROGRAMS]
     for name in SIMULATORS:
         command = [sys.executable, "-m", "restate_node.sim", name, "--seeds", f"1-{seeds}"]
         steps[f"seeds-{name}"] = command

@@ -72,7 +72,6 @@ spec:
             - name: RESTATE_PREVIOUS_CLUSTER_SECRET
               valueFrom:
                 secretKeyRef: {name: restate, key: previous-cluster-secret, optional: true}
-            # Not in node.toml: during an update, pods of releases before 0.5.0 read that, too.
             - name: RESTATE_WORKERS__BIND_PORT
               value: "9072"
           ports:

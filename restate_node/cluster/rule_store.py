@@ -1,7 +1,7 @@
 """The rule book in the metadata store.
 
-Frames between nodes do not announce its version, because release 0.1.0 knows only four kinds of
-metadata. Readers ask the store instead, and fetch the book only if its version has changed.
+Frames between nodes do not announce its version. Readers ask the store instead, and fetch the book
+only if its version has changed.
 """
 
 from __future__ import annotations

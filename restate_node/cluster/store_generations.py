@@ -9,7 +9,7 @@ in three places, in this order:
     3. in the cluster       `Node.stores_generation` of the nodes configuration
 
 A store is *behind* if its number is lower than one of 2 or 3. That never happens by a crash,
-because of the order, and because no number ever decreases. Earlier releases write none of the
+because of the order, and because no number ever decreases. Data before format 3 has none of the
 numbers.
 
 A copy of the current generation has the same numbers as the original. Raft finds it if its log

@@ -66,8 +66,7 @@ class IngressConnections:
         self._token = token
         self.streams = asyncio.Semaphore(STREAMS_MAX)
         self.keeps_bookmarks = True
-        """Whether the cluster keeps bookmarks, as of its last answer. Release 0.2.0 and Restate's
-        server keep none."""
+        """Whether the cluster keeps bookmarks, as of its last answer. Restate's server has none."""
 
     def headers(self) -> Headers:
         """The headers for a call that begins now."""

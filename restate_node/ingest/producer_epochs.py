@@ -44,7 +44,7 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
     checksum: int
     acknowledged_below: int | None = None
     """The cluster had all earlier records of the series when this one was queued. None up to
-    release 0.7.0, which also wrote 0 as the first offset of series 0, wherever that began.
+    format 7, which also has 0 as the first offset of series 0, wherever that began.
     """
 
 
@@ -57,7 +57,7 @@ def checksum_of(key: bytes | None, value: bytes | None) -> int:
 class ProducerEpoch:
     """A series: a stretch of a partition's records with unique offsets, and its own producer id.
 
-    Series 0 has the producer id that release 0.2.0 uses, too.
+    Series 0 has the producer id that data of format 2 has, too.
     """
 
     number: int = 0
@@ -76,7 +76,7 @@ class LastDelivered:
     topic_id: int
     """The topic's id in the bookmark, or else the first id that this program has seen."""
     bookmark: Bookmark | None
-    """The record's bookmark. None if release 0.2.0 has sent or stored the record."""
+    """The record's bookmark. None in data of format 2, and from Restate's server."""
 
     @property
     def series(self) -> ProducerEpoch:

@@ -146,8 +146,7 @@ def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
 def with_dropped_fields(edited: bytes, stored: bytes) -> bytes:
     """Restore the fields of the nodes configuration that a tool has dropped while editing it.
 
-    The `restatectl` of Restate and that of release 0.1.0 drop fields that they do not know. Raises
-    CodecError.
+    Restate's `restatectl` drops fields that it does not know. Raises CodecError.
     """
     new, old = (decode_shape(blob, _NodesConfiguration) for blob in (edited, stored))
     before = encode_shape(new)
@@ -186,7 +185,7 @@ def _node(entry: _NodeEntry | Literal["Tombstone"]) -> Node | Tombstone:
         return TOMBSTONE
     shape = entry.node
     metadata_server = shape.metadata_server_config or _MetadataServer()
-    # A node that was rolled back to an earlier release leaves its outdated IP address there.
+    # An entry before format 7 may have the outdated IP address of a newer entry.
     knows_ip = format_of(shape.binary_version or None) >= Format.SEVENTH
     return Node(
         name=shape.name,

@@ -27,8 +27,7 @@ from restate_node.wire.unknown_fields import keep_unknown
 BLOB_BYTES_MAX = 64 * 1024 * 1024
 """The size limit of one metadata object."""
 LEVELS_MAX = 128
-"""The nesting beyond which readers may drop values. Only releases up to 0.9.0 have written such
-objects."""
+"""The nesting beyond which readers may drop values. Only objects up to format 9 exceed it."""
 
 _FLEXBUFFERS = 2
 _JSON = 5

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from restate_node.bifrost.rereplicator import Rereplicator
-from restate_node.protocol.cluster_format import binary_version_of
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.watch import Watch
 from restate_node.types.messages.log import (
@@ -40,7 +39,6 @@ async def with_gone_node(loop: SimLoop, trim_point: int = 0) -> tuple[World, Boo
         await book.host.run(book.host.loglet(segments(book.host)[0].params).trim(trim_point))
     world.kill(3)
     world.change([3], storage_state=StorageState.GONE)
-    world.change([1, 2, 4], binary_version=binary_version_of("0.3.0"))
     return world, book
 
 
@@ -92,7 +90,6 @@ async def test_a_restart_during_a_move_repeats_it(loop: SimLoop) -> None:
     events = start_moving(book.host)
     await asyncio.sleep(0.5)
     await world.restart(2)
-    world.change([2], binary_version=binary_version_of("0.3.0"))
     await asyncio.sleep(30)
     assert "a log server restarted" in events[0][1].reason
     assert await held_by(world.hosts[4], book.host) == book.records

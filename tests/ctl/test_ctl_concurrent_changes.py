@@ -1,6 +1,6 @@
 """What a command does if the cluster changes between its check and its write.
 
-The node is a fake that compares nothing, as those of 0.10.0 and Restate's. `pairs/` has the real
+The node is a fake that compares nothing, as Restate's do. `pairs/` has the real
 nodes.
 """
 

@@ -126,7 +126,7 @@ def test_payloads_on_request(ctl: Ctl) -> None:
     """Goal: a line has the start and JSON has all; neither has anything that a terminal obeys."""
     large = OBEYED + "x" * 2_000_000
     binary = encode_record(Envelope(None, 1, EnqueueStatePatch("Box", "k", {"v": b"\xff"})))
-    page = stretch(1, patch(OBEYED, large.encode()), binary)
+    page = stretch(1, b"\x01" + patch(OBEYED, large.encode())[1:], b"\x0b" + binary[1:])
     with serving(page, page, tail=3) as fake:
         text = ctl("-s", fake.address, "logs", "read", "0", "--payloads").stdout
         document = ctl("-s", fake.address, "logs", "tail", "0", "--payloads", "--json").stdout
@@ -138,7 +138,7 @@ def test_payloads_on_request(ctl: Ctl) -> None:
     assert (first["at"], first["format"], second["format"]) == (
         "1970-01-01T00:00:01.000+00:00",
         1,
-        2,
+        11,
     )
 
 
@@ -180,12 +180,12 @@ def test_following_outlasts_a_failure(ctl: Ctl, monkeypatch: pytest.MonkeyPatch)
         ("read 0 --from 9 --to 3", 2, "--to 3 is below --from 9"),
         ("read 0 --from -1", 2, "--from"),
         ("read 7", 1, "log 7 not found"),
-        ("tail 0", 1, "no node that answers can show records"),
+        ("tail 0", 1, "it lacks this command"),
         ("t 0", 2, "--trim-point"),
     ],
 )
 def test_refusals(arguments: str, code: int, said: str, ctl: Ctl) -> None:
-    """Goal: one line says what is wrong, also at a node of 0.2.0; `t` still means trim."""
+    """Goal: one line says what is wrong, also at Restate's server; `t` still means trim."""
     with Operable() as fake:
         fake.knows(members(5, fake.address))
         ended = ctl("-s", fake.address, "logs", *arguments.split())

@@ -135,7 +135,7 @@ def test_a_node_that_restarts_meanwhile(ctl: Ctl) -> None:
         ("N9", 1, "N9 was not found"),
         ("x", 2, "invalid node"),
         ("N1,N2", 2, "name one node"),
-        ("N1", 1, "does not know repairs"),
+        ("N1", 1, "it lacks this command"),
         ("N2", 1, "start it, with `log-server.repair-after-data-loss = true`"),
         ("N3", 1, "does not have the role log-server"),
     ],
@@ -143,7 +143,7 @@ def test_a_node_that_restarts_meanwhile(ctl: Ctl) -> None:
 def test_nodes_that_cannot_be_asked(node: str, code: int, words: str, ctl: Ctl) -> None:
     """Goal: the error says how to start the repair.
 
-    How: wrong names, an old release, a stopped node, a worker.
+    How: wrong names, Restate's server, a stopped node, a worker.
     """
     fake = Operable()
     with fake:

@@ -42,9 +42,9 @@ TOO_FEW = RetireNodeResponse(steps=PLAN.steps, refusal="too few")
         ("2 --yes", [left()], 0, 0, "N2 has been removed already"),
         ("2 --yes --timeout 1", [PLAN], 1, None, "waits at: Move its replicas (2)"),
         ("2 --yes", [PLAN, TOO_FEW], 1, None, "too few. Repeat the command"),
-        ("2 --yes", [Refusal(grpc.StatusCode.UNIMPLEMENTED, "")], 1, 0, "upgrade them"),
+        ("2 --yes", [Refusal(grpc.StatusCode.UNIMPLEMENTED, "")], 1, 0, "it lacks this command"),
         ("9 --yes", [PLAN], 1, 0, "N9 was not found"),
-        ("1 N2 --yes", [PLAN, PLAN, left(), PLAN, left()], 0, 4, "N1, N2 have been retired"),
+        ("1 N2 --yes", [PLAN, PLAN, left()], 0, 2, "N1, N2 have been retired"),
         ("1,9 --yes", [PLAN], 1, 0, "N9 was not found"),
     ],
 )

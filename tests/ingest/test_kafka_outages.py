@@ -25,7 +25,7 @@ WRITE_PAUSE_S = 0.1
 
 def test_a_ledger_through_all_failures(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: each record runs once, in the order of its key. How: a writer never pauses. Two copies
-    take over from 0.7.0. Three brokers restart in turn; a broker, a copy and the node are killed.
+    take over from 0.13.0. Three brokers restart in turn; a broker, a copy and the node are killed.
     """
     brokers = [Broker(tmp_path / f"broker-{number}", number) for number in (1, 2, 3)]
     is_over = Event()
@@ -50,7 +50,7 @@ def test_a_ledger_through_all_failures(node: NodeProcess, tmp_path: Path) -> Non
         topic = Topic(addresses, node, tmp_path, stack, copies=3)
         writing = stack.enter_context(ThreadPoolExecutor()).submit(write)
         stack.callback(is_over.set)
-        former = topic.ingest(release=unpack_release(tmp_path, "0.7.0"))
+        former = topic.ingest(release=unpack_release(tmp_path))
         progress()
         topic.stop(former)
         first, second = topic.ingest(), topic.ingest()

@@ -23,7 +23,6 @@ from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions
-from restate_node.types.data_format import Feature
 from restate_node.types.diagnosis.facts import GetFacts, NodeFacts
 from restate_node.types.messages.fabric import ConnectCause
 from restate_node.types.messages.processors import PatchState, ProposeReply
@@ -173,21 +172,6 @@ def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
         await cluster.until(lambda: cluster.world.all_ready)
         await cluster.write(host, 10)
         assert cluster.metadata_leader() == leader
-
-    run(story)
-
-
-def test_nodes_of_an_older_release_get_no_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: nothing changes before the upgrade is complete. How: a cluster without the
-    feature.
-    """
-    monkeypatch.setattr(Feature.DETOURS, "since", 99)
-    monkeypatch.delattr("restate_node.fabric.fabric.Fabric.probe")
-
-    async def story(cluster: Cluster) -> None:
-        cluster.network.cut("n2", "n3")
-        await asyncio.sleep(6)
-        assert not any("link" in line for line in cluster.lines)
 
     run(story)
 

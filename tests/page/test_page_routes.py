@@ -14,7 +14,6 @@ import pytest
 
 from restate_node.roles.admin.ui import activity
 from restate_node.roles.admin.ui.static_files import STATIC, security_policy
-from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocation_filters import Selection, Status
 from tests.page.shop import JSON, WITHIN_S, cluster
 from tests.process.node_processes import HOST, NodeProcess
@@ -57,7 +56,7 @@ def test_foreign_pages_are_refused(node: NodeProcess, path: str) -> None:
 def test_the_filter_is_that_of_all_clients(node: NodeProcess) -> None:
     """Goal: "failed" has one definition. How: ask for its SQL, and search the scripts."""
     answer = json.loads(ask(node, "/ui/api/condition", {"status": "failed", "key": "a'b"})[2])
-    shared = Selection(status=Status.FAILED, key="a'b").condition(Feature.STOPS.since)
+    shared = Selection(status=Status.FAILED, key="a'b").condition()
     assert answer == {"sql": shared.sql}
     assert ask(node, "/ui/api/condition", {"status": "unknown"})[0] == 422
     assert not any("completion_result = " in file.read_text() for file in STATIC.rglob("*.js"))

@@ -8,6 +8,7 @@ duplicated one.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 import urllib.error
@@ -25,15 +26,24 @@ from tests.process.sdk_services import serve_here
 CALL_WITHIN_S: Final = 30.0
 RETRY_PAUSE_S: Final = 0.05
 COUNTED_WITHIN_S: Final = 60.0
+STEP_S: Final = 0.02
 
 tally = restate.VirtualObject("Tally")
+steps_begun: list[str] = []
+"""The invocation of each step that has begun."""
+
+
+async def _step(invocation: str, amount: int) -> int:
+    steps_begun.append(invocation)
+    await asyncio.sleep(STEP_S)
+    return amount
 
 
 @tally.handler()
 async def add(ctx: restate.ObjectContext, amount: int) -> int:
     """Read, a step, a timer, write: a node may change between any two of them."""
     count = await ctx.get("count") or 0
-    more = await ctx.run_typed("more", lambda: amount)
+    more = await ctx.run_typed("more", _step, invocation=ctx.request().id, amount=amount)
     await ctx.sleep(timedelta(milliseconds=20))
     ctx.set("count", count + more)
     return count + more

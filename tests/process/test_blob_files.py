@@ -1,9 +1,8 @@
-"""Values that lie in blob files survive damage, a restore, and the way back to release 0.2.0."""
+"""Values that lie in blob files survive damage and a restore."""
 
 from __future__ import annotations
 
 import json
-import shutil
 from pathlib import Path
 from random import Random
 from urllib.request import urlopen
@@ -13,7 +12,6 @@ import restate
 
 from tests.diagnosis.doctor_calls import be_healthy
 from tests.process.node_processes import NodeProcess, end, eventually, http
-from tests.process.released import unpack_release
 from tests.process.sdk_services import serve_here
 from tests.process.test_three_nodes import trio
 
@@ -85,29 +83,6 @@ def test_damaged_blob_files_are_replaced(nodes: list[NodeProcess], damage: str) 
     be_healthy(victim)
     nodes[1].kill()
     check_values(victim)
-
-
-def test_the_previous_release_reads_them(nodes: list[NodeProcess], tmp_path: Path) -> None:
-    """Goal: blob files need no new format. How: two upgraded nodes go back, one with its stores,
-    and one with only the snapshots.
-    """
-    release, repository = unpack_release(tmp_path / "release", "0.2.0"), tmp_path / "snapshots"
-    repository.mkdir()
-    for node in nodes:
-        node.tables = [f'worker.snapshots.destination = "file://{repository}"']
-    nodes[0].release = release
-    start_and_fill(nodes)
-    assert nodes[0].terminate().code == 0
-    snapshot = ("snapshots", "create-snapshot", "--trim-log")
-    eventually(lambda: nodes[1].ctl(*snapshot).code == 0, 60, "snapshots", nodes[1:])
-    assert blob_files(repository)
-    for node in nodes[1:]:
-        assert node.terminate().code == 0
-        node.release = release
-    shutil.rmtree(nodes[2].data / nodes[2].name / "db")
-    for node in [node.start() for node in nodes[1:]]:
-        node.wait_ready()
-    check_values(nodes[2])
 
 
 def test_a_backup_contains_them(tmp_path: Path) -> None:

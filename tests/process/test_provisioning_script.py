@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 def test_the_flags_decide(tmp_path: Path) -> None:
     """Goal: the metadata server leaves it to the script, and a repetition with other values fails.
-    How: as for 0.6.0, only the admin node has `auto-provision = false`.
+    How: only the admin node has `auto-provision = false`.
     """
     storage = NodeProcess(tmp_path, "storage", roles=["metadata-server", "log-server"])
     keys = ["auto-provision = false", f'metadata-client.addresses = ["{storage.address}"]']

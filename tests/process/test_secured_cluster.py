@@ -75,11 +75,11 @@ def test_a_cluster_is_secured_under_load(tmp_path: Path, monkeypatch: pytest.Mon
 
 @pytest.mark.slow
 def test_the_secret_is_rotated_under_load(tmp_path: Path) -> None:
-    """Goal: no call is lost, also beside nodes of 0.6.0, and the old secret ends. How: the two
+    """Goal: no call is lost, also beside the last release, and the old secret ends. How: the two
     rounds of restarts in the manual.
     """
     name, new = "RESTATE_CLUSTER_SECRET", "the secret after the rotation"
-    nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.6.0")
+    nodes, release = trio(tmp_path), unpack_release(tmp_path / "release")
     load = CountingLoad(nodes, clients=4)
 
     def admits(secret: str) -> bool:

@@ -49,10 +49,9 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import OLDEST_PEER_FORMAT, Format
 from restate_node.wire.journal_files import read_journals
 from tests.process.node_processes import NodeProcess, end, eventually, http
-from tests.process.released import RELEASES
 from tests.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.process
@@ -354,4 +353,4 @@ def test_everything_of_format_11_is_there(tmp_path: Path, without: str) -> None:
 def test_each_released_format_has_a_directory() -> None:
     """Goal: no release is left without the tests above. How: compare releases and archives."""
     stored = {int(path.name.split("-")[1]) for path in STORED.glob("format-*-killed.tar.gz")}
-    assert stored == set(list(Format)[: len(RELEASES)])
+    assert stored == {one for one in Format if one <= OLDEST_PEER_FORMAT}

@@ -21,11 +21,7 @@ from restate_node.protocol.rule_book import (
     patterns_for,
     put_rules,
 )
-from restate_node.types.data_format import Format
 from restate_node.types.execution.rules import RULES_MAX, Limits, Rate, RuleBook
-from restate_node.types.wal import ChangeRules
-from restate_node.wire.wal import encode_record
-from tests.protocol.partition.ledger import Ledger
 
 HOURLY = Rate(1, "hour")
 
@@ -117,11 +113,3 @@ def test_a_token_is_refunded_unless_a_later_one_is_reserved() -> None:
     taken = TokenBucket(HOURLY).take(1000)
     assert taken.refund(1000).token_at_ms <= 1000 < taken.token_at_ms
     assert taken.take(1000).refund(1000) == taken.take(1000)
-
-
-@pytest.mark.parametrize(("rate", "needed"), [(HOURLY, 2), (None, 2), (Rate(1, "day"), 3)])
-def test_only_daily_rates_need_format_3(rate: Rate | None, needed: int) -> None:
-    """Goal: release 0.2.0 stops at a period that it does not know. How: a record's first byte."""
-    ledger = Ledger()
-    ledger.write(0, ChangeRules((("gone", None), ("s", Limits(1, rate)))))
-    assert encode_record(ledger.log[-1], Format.THIRD)[0] == needed

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import json
 from base64 import b64decode
 from collections.abc import Callable, Coroutine
@@ -17,7 +16,6 @@ from msgspec.structs import replace
 
 from restate_node.node.admin_services.replays import fits, pause_misfits, replay_checks
 from restate_node.node.node import Node
-from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.admin.discovery import DeploymentAddress
 from restate_node.roles.admin.replay import checks as pages
 from restate_node.roles.admin.replay import invocation_reader, replayer
@@ -25,7 +23,6 @@ from restate_node.roles.admin.replay.checks import ReplayCheckError
 from restate_node.roles.admin.replay.deployment_usage import deployment_uses
 from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.testing import Cluster, DoesNotFit, Invocation, NotPossible
-from restate_node.types.data_format import Format
 from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
@@ -360,23 +357,3 @@ async def test_a_journal_that_is_too_large(
     assert group.misfit.cause is MismatchCause.TOO_LARGE
     with pytest.raises(ReplayCheckError, match="larger than 2 MiB"):
         await export(restate, made["large"])
-
-
-async def test_older_nodes_refuse(restate: Cluster) -> None:
-    """Goal: no message of format 4 goes to a node of 0.3.0. How: a cluster of format 3."""
-    made = await orders(restate, "waits")
-    (known,) = await uses(restate)
-
-    async def ask(node: Node) -> None:
-        third = ClusterFormat(lambda: Format.THIRD)
-        checks = dataclasses.replace(replay_checks(node), cluster_format=third)
-        assert (await deployment_uses(checks)).deployments == [known]
-        for refused in (
-            checks.check(DeploymentAddress(known.address, False, {}), CheckDeployment()),
-            checks.move(known.id, MoveInvocations()),
-            checks.export(made["waits"].id),
-        ):
-            with pytest.raises(ReplayCheckError, match=r"all nodes run 0\.4\.0"):
-                await refused
-
-    await on_node(restate, ask)

@@ -12,18 +12,15 @@ import restate
 import restate_node
 from restate_node.cluster.stream_reader import OPENING
 from restate_node.node.serving.ingress_api import ingress_api
-from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.partition.rows.stream_table import STREAM
 from restate_node.protocol.partition.rows.tables import rows_of
 from restate_node.roles.http_ingress.streams import SLOW_S_MAX
 from restate_node.roles.worker.leader.stream_readers import ROUND_S
 from restate_node.runtime.asgi_calls import request_scope
-from restate_node.types.data_format import Feature
-from restate_node.types.execution.streams import ADDRESSES, NOT_UPGRADED, STREAM_HEADER
+from restate_node.types.execution.streams import ADDRESSES, STREAM_HEADER
 from restate_node.types.options.ingress import IngressOptions
 from tests.streams.readers import all_of, text_of
 from tests.waiting import until
-from tests.workers.shop_app import ONE_ATTEMPT
 from tests.workers.worker_world import NAMES, WorkerProcess, WorkerWorld, run
 
 
@@ -194,20 +191,6 @@ def test_a_stream_without_retention_stays_for_a_minute() -> None:
         assert not stream_rows(world)
         with pytest.raises(restate.HttpError, match="404"):
             await read(caller, invocation)
-
-    run(story)
-
-
-def test_nothing_is_stored_before_the_upgrade(monkeypatch: pytest.MonkeyPatch, caplog) -> None:
-    """Goal: an older node meets nothing that it cannot read. How: the cluster lacks streams."""
-    lacking = Feature.STREAMS, Feature.STREAM_AMENDMENTS
-    monkeypatch.setattr(ClusterFormat, "has", lambda _, feature: feature not in lacking)
-
-    async def story(world: WorkerWorld) -> None:
-        await world.cluster()
-        caller = await world.connect(Teller(invocation_retry_policy=ONE_ATTEMPT).app)
-        await caller.run(caller.node.request("POST", "/Teller/ask", "a"))
-        assert NOT_UPGRADED in caplog.text and not stream_rows(world)
 
     run(story)
 

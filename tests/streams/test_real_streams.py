@@ -22,14 +22,12 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.types.execution.streams import NOT_UPGRADED, EventParser, StreamEvent
+from restate_node.types.execution.streams import EventParser, StreamEvent
 from tests.access.guarded_node import ENTRIES, entry, running, token, write_tokens
 from tests.page.shop import WITHIN_S, cluster, register, send
 from tests.ports import HOST, free_ports
 from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess, end, eventually, guarded, http
-from tests.process.released import unpack_release
-from tests.process.test_three_nodes import trio
 from tests.promises.test_typescript_page import node_js
 from tests.streams.readers import text_of
 from tests.tidy.sources import ROOT
@@ -292,38 +290,6 @@ def test_a_service_with_only_the_sdk(tmp_path: Path) -> None:
         register(node, f"http://{HOST}:{port}")
         events = read_all(node, send(node, "Teller/ask"))
     assert (text_of(events), events[-1].data["status"]) == ({"answer": "a"}, "succeeded")
-
-
-def test_streams_begin_with_the_last_upgrade(tmp_path: Path, capfd) -> None:
-    """Goal: one line refuses them beside a node of 0.4.0. How: upgrade three nodes in turn."""
-    nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.4.0")
-
-    def upgrade(node: NodeProcess) -> None:
-        assert node.terminate().code == 0
-        node.release = None
-        node.start().wait_ready()
-
-    try:
-        for node in nodes:
-            node.release = release
-            node.start()
-        first, second, last = [node.wait_ready() for node in nodes]
-        with teller_at(first):
-            upgrade(first)
-            upgrade(second)
-            calls = [send(first, "Teller/ask") for _ in range(12)]
-            status, answer = http(stream_url(first, calls[0]))
-            assert (status, json.loads(answer)["message"]) == (501, NOT_UPGRADED)
-            for invocation in calls:
-                assert http(f"{first.ingress}/restate/invocation/{invocation}/attach")[0] == 200
-            assert f"is incomplete: {NOT_UPGRADED}" in capfd.readouterr().err
-            upgrade(last)
-            for invocation in calls:
-                assert read_all(last, invocation)[-1].data["status"] == "succeeded"
-            events = read_all(last, send(last, "Teller/ask"))
-            assert text_of(events) == events[-1].data["output"]
-    finally:
-        end(nodes)
 
 
 def test_a_restore_has_the_streams(tmp_path: Path) -> None:

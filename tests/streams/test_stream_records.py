@@ -20,14 +20,11 @@ from restate_node.roles.http_ingress.paths import (
     parse_path,
 )
 from restate_node.types import wal
-from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.targets import ServiceType
-from restate_node.types.execution.workflow_transfer import KeptText
 from restate_node.types.ids import Version
 from restate_node.types.partitions import PartitionTable
-from restate_node.wire.wal import encode_record
 from tests.protocol.partition.ledger import Ledger, Rows, service
 
 
@@ -59,12 +56,6 @@ def test_a_split_keeps_each_stream_with_its_invocation() -> None:
     list(PartitionSplit(ledger.partition.id, ledger.rows, table, into).steps())
     for invocation, rows in zip(calls, into.values(), strict=True):
         assert list(rows_of(rows, STREAM)) == list(rows_of(ledger.rows, STREAM + invocation)) != []
-
-
-def test_kept_text_has_the_format_of_streams() -> None:
-    """Goal: an older release stops at the record, and says why. How: its first byte."""
-    carried = wal.TransferWorkflowPart(raw_id(1, 1), raw_id(2, 2), 0, KeptText(()))
-    assert encode_record(wal.Envelope(None, 2, carried))[0] == Format.FIFTH
 
 
 @pytest.mark.parametrize(

@@ -236,13 +236,3 @@ def test_what_cannot_arrive_is_refused(monkeypatch) -> None:
     monkeypatch.setattr("restate_node.tasks.values.HEADER_BYTES_MAX", HEADER_BYTES_MAX // 1000)
     with pytest.raises(ValueError, match="too many dataclasses"):
         echo_of(list[Price]).delay([Price(cents) for cents in range(100)])
-
-
-def test_a_large_cache_stays_behind(monkeypatch, caplog) -> None:
-    """Goal: a call that 0.9.0 took is not refused. How: fields with init=False fill the header."""
-    monkeypatch.setattr("restate_node.tasks.values.HEADER_BYTES_MAX", HEADER_BYTES_MAX // 1000)
-    warn_once.cache_clear()
-    sent = [Basket({"a": [Price(1)]}), *(Basket({}) for _ in range(20))]
-    first, *_ = arrived(list[Basket], sent)
-    assert (first.prices, first.id != sent[0].id) == (sent[0].prices, True)
-    assert "they are built anew" in caplog.text

@@ -20,7 +20,6 @@ from restate_node.client.api.open_nodes import offered
 from restate_node.client.host.long_steps import LongSteps
 from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
-from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
 from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.values import Signature
@@ -188,7 +187,7 @@ async def test_a_declined_job_frees_its_place(world, node):
 
 
 @with_caller
-async def test_a_job_before_any_worker(world, node, monkeypatch):
+async def test_a_job_before_any_worker(world, node):
     """Goal: it has its declared retention, and reaches no handler that the ingress would refuse.
     How: its service turns out to be public, private, or an object.
     """
@@ -202,9 +201,6 @@ async def test_a_job_before_any_worker(world, node, monkeypatch):
     job, *refused = [await task.adelay() for task in (kept, hidden, keyless)]
     with pytest.raises(restate.HttpError, match="404"):
         await node.request("POST", "/Jobs/invoice/send")
-    monkeypatch.setattr(InvocationClient, "has_early_sends", False)
-    with pytest.raises(restate.HttpError, match="404"):
-        await kept.adelay()
     await world.connect(restate.app([public.service, private.service, keyed]))
     assert await job.aresult(3) == 1
     for one in refused:

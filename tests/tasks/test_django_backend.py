@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import os
-import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.embedding.embedded_nodes import output_of, restatectl, running
 from tests.ports import HOST, free_ports
-from tests.process.node_processes import NodeProcess, end
-from tests.process.released import unpack_release
 
 pytestmark = pytest.mark.process
 
@@ -54,31 +51,3 @@ async def test_a_site_and_its_worker(directory: Path, env: dict[str, str]) -> No
         worker.terminate()
         assert b"succeeded" not in await worker.stdout.read()
         assert await worker.wait() == 0
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("older", ["node", "worker", "site"])
-async def test_beside_the_last_release(tmp_path: Path, env: dict[str, str], older: str) -> None:
-    """Goal: each part may be upgraded last. How: the walk of 0.8.0, with one part of 0.8.0."""
-    files = ("restate_node", "tests/tasks/library")
-    tree, (port,) = unpack_release(tmp_path / "old", "0.8.0", files), free_ports(1)
-    with (tree / "tests/tasks/library/settings.py").open("a") as settings:
-        settings.write('del TASKS["default"]["OPTIONS"]["data_dir"]\n')
-        settings.write(f'TASKS["default"]["OPTIONS"]["connect"] = "http://{HOST}:{port}"\n')
-    shutil.copytree(tree / "tests", tmp_path / "new/tests")
-    homes = dict.fromkeys(("worker", "site"), tmp_path / "new") | {older: tree}
-    node = NodeProcess(
-        tmp_path, "n1", ["default-num-partitions = 2", f"workers.bind-port = {port}"]
-    )
-    node.release = homes.get("node")
-    try:
-        node.start().wait_ready()
-        assert (await output_of("-m", "django", "migrate", env=env))[0] == 0
-        async with running(
-            "-m", "django", "restate_worker", env=env, cwd=homes["worker"]
-        ) as worker:
-            await worker.stdout.readuntil(b"serving")
-            walk = output_of("-m", "tests.tasks.library.walk", env=env, cwd=homes["site"])
-            assert await walk == (0, "committed\n")
-    finally:
-        end([node])

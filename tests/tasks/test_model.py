@@ -20,7 +20,7 @@ worker has crashed. In 402, a node restarts while too many jobs have a slot.
 
 
 async def never_answered(*_: object) -> None:
-    """As on a node of 0.9.0, where each worker stores its own declarations."""
+    """Without an answer, each worker stores its own declarations."""
 
 
 UNDONE = {

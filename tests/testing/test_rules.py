@@ -8,8 +8,6 @@ from datetime import timedelta
 import pytest
 import restate as sdk
 
-from restate_node.protocol.cluster_format import CachedClusterFormat
-from restate_node.roles.admin.flow_control import UpgradeRequired
 from restate_node.testing import Cluster, HandlerFailed, NotPossible
 from restate_node.types import introspection as sql
 from restate_node.types.partition_keys import partition_key_of_scope
@@ -120,15 +118,3 @@ async def test_a_limit_of_zero_is_refused(restate: Cluster) -> None:
     """Goal: tests get the checks of the admin API."""
     with pytest.raises(NotPossible, match="concurrency"):
         await restate.set_rule("s", concurrency=0)
-
-
-async def test_no_daily_rate_during_an_upgrade(
-    restate: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Goal: nodes of 0.2.0 can read the rule book. How: a cluster in format 2, and then in 3."""
-    with monkeypatch.context() as patch:
-        patch.setattr(CachedClusterFormat, "__call__", staticmethod(lambda: 2))
-        await restate.set_rule("s", rate=4, per="hour")
-        with pytest.raises(UpgradeRequired, match="rates per day are not available"):
-            await restate.set_rule("s", rate=4, per="day")
-    await restate.set_rule("s", rate=4, per="day")

@@ -11,7 +11,6 @@ from zoneinfo import ZoneInfo
 import pytest
 import restate as sdk
 
-from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.roles.admin import schedules as at_admin
 from restate_node.roles.worker.leader import schedules as at_leader
 from restate_node.testing import Cluster
@@ -244,25 +243,6 @@ async def test_a_leader_without_the_zone(restate: Cluster, monkeypatch: pytest.M
     assert (await restate.schedules.resume("job")).problem is None
     await restate.time.advance(HOUR)
     assert jobs.hours == [1]
-
-
-async def test_during_an_upgrade(restate: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: nodes of 0.1.0 meet no schedule. How: a cluster in format 1."""
-    jobs = await Jobs(restate).register()
-    monkeypatch.setattr(CachedClusterFormat, "__call__", staticmethod(lambda: 1))
-    with pytest.raises(NotPossible, match="upgraded"):
-        await jobs.hourly()
-
-
-async def test_no_update_during_an_upgrade(
-    restate: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Goal: nodes of 0.2.0 meet no update. How: a cluster in format 2."""
-    jobs = await Jobs(restate).register()
-    monkeypatch.setattr(CachedClusterFormat, "__call__", staticmethod(lambda: 2))
-    await jobs.hourly()
-    with pytest.raises(NotPossible, match="upgraded"):
-        await restate.schedules.update("job", body=1)
 
 
 async def test_spellings_of_other_programs(restate: Cluster) -> None:

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import get_args
-
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as some
 
 from restate_node.types.data_format import Format
-from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.execution.progress import ProposedEntry
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -24,19 +20,15 @@ from restate_node.types.producers import IngressProducer, PartitionProducer, Sel
 from restate_node.types.wal import (
     AnnouncedReplicas,
     AnnounceLeader,
-    AttemptProgress,
     Command,
     Dedup,
-    EnqueueStatePatch,
     Envelope,
     PatchState,
     UndecodableRecord,
 )
 from restate_node.wire.wal import (
-    LARGE_BYTES,
     TAGS,
     decode_record,
-    encode_batch,
     encode_record,
     format_of_record,
 )
@@ -51,9 +43,6 @@ ANNOUNCEMENT = AnnounceLeader(
     None,
 )
 PATCH = PatchState("Box", "k", {"a": b"1", "b": b""}, "v")
-LARGE_REPORT = AttemptProgress(
-    RawInvocationId(bytes(24)), 1, (ProposedEntry(0x0401, bytes(LARGE_BYTES)),)
-)
 LONGER = msgspec.msgpack.encode([None, 7, ["patch-state", "s", "k", {}, None, "new"]])
 """A command with a field that this release does not know."""
 
@@ -111,29 +100,6 @@ def test_known_tags_are_those_of_the_commands() -> None:
     assert {str(command.__struct_config__.tag) for command in commands} == TAGS
 
 
-@pytest.mark.parametrize(
-    ("command", "known", "expected"),
-    [
-        (PATCH, Format.SECOND, Format.FIRST),
-        (EnqueueStatePatch("s", "k", {}), Format.SECOND, Format.SECOND),
-        (PatchState("s", "k", {"a": bytes(LARGE_BYTES)}), Format.SECOND, Format.FIRST),
-        (LARGE_REPORT, Format.SECOND, Format.SECOND),
-        (LARGE_REPORT, Format.FIRST, Format.FIRST),
-    ],
-)
-def test_a_record_has_the_lowest_format_that_knows_it(
-    command: Command, known: Format, expected: Format
-) -> None:
-    """Goal: a cluster can go back while nothing needed the new format, and an old node reads what
-    it must. How: a table.
-    """
-    record = encode_record(Envelope(None, 7, command), known)
-    assert format_of_record(record) == expected
-    assert decode_record(record) == Envelope(None, 7, command)
-    batch = encode_batch(Envelope(None, 7, command), known)
-    assert (batch.records(), batch.records_bytes) == ([record], len(record))
-
-
 @given(some.binary(max_size=200))
 def test_noise_never_raises(noise: bytes) -> None:
     """Goal: the decoder is total. How: random bytes behind a good and a random format byte."""
@@ -150,19 +116,9 @@ def test_a_damaged_record_never_raises(data: some.DataObject) -> None:
     assert isinstance(decode_record(bytes(record)), Envelope | UndecodableRecord)
 
 
-RELEASED_COMMANDS = {
-    Format.FIRST: "announce-leader patch-state update-partition-durability invoke attempt notify "
-    "respond attach terminate operate timer truncate-outbox",
-    Format.SECOND: "patch-state-in-turn piece notify-in-pieces ingest drain-backlog "
-    "change-schedule advance-schedule change-rules pause-queue",
-    Format.THIRD: "compare-rows note-comparison ingest-with-bookmark operate-as",
-    Format.FOURTH: "attempt-with-hook repin restart carry-over continue-workflow "
-    "workflow-continued",
-}
-
-
-@pytest.mark.parametrize("released", RELEASED_COMMANDS)
-def test_released_formats_get_no_new_commands(released: Format) -> None:
-    """Goal: a new command names its format. How: compare all commands with those of releases."""
-    tags = {kind.__struct_config__.tag for kind in get_args(Command) if kind.since == released}
-    assert tags == set(RELEASED_COMMANDS[released].split())
+@pytest.mark.parametrize("stored", list(Format))
+def test_a_record_of_each_format_is_read(stored: Format) -> None:
+    """Goal: old logs stay readable, and keep their format. How: the bytes of a state patch."""
+    record = bytes([stored]) + msgspec.msgpack.encode([None, 7, ["patch-state", "s", "k", {}]])
+    assert decode_record(record) == Envelope(None, 7, PatchState("s", "k", {}))
+    assert format_of_record(record) == stored

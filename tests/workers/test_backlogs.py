@@ -11,10 +11,10 @@ import pytest
 
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.runtime.services import DispatchInfo, RequestHead
-from restate_node.types.workers.link import LIMITS, TRIALS
-from restate_node.worker_pool.claims import ClaimState, SlotRequest
+from restate_node.types.workers.link import LIMITS
+from restate_node.worker_pool.claims import SlotRequest
 from restate_node.worker_pool.wait_queue import WaitQueue
-from tests.workers.step_lab import ONCE, in_lab
+from tests.workers.step_lab import in_lab
 
 PATH = "/invoke/Job/run"
 
@@ -22,33 +22,6 @@ PATH = "/invoke/Job/run"
 async def set_limits(lab, limits: dict[str, int]) -> None:
     for worker in lab.workers.values():
         await worker.run(worker.link.ask("POST", LIMITS, (), json.dumps(limits).encode()))
-
-
-@in_lab
-async def test_an_earlier_release_gets_no_trials(lab):
-    """Goal: no handler starts before its turn. How: the limits of a worker of 0.7.0, and the claim
-    of such a leader at the worker's node.
-    """
-    started = []
-
-    async def handler(ctx):
-        started.append(ctx.key())
-
-    async def claim():
-        pool = lab.world.nodes["node-2"].workers
-        wanted = SlotRequest("connect://shop/v1", "Job", True, PATH + TRIALS)
-        (relay,) = pool._holders(wanted)
-        return relay.claim(wanted, lambda _: None)
-
-    await lab.open(handler, ("node-1",), size=3, invocation_retry_policy=ONCE)
-    await set_limits(lab, {PATH: 0, PATH + TRIALS: 2})
-    calls = asyncio.gather(*map(lab.call, "abcdef"))
-    trial = await lab.world.run("node-2", claim())
-    await asyncio.sleep(5)
-    assert not started and trial.state is ClaimState.QUEUED
-    await set_limits(lab, {PATH: 1})
-    await calls
-    assert sorted(started) == list("abcdef")
 
 
 @in_lab

@@ -13,7 +13,6 @@ import restate
 
 from restate_node import Tasks, current_job
 from restate_node.node.reloading.live_settings import Settings
-from restate_node.node.start import join
 from restate_node.protocol.comparison.verdict import ComparisonStatus
 from restate_node.protocol.partition.rows.invocation_table import (
     INVOCATION,
@@ -247,26 +246,6 @@ def test_each_way_to_start_an_invocation_stores_the_cap() -> None:
         found = {(one.origin, one.retention.attempts_max) for one in all_records(world)}
         assert found == {(origin, 2) for origin in Origin}
 
-    run(story)
-
-
-def test_the_cap_on_attempts_waits_for_the_last_upgrade(monkeypatch) -> None:
-    """Goal: no node of 0.10.0 gets a record that it cannot read. How: the node registers with that
-    version, and later with its own.
-    """
-
-    async def story(world: WorkerWorld) -> None:
-        with monkeypatch.context() as patch:
-            patch.setattr(join, "binary_version", lambda: "0.10.0+format.10")
-            await world.cluster(retry_attempts_max=2)
-        before = await send(await world.connect(shop_app(attempts)), "/Shop/fail")
-        world.kill("node-1")
-        await world.restart("node-1")
-        after = await send(await world.connect(None), "/Shop/fail")
-        await until(lambda: attempts[before] == 5, 100)
-        assert (attempts[after], stage_of(world, after)) == (2, "PAUSED")
-
-    attempts = Counter[str]()
     run(story)
 
 

@@ -19,7 +19,6 @@ from restate_node.embedding import (
 )
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.node.worker_gateway.link_handler import LinkHandler
-from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.runtime.link.connection import FRAME_HEAD
 from restate_node.types.options.auth import AuthOptions
 from restate_node.types.options.workers import WorkersOptions
@@ -263,20 +262,6 @@ def test_tokens_decide_who_serves() -> None:
         await until(lambda: not node.workers.worker_counts(), 2)
         with pytest.raises(EmbeddingError, match="was revoked"):
             await work(worker)
-
-    run(story)
-
-
-def test_an_older_node_means_a_clear_refusal() -> None:
-    """Goal: nothing is registered that it cannot serve. How: the cluster has format 4."""
-
-    async def story(world: WorkerWorld) -> None:
-        await world.cluster()
-        node: Any = world.nodes["node-1"]
-        node.cluster_format = ClusterFormat(lambda: 4)
-        with pytest.raises(EmbeddingError, match=r"when all nodes of the cluster run 0\.5\.0"):
-            await world.connect(Steps().app("early"))
-        assert not node.cache.schema.value.deployments
 
     run(story)
 

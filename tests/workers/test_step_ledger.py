@@ -167,12 +167,9 @@ async def test_no_step_runs_twice(tmp_path):
     assert undone and all("/undo" in line for line in late)
 
 
-@pytest.mark.parametrize(
-    "earlier", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"]
-)
-async def test_nodes_and_workers_are_upgraded_under_load(tmp_path, earlier):
+async def test_nodes_and_workers_are_upgraded_under_load(tmp_path):
     """Goal: each accepted job succeeds, and afterwards a restart repeats no step. How: nodes and
-    workers of that release are replaced one by one, first the nodes.
+    workers of the last release are replaced one by one, first the nodes.
     """
     sent = []
     is_over = False
@@ -190,7 +187,7 @@ async def test_nodes_and_workers_are_upgraded_under_load(tmp_path, earlier):
             await asyncio.to_thread(node.start().wait_ready)
         await site.progress(30)
 
-    release = unpack_release(tmp_path / "release", earlier)
+    release = unpack_release(tmp_path / "release")
     (home := tmp_path / "site").mkdir()
     async with LedgerSite(home, 3, release).running(2) as site:
         async with asyncio.TaskGroup() as group:

@@ -155,7 +155,7 @@ def unanswered(address: NodeAddress) -> TransientConnectError:
 
 
 def _check(address: NodeAddress) -> str:
-    check = "check that this is the workers.bind-port of a node with 0.5.0 or newer"
+    check = "check that this is the workers.bind-port of a node"
     return check if address.has_tls else f"{check}, and write https:// if it has TLS"
 
 
@@ -184,7 +184,7 @@ def _upgrade(connected: socket.socket, address: NodeAddress, *, is_patient: bool
     except WebSocketError as error:
         text = (
             f"{address} refuses the WebSocket upgrade ({error}): {_check(address)}; a reverse "
-            "proxy must forward upgrades at this path to a running node with 0.6.0 or newer"
+            "proxy must forward upgrades at this path to a running node"
         )
         if not (is_patient or error.status in _TRANSIENT):
             raise ConfigurationError(text) from None

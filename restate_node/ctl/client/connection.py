@@ -24,11 +24,12 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client.address import Address, parse_address
+from restate_node.ctl.client.failures import CallsFailed, failures_text, first_success
 from restate_node.ctl.client.node_client import (
     DEFAULT_TIMEOUTS,
     NO_CREDENTIALS,
@@ -39,6 +40,7 @@ from restate_node.ctl.client.node_client import (
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
 from restate_node.ctl.settings import Credentials
 from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.old_peers import why_not_upgraded
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.grpc_methods import Request, Response, StreamMethod, UnaryMethod
@@ -141,7 +143,7 @@ class ClusterClient:
             found = await self._newest(
                 answers, MetadataKind.NODES_CONFIGURATION, decode_nodes_configuration
             )
-            self._nodes = found if found is not None else self._no_cluster(answers)
+            self._nodes = found if found is not None else await self._no_cluster(answers)
         return self._nodes
 
     async def logs(self) -> Logs:
@@ -460,7 +462,15 @@ class ClusterClient:
 
         None if no node has the object.
         """
-        found = await self._newest_blob([answer for answer in answers if answer.alive], kind)
+        return await self._decoded([answer for answer in answers if answer.alive], kind, decode)
+
+    async def _decoded(
+        self,
+        answers: Sequence[IdentifiedNode],
+        kind: MetadataKind,
+        decode: Callable[[bytes], Metadata],
+    ) -> Metadata | None:
+        found = await self._newest_blob(answers, kind)
         if found is None:
             return None
         address, blob = found
@@ -486,83 +496,24 @@ class ClusterClient:
             await first_success([answer.node_client for answer in known], fetch) if known else None
         )
 
-    def _no_cluster(self, answers: Sequence[IdentifiedNode]) -> NodesConfiguration:
-        """Raise NotProvisioned: nodes answer, but none is alive and has the nodes configuration."""
+    async def _no_cluster(self, answers: Sequence[IdentifiedNode]) -> NoReturn:
+        """Raise the reason why nodes answer, but none is alive and has the nodes configuration."""
+        kind, decode = MetadataKind.NODES_CONFIGURATION, decode_nodes_configuration
+        states = [f"{a.node_client.address} is {_status_text(a.ident)}" for a in answers]
+        said = "; ".join([*states, *(str(failure) for failure in self._failures)])
+        starting = [a for a in answers if a.ident.status == NodeStatus.STARTING_UP]
+        known = await self._decoded(starting, kind, decode)
+        if known is not None and (reason := why_not_upgraded(known)):
+            raise CtlError(reason)
+        if any(version_of(answer.ident, kind) for answer in answers):
+            raise NotProvisioned(f"{said}: try again, or name another node")
         awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
         if any(answer.ident.metadata_server_status == awaiting for answer in answers):
             raise NotProvisioned(NOT_PROVISIONED)
-        states = [f"{a.node_client.address} is {_status_text(a.ident)}" for a in answers]
-        said = "; ".join([*states, *(str(failure) for failure in self._failures)])
         raise NotProvisioned(
             f"no cluster metadata: {said}. Has the cluster been provisioned yet? If not, "
             "use `restatectl provision`"
         )
-
-
-class CallsFailed(CtlError):
-    """No node could answer a call."""
-
-    def __init__(self, failures: Sequence[CallFailed]) -> None:
-        super().__init__(_calls_text(failures))
-        self.failures = tuple(failures)
-
-    def last_is(self, status: str) -> bool:
-        """Whether the last failure has this status."""
-        return bool(self.failures) and self.failures[-1].status == status
-
-    @property
-    def timed_out(self) -> bool:
-        """Whether the last call timed out. Its node may still be executing it."""
-        return bool(self.failures) and self.failures[-1].timed_out
-
-    @property
-    def is_unknown_method(self) -> bool:
-        """Whether all nodes that answered lack the method."""
-        answered = {f.status for f in self.failures if not f.unreachable}
-        return answered == {"UNIMPLEMENTED"}
-
-    @property
-    def may_have_acted(self) -> bool:
-        """Whether a node may have executed the request without answering."""
-        return any(failure.unreachable for failure in self.failures)
-
-
-async def first_success(
-    node_clients: Iterable[NodeClient],
-    ask: Callable[[NodeClient], Awaitable[Result]],
-    is_final: Callable[[CallFailed], bool] = lambda _: False,
-) -> Result:
-    """Ask the nodes in turn, and return the first result.
-
-    Raises CallsFailed if all of them fail, or a failure is final.
-    """
-    failures: list[CallFailed] = []
-    for node_client in node_clients:
-        try:
-            return await ask(node_client)
-        except CallFailed as failure:
-            failures.append(failure)
-            if is_final(failure):
-                break
-    raise CallsFailed(failures)
-
-
-def failures_text(what: str, failures: Sequence[CallFailed]) -> str:
-    """All failures on one line."""
-    if not failures:
-        return what
-    return f"{what}: " + "; ".join(dict.fromkeys(str(failure) for failure in failures))
-
-
-def _calls_text(failures: Sequence[CallFailed]) -> str:
-    """Format the failures with each reason once, followed by the addresses that gave it."""
-    by_reason: dict[str, list[str]] = {}
-    for failure in failures:
-        by_reason.setdefault(failure.reason, []).append(failure.address)
-    said = "; ".join(f"{why} ({', '.join(who)})" for why, who in by_reason.items())
-    if any(not failure.unreachable for failure in failures):
-        return said
-    return f"no node could answer: {said}" if said else "no node could answer"
 
 
 def _status_text(ident: IdentResponse) -> str:

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from restate_node.ctl.arguments import DryRun
-from restate_node.ctl.client.connection import CallsFailed
+from restate_node.ctl.client.failures import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError, parsing
 from restate_node.ctl.output.backup_rows import (

@@ -23,7 +23,7 @@ from restate_node.ctl.arguments import (
     PartitionReplication,
     Replication,
 )
-from restate_node.ctl.client.connection import failures_text
+from restate_node.ctl.client.failures import failures_text
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.edits.configuration import parse_replication

@@ -15,7 +15,7 @@ import typer
 
 from restate_node.ctl.arguments import LSN_MAX, RangesOrAll
 from restate_node.ctl.bounds import bounds
-from restate_node.ctl.client.connection import CallsFailed
+from restate_node.ctl.client.failures import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.epochs import chosen_partitions
 from restate_node.ctl.errors import CtlError

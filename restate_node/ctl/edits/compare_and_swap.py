@@ -15,7 +15,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from restate_node.ctl.client.connection import CallsFailed, ClusterClient
+from restate_node.ctl.client.connection import ClusterClient
+from restate_node.ctl.client.failures import CallsFailed
 from restate_node.ctl.errors import CtlError
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.chains import Logs

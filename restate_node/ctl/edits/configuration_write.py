@@ -5,13 +5,14 @@
         └────────── it changed meanwhile ◀──────────┘
 
 Changes of other values are kept. If a value that the command would overwrite has changed since it
-was shown, the command fails. Nodes of 0.10.0 or older, and Restate's, write without a comparison:
-there, only the second read protects a change that was made during the question.
+was shown, the command fails. Restate's nodes write without a comparison: there, only the
+second read protects a change that was made during the question.
 """
 
 from __future__ import annotations
 
-from restate_node.ctl.client.connection import CallsFailed, ClusterClient
+from restate_node.ctl.client.connection import ClusterClient
+from restate_node.ctl.client.failures import CallsFailed
 from restate_node.ctl.edits.compare_and_swap import EDIT_ATTEMPTS_MAX, MAYBE_WRITTEN
 from restate_node.ctl.edits.configuration import (
     ConfigurationPatch,

@@ -95,7 +95,7 @@ def _clause(standing: Standing, times: TimeStyle) -> str:
 def _attempt(standing: Standing, failed: int) -> str:
     """Describe the last failed attempt, with its number and its error.
 
-    Attempts are counted for each step, but a leader of release 0.3.0 only knows their total.
+    Attempts are counted for each step. Data before format 4 has only their total.
     """
     return f"Attempt {standing.failures_in_step or failed} failed{_error(standing)}"
 

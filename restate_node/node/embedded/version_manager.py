@@ -66,9 +66,9 @@ class _CodeFile(msgspec.Struct):
     """A digest of each service of each version."""
 
     def replace_digest(self, service: str, former: str, digest: str) -> None:
-        """Replace a service's digest in the form of release 0.10.0 by the current form.
+        """Replace a service's digest in the form of format 10 by the current form.
 
-        The old digest also covered the task declarations, so that release may have made several
+        The old digest also covered the task declarations, so the file may list several
         versions of the same code. Only the first of these versions gets the new digest.
         """
         named = ((name.partition("#")[0], digests) for name, digests in self.manifests.items())
@@ -83,8 +83,8 @@ def _digest(service: Service, found: Deployment) -> str:
 
 
 def read_code_file(content: bytes) -> _CodeFile:
-    """Decode `CODE_FILE`. A corrupted file counts as empty. A file of 0.5.0 gives only its named
-    versions, in their order.
+    """Decode `CODE_FILE`. A corrupted file counts as empty. A file of format 5 gives only its
+    named versions, in their order.
     """
     try:
         stored = msgspec.json.decode(content, type=_CodeFile)

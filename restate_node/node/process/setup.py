@@ -60,8 +60,8 @@ def open_data_plane(options: NodeOptions, security: PortSecurity) -> DataPlane:
 
 
 def open_tracer(options: NodeOptions) -> Tracer | None:
-    """Create the tracer, if tracing is configured. A mistake only gives a warning, because release
-    0.1.0 started with any of these values.
+    """Create the tracer, if tracing is configured. A mistake only gives a warning, because calls
+    matter more than their traces.
     """
     try:
         if options.tracing.receiver() is None:

@@ -25,7 +25,6 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.control_plane.application import SENDER, RequestSender
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, UnaryHandler
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.types.execution.invocations import ACTED_ON_AT_ONCE_MAX
 from restate_node.types.messages.grpc_status import GrpcError
 from restate_node.types.texts.decoding import UNDECODABLE
 
@@ -40,7 +39,7 @@ POLLED: Final = frozenset({"RetireNode"})
 """The methods that one command repeats until the work is done. Only the first call gets an
 event."""
 POLL_PAUSE_S_MAX: Final = 5.0
-ITEMS_MAX: Final = ACTED_ON_AT_ONCE_MAX
+ITEMS_MAX: Final = 32
 DEPTH_MAX: Final = 4
 _SINGLE: Final = (Message, bytes, str, int, float)
 """The value types of protobuf fields that are not repeated. Descriptors tell that only since

@@ -4,7 +4,7 @@
     the index                                  is left out, like all rows of `tables.OWN`
     where a large result is                    has the result in it
     fields that a later release has appended   is decoded, and encoded again with all fields
-    traces, which release 0.1.0 drops          has no trace
+    traces, which format 1 lacks               has no trace
 
 A row that cannot be decoded stays as it is, and so differs from the sound rows of other replicas.
 """

@@ -2,8 +2,7 @@
 
 Each admin node decides for itself, from gossip. The controller is the living admin node with the
 smallest id. If its disk is failing, the first one with a sound disk takes over, because a node may
-block on such a disk at any moment. A node of release 0.3.0 or older reports no disk, and does not
-know this rule: so it never takes over.
+block on such a disk at any moment. A node that has not reported its disk yet does not take over.
 
 A node that is cut off considers all others dead, and so becomes a controller. If it appointed
 leaders, they would depose the sound ones when the network returns. So a controller decides

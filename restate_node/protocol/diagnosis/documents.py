@@ -71,7 +71,7 @@ def _copies(segments: _Segments) -> tuple[ReplicationGroup, ...]:
 
 
 def replica_of(status: ProcessorStatus) -> ReplicaFacts:
-    """Extract a replica's facts from its processor status, which all releases report."""
+    """Extract a replica's facts from its processor status."""
     applied = status.applied_lsn or 0
     return ReplicaFacts(
         status.partition,

@@ -56,7 +56,7 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the user has given the task a retry policy, which then decides on crashes, too."""
     is_at_cap: bool = False
     """Whether the job has had all attempts that the node's cap allows. A worker then fails the job
-    by itself, unless it runs 0.10.0 or older."""
+    by itself."""
 
 
 class FailedAttempt(msgspec.Struct, frozen=True):

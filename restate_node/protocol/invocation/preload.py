@@ -49,6 +49,6 @@ def preload_for(
 
     try:
         eager = names(MessageType.GET_EAGER_STATE_COMMAND)
-    except MalformedMessage:  # Releases up to 0.9.0 stored eager reads unchecked.
+    except MalformedMessage:  # Data up to format 9 has unchecked eager reads.
         return PreloadMode.ALL
     return tuple(sorted(eager and eager - names(MessageType.GET_LAZY_STATE_COMMAND)))

@@ -57,7 +57,7 @@ def open_steps(entries: Iterable[Entry], ended: Container[int], codec: StepCodec
     steps: dict[int, Step] = {}
     for entry in entries:
         if entry.kind == MessageType.RUN_COMMAND:
-            with suppress(MalformedMessage):  # Releases up to 0.9.0 stored steps unchecked.
+            with suppress(MalformedMessage):  # Data up to format 9 has unchecked steps.
                 step = codec.step_of(entry)
                 steps[step.completion] = step
         elif entry.kind == MessageType.RUN_COMPLETION:

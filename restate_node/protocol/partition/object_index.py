@@ -6,7 +6,7 @@
 The rows of state lie in the order of the hash, so a search without this index reads all of them.
 
 Like `invocation_index`, it belongs to one replica, and changes in the same write as the rows that
-it describes. If its LSN is not the partition's, an older release has applied records, and it is
+it describes. If its LSN is not the partition's, records were applied without it, and it is
 built anew, in steps. A restart continues the build.
 
 Driven by the partition's store.

@@ -5,8 +5,7 @@
     CRON_TZ=Europe/Paris @midnight       ─▶  @daily, and the field `time_zone`
     @every 5m                            ─▶  the field `every`
 
-The leader of the schedules may run an older release. It understands the stored form, so these
-spellings need no new data format. A spelling that means different times in different programs is
+Only the form on the right is stored. A spelling that means different times in different programs is
 refused. Other mistakes pass through, and `recurrence` reports them. Used by `definition`.
 """
 

@@ -43,7 +43,7 @@ class FrameKind(IntEnum):
     RESET = 4
     NOTE = 5
     PING = 6
-    """Belongs to no stream. Release 0.4.0 knows none of the kinds from NOTE on."""
+    """Belongs to no stream."""
     PONG = 7
 
 

@@ -199,7 +199,7 @@ def _unless_malformed(add: Callable[..., None], tracker: ProgressTracker, entry:
 
 
 def _as_former_leader() -> list[Patch]:
-    """Patches that let unchecked steps and eager reads into the log, as older releases did."""
+    """Patches that let unchecked steps and eager reads into the log, as up to format 9."""
     return [
         replaced(service_control, "check_command", service_commands.meaning),
         around(ProgressTracker, "add", _unless_malformed),
@@ -207,7 +207,7 @@ def _as_former_leader() -> list[Patch]:
 
 
 def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> DefectsResult:
-    """A whole run. In every third seed, leaders let malformed steps into the log, as 0.9.0 did."""
+    """A whole run. In every third seed, leaders let malformed steps into the log (format 9)."""
     if seed % 3 == 0:
         bug = [*_as_former_leader(), *bug]
     run = run_to_end(lambda loop: _DefectsRun(loop, sink), seed, bug)

@@ -52,7 +52,6 @@ class GetMetadata(msgspec.Struct, frozen=True, array_like=True):
     min_version: int
     changed_since: int = 0
     """The caller has this version of the logs, and accepts the changes instead of the whole object.
-    Release 0.3.0 and older ignore it.
     """
 
 

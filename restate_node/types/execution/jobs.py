@@ -16,8 +16,8 @@ SCOPE_CHARACTERS_MAX: Final = 36
 TASK_KEY: Final = "restate-node.task"
 """The metadata of each handler of a `Tasks` has this key."""
 DECLARATION_KEY: Final = "restate-node.declaration"
-"""JSON with the `limits`, `cron` and `time_zone` of a task, as far as it has them. Workers up to
-0.9.0 declare nothing, and store their own limits and schedules when they start.
+"""JSON with the `limits`, `cron` and `time_zone` of a task, as far as it has them. Deployments up
+to format 9 lack it.
 """
 STATUS_PARAMETER: Final = "job"
 """With this query parameter, the ingress adds a `JobStatus` of the same name to a status."""

@@ -12,7 +12,7 @@ A reference is `MARK` and a random number. A user's value may look the same. So 
 reference only if the partition has a value for them, and users never see the number of one.
 
 `protocol.partition.rows.value_table` stores the pieces, and `wire.value_splitter` edits the
-messages of SDKs. Since format 2 (`protocol.cluster_format`).
+messages of SDKs.
 """
 
 from __future__ import annotations

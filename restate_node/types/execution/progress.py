@@ -24,7 +24,7 @@ class Callee(msgspec.Struct, frozen=True, array_like=True):
     kind: TargetKind
     retention: InvocationLimits
     trace: InvocationTrace | None = None
-    """The callee's place in its trace. Since format 2. Release 0.1.0 ignores it."""
+    """The callee's place in its trace. Since format 2."""
 
 
 class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):

@@ -78,10 +78,7 @@ class MismatchCause(StrEnum):
 
 
 class InconclusiveReason(StrEnum):
-    """What a replay check could not prove, although it has found no difference.
-
-    These are not members of `MismatchCause`, because `restatectl` 0.4.0 rejects an unknown cause.
-    """
+    """What a replay check could not prove, although it has found no difference."""
 
     OPEN_STEP = "open-step"
     WAIT = "wait"

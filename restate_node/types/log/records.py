@@ -22,8 +22,7 @@ import msgspec
 RECORD_BYTES_MAX = 128 * 1024 * 1024
 """The upper limit of a record's size in every configuration. Frames, windows and buffers are
 designed for it."""
-RECORD_BYTES_MAX_AT_FIRST = 32 * 1024 * 1024
-"""The limit of nodes with format 1 (`protocol.cluster_format`), and the default limit."""
+RECORD_BYTES_MAX_DEFAULT = 32 * 1024 * 1024
 
 _LENGTH = struct.Struct("<I")
 _LENGTH_BYTES, _read_length = _LENGTH.size, _LENGTH.unpack_from

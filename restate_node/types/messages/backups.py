@@ -84,7 +84,7 @@ class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
 
 
 class UploadRecords(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a leader to upload records for an increment. Release 0.3.0 does not serve it."""
+    """Asks a leader to upload records for an increment."""
 
     number: int
     after: Positions

@@ -103,10 +103,9 @@ class Gossip(Message, frozen=True):
     disk_is_full: bool = False
     """Whether the sender's disk is full."""
     disk: DiskReport | None = None
-    """The health of the sender's disk. None from a node that is starting, and from release 0.3.0
-    and older."""
+    """The health of the sender's disk. None from a node that is starting."""
     needs_trim: bool = False
-    """Whether the sender's log store will soon fill its disk. Release 0.7.0 and older ignore it."""
+    """Whether the sender's log store will soon fill its disk."""
 
 
 class GossipRequest(Message, frozen=True):

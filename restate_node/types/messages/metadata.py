@@ -133,7 +133,6 @@ class RaftRoute(msgspec.Struct, frozen=True, array_like=True):
     """
     receiver_generation: int = 0
     """The receiver's storage must have seen this generation of its node, or it is an older copy.
-    Since format 3. Earlier releases ignore it.
     """
 
 
@@ -187,7 +186,7 @@ class RemoveFromMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
     node: PlainNodeId
     created_at_millis: int | None = None
     voters: tuple[PlainNodeId, ...] = ()
-    """A precondition: all these nodes must still be voters. Releases up to 0.10.0 ignore it."""
+    """A precondition: all these nodes must still be voters."""
 
 
 class VoterChangeStatus(Enum):

@@ -18,7 +18,8 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client import connection
 from restate_node.ctl.client.address import parse_address, parse_addresses
-from restate_node.ctl.client.connection import NOT_PROVISIONED, CallsFailed, ClusterClient
+from restate_node.ctl.client.connection import NOT_PROVISIONED, ClusterClient
+from restate_node.ctl.client.failures import CallsFailed
 from restate_node.ctl.client.node_client import NOT_A_NODE, Timeouts
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
 from restate_node.types.ids import PlainNodeId

@@ -8,7 +8,6 @@ from random import Random
 import pytest
 
 from restate_node import testing
-from restate_node.node.start import join
 from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, POLL_S, UNASKED_S_MAX
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.roles.worker.leader.takeover import Takeover
@@ -179,19 +178,6 @@ def test_a_second_move_aborts_the_step() -> None:
         assert moving.ledger.cuts["a"] < moving.ledger.starts["a"][1] + 0.1
         assert moving.outcomes() == {"given-up": 1}
         await moving.check_nothing_is_left()
-
-    run(scenario)
-
-
-def test_nodes_of_an_older_release_get_no_handover(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the step does not run beside its repeat. How: all nodes report the older version."""
-    monkeypatch.setattr(join, "binary_version", lambda: "0.12.0+format.11")
-
-    async def scenario(moving: MovingCluster) -> None:
-        call = await moving.begin("a/one", 6)
-        await moving.move()
-        assert await call.attach() == "a"
-        assert moving.ledger.cuts["a"] < moving.ledger.starts["a"][1] + 0.1
 
     run(scenario)
 

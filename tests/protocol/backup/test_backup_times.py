@@ -223,15 +223,13 @@ def test_when_a_full_backup_is_due(
     catalog: Catalog, proof: VerificationRecord, now: int, reason: BackupReason | None
 ) -> None:
     """Goal: each occasion, and none because of a wrong clock but to replace its full backup."""
-    assert full_backup_reason(catalog, proof, OPTIONS, now * 1000, reads_rows=True) is reason
+    assert full_backup_reason(catalog, proof, OPTIONS, now * 1000) is reason
 
 
 def test_the_bound_can_be_switched_off() -> None:
     """Goal: with 0, the load takes no full backup."""
     options = replace_options(OPTIONS, replay_ms_max=0)
-    assert not full_backup_reason(
-        catalog_of(busy(10**9)), VerificationRecord(), options, 105_000, reads_rows=True
-    )
+    assert not full_backup_reason(catalog_of(busy(10**9)), VerificationRecord(), options, 105_000)
 
 
 @pytest.mark.parametrize(("partitions", "seconds"), [(1, 100), (2, 100), (8, 400)])
@@ -288,7 +286,7 @@ def test_an_extra_full_backup_postpones_no_regular_one(
     """Goal: the interval holds, because extra ones expire early. How: a day after the first."""
     second = catalog_of(busy(10), 2, is_extra=is_extra)
     catalog, now_ms = replace_options(BOTH, bases=FIRST.bases + second.bases), (DAY + 100) * 1000
-    found = full_backup_reason(catalog, VerificationRecord(), OPTIONS, now_ms, reads_rows=True)
+    found = full_backup_reason(catalog, VerificationRecord(), OPTIONS, now_ms)
     assert found is reason
 
 

@@ -13,7 +13,6 @@ from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.replica_sets import wanted_replica_sets
 from restate_node.protocol.controller.retirement import Retirement, RetirementStep, joint_steps
 from restate_node.protocol.gossip.isolation import is_cut_off
-from restate_node.protocol.joining import JoiningProcess, JoinResult, join
 from restate_node.protocol.log.nodesets import select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.member_plan import MemberAction, MemberPlan, action_for, plan_members
@@ -110,16 +109,6 @@ def test_replicas_are_on_different_hosts(replication: ReplicationProperty | None
     load = Counter(node for one in sets for node in one)
     assert len(load) == 5 and max(load[n] for n in (1, 2, 3)) - min(load[n] for n in (1, 2, 3)) <= 1
     assert wanted_replica_sets(replace(view, table=PartitionTable.equal_ranges(2, THREE))) == {}
-
-
-def test_a_further_member_waits_for_the_last_upgrade() -> None:
-    """Goal: no node counts it as a copy. How: join beside release 0.2.0, and without a first."""
-    nodes = cluster("ab")
-    process = JoiningProcess("a/member-2", "http://a:2/", MEMBER_ROLES, NodeLocation(), VERSION)
-    assert isinstance(join(nodes, process, 1), JoinResult)
-    mixed = nodes.edited([2], lambda node: replace(node, binary_version="0.2.0+format.2"))
-    assert "upgrade them" in join(mixed, process, 1).reason
-    assert "not in the cluster" in join(nodes.removed(1, None), process, 1).reason
 
 
 def test_a_host_retires_with_its_first_member() -> None:

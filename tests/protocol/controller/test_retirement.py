@@ -12,7 +12,7 @@ from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState
 from restate_node.types.partitions import EpochMetadata, PartitionTable, PlacementPolicy
-from tests.protocol.log.test_rereplication import logs_of, upgraded
+from tests.protocol.log.test_rereplication import log_servers, logs_of
 
 TWO = ReplicationProperty.of_nodes(2)
 PLACED = EpochMetadata(Version(1)).set_initial_current(TWO, (PlainNodeId(1), PlainNodeId(2)), 1)
@@ -25,7 +25,6 @@ def of_first(
     dead: tuple[int, ...] = (),
     third: dict[str, Any] | None = None,
     others: dict[str, Any] | None = None,
-    earlier: int = 0,
     **changes: Any,
 ) -> Retirement:
     """N1 leaves three nodes with all roles and two copies."""
@@ -34,7 +33,7 @@ def of_first(
         "worker_state": WorkerState.ACTIVE,
         "metadata_server_state": MetadataServerState.MEMBER,
     }
-    nodes = upgraded("www", but=earlier).edited((1, 2, 3), lambda node: replace(node, **whole))
+    nodes = log_servers("www").edited((1, 2, 3), lambda node: replace(node, **whole))
     nodes = nodes.edited((2, 3), lambda node: replace(node, **(others or {})))
     nodes = nodes.edited((3,), lambda node: replace(node, **(third or {})))
     logs, table = logs_of("123", 2, 2, ended=False), PartitionTable.equal_ranges(1, TWO)
@@ -73,7 +72,6 @@ FROZEN = {PartitionId(0): PLACED.with_placement_policy(PlacementPolicy("why"))}
 REFUSALS = [
     (of_first(), None),
     (of_first(dead=(1,)), None),
-    (of_first(earlier=1), None),
     (of_first(logs=logs_of("1", 1, 2)), None),
     (of_first(dead=(3,)), "too few living log servers"),
     (of_first(third={"storage_state": StorageState.READ_ONLY}), "too few living log servers"),
@@ -81,7 +79,6 @@ REFUSALS = [
     (of_first(third=STANDBY), "too few living voters"),
     (of_first(others={"roles": frozenset(Role) - {Role.ADMIN}}), "the role admin"),
     (of_first(epochs=FROZEN), "placement unfreeze 0"),
-    (of_first(earlier=3), "upgrade them"),
     (of_first(dead=(1,), logs=logs_of("12", 1, 2)), "may exist only on log servers that are down"),
 ]
 

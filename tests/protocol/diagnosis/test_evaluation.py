@@ -437,7 +437,6 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([backup(240_000)], "warning backup-behind", "the last 4 min"),
     ([backup(None)], "note backup-behind", "may cost everything"),
     ([backup(None, running_ms=DAY_MS)], "warning backup-behind", "No full backup"),
-    ([backup(None, running_ms=DAY_MS, awaits_upgrade=True)], "note backup-behind", "upgraded"),
     ([backup(9000, gap=f.BackupGap(9000, 0, True))], "warning backup-behind", "has a gap"),
     ([backup(10_001)], "warning backup-behind", "the last 10 s"),
     ([backup(None, ends_in_future=True)], "warning backup-behind", "a clock was wrong"),

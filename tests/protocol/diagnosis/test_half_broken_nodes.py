@@ -13,7 +13,6 @@ from tests.protocol.diagnosis.test_evaluation import (
     WAITING,
     Change,
     changed,
-    member,
     node,
     replica,
     silent,
@@ -22,7 +21,6 @@ from tests.protocol.diagnosis.test_evaluation import (
 DEMOTED = node(1, peers=f.PeerFacts(demoted=(3,)))
 NO_DETOUR = node(1, peers=f.PeerFacts(out_of_reach=(3,), broken_links=(f.Link(3),)))
 STAYS_BEHIND = node(1, vote=f.VoteFacts(True, True, ALL, 3, stalled=(3,)))
-UPGRADED = member(3, binary_version="0.9.0+format.9")
 
 
 @pytest.mark.parametrize(
@@ -31,8 +29,7 @@ UPGRADED = member(3, binary_version="0.9.0+format.9")
         ([DEMOTED, N1_TAKES_OVER], "node-cut-off", "MTU"),
         ([DEMOTED, silent(3, is_refused=False), N1_TAKES_OVER], "node-cut-off", "firewalls"),
         ([NO_DETOUR, silent(3)], "node-cut-off", "firewalls"),
-        ([STAYS_BEHIND], "member-does-not-vote", "If its disk was reverted"),
-        ([STAYS_BEHIND, UPGRADED], "member-does-not-vote", "bandwidth"),
+        ([STAYS_BEHIND], "member-does-not-vote", "bandwidth"),
     ],
 )
 def test_the_remedy_fits_the_cause(changes: list[Change], code: str, words: str) -> None:

@@ -9,7 +9,6 @@ from restate_node.protocol.invocation.handover import (
     HoldOutcome,
     Holds,
     Release,
-    knows_handover,
     may_have_missed_node,
 )
 from restate_node.protocol.invocation.session import EntriesProposed
@@ -93,7 +92,6 @@ def test_an_event_during_a_request(event, answer, outcome):
         ([("leader", 4, 6)], 5),
         ([("leader", 1, 6), ("asked", 2), ("leader", 3, 6)], 7),
         ([("asked", 1), ("leader", 1, 6), ("leader", 2, 7)], 2),
-        ([("older leader", 1, 6)], 1),
     ],
 )
 def test_when_the_former_leader_aborts(events, due_s):
@@ -104,7 +102,7 @@ def test_when_the_former_leader_aborts(events, due_s):
         if kind == "asked":
             deadline.asked(last_s)
         else:
-            deadline.saw_leader(*epoch, last_s, can_ask=kind == "leader")
+            deadline.saw_leader(*epoch, last_s)
     assert deadline.has_passed(due_s)
     assert due_s == last_s or not deadline.has_passed(due_s - 0.01)
 
@@ -126,20 +124,3 @@ def test_which_results_a_stop_may_have_caused(outcome, has_lost_text, sdk, is_st
     result = journal_codec.completion(MessageType.RUN_COMPLETION, 1, outcome)
     event = EntriesProposed([Entry(MessageType.RUN_COMMAND, b""), result], [], has_lost_text)
     assert may_have_missed_node(event, sdk, journal_codec, is_stopping=is_stopping) == is_dropped
-
-
-@pytest.mark.parametrize(
-    ("version", "knows"),
-    [
-        (None, False),
-        ("0.9.0+format.9", False),
-        ("0.12.0+format.11", False),
-        ("0.13.0+format.11", True),
-        ("0.13.0.dev1+local.format.11", True),
-        ("1.0.0+format.12", True),
-        ("unknown", False),
-    ],
-)
-def test_which_releases_know_handovers(version, knows):
-    """Goal: releases compare as numbers. How: a table."""
-    assert knows_handover(version) == knows

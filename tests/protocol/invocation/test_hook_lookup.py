@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.invocation.hooks import find_hook, hook_name, hook_problems
-from restate_node.types.data_format import Format
 from restate_node.types.execution.schema import (
     Deployment,
     Handler,
@@ -94,23 +92,22 @@ def test_which_hook_applies(path: str, expected: str) -> None:
 )
 def test_where_events_go(name: str, target: str) -> None:
     """Goal: an object without a key gets the name of the failing service."""
-    assert str(find_hook(SCHEMA, DEFAULTS, ALL_FEATURES, name, "Shop").target) == target
+    assert str(find_hook(SCHEMA, DEFAULTS, name, "Shop").target) == target
 
 
 @pytest.mark.parametrize(
-    ("name", "known", "remedy"),
+    ("name", "remedy"),
     [
-        ("Pager", Format.FOURTH, "write Service/handler"),
-        ("Pager/\x1b[2J\n", Format.FOURTH, "register it first"),
-        ("Pager/key/page", Format.FOURTH, "leave out the key"),
-        ("Order/run", Format.FOURTH, "name a service or an object"),
-        ("Pager/page", Format.THIRD, "until all nodes of the cluster are upgraded"),
+        ("Pager", "write Service/handler"),
+        ("Pager/\x1b[2J\n", "register it first"),
+        ("Pager/key/page", "leave out the key"),
+        ("Order/run", "name a service or an object"),
     ],
 )
-def test_hooks_that_cannot_be_used(name: str, known: Format, remedy: str) -> None:
+def test_hooks_that_cannot_be_used(name: str, remedy: str) -> None:
     """Goal: one printable line with the remedy, for metadata and for the option."""
-    formats, named = ClusterFormat(lambda: known), service("Cart", TargetKind.SERVICE, add=name)
-    [of_service] = hook_problems(SCHEMA, HandlerDefaults(), formats, [named])
-    [of_option] = hook_problems(SCHEMA, HandlerDefaults(on_failure=name), formats, [])
+    named = service("Cart", TargetKind.SERVICE, add=name)
+    [of_service] = hook_problems(SCHEMA, HandlerDefaults(), [named])
+    [of_option] = hook_problems(SCHEMA, HandlerDefaults(on_failure=name), [])
     assert " of Cart " in of_service and " of default-on-failure " in of_option
     assert remedy in of_service and of_service.isprintable()

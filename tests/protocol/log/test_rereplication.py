@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from restate_node.protocol.cluster_format import binary_version_of
 from restate_node.protocol.log.chain import ChainEdited, MoveSegment, SegmentMismatch, apply_edits
 from restate_node.protocol.log.placement import KeepSegment, judge_log
 from restate_node.protocol.log.rereplication import next_move
@@ -18,13 +17,10 @@ from restate_node.types.nodes import NodesConfiguration, StorageState
 from tests.protocol.log.test_log_placement import CLOSED, LOG, ME, cluster, segment
 
 
-def upgraded(states: str, but: int = 0) -> NodesConfiguration:
-    """As `cluster`, with `g` for gone. All nodes but one run this release."""
-    nodes = cluster(states)
+def log_servers(states: str) -> NodesConfiguration:
+    """As `cluster`, with `g` for gone."""
     gone = [number for number, state in enumerate(states, start=1) if state == "g"]
-    nodes = nodes.edited(gone, lambda node: replace(node, storage_state=StorageState.GONE))
-    new = [node.id for node in nodes.all_nodes() if node.id != but]
-    return nodes.edited(new, lambda node: replace(node, binary_version=binary_version_of("0.3.0")))
+    return cluster(states).edited(gone, lambda node: replace(node, storage_state=StorageState.GONE))
 
 
 def logs_of(nodeset: str, copies: int, wanted: int, *, ended: bool = True) -> Logs:
@@ -55,7 +51,7 @@ CASES = [
 def test_moves(case: tuple) -> None:
     """Goal: each cause gives one move, after which the segment stays. How: a table."""
     _, states, dead, nodeset, copies, wanted, expected = case
-    nodes, logs = upgraded(states), logs_of(nodeset, copies, wanted)
+    nodes, logs = log_servers(states), logs_of(nodeset, copies, wanted)
     move = next_move(LOG, logs, nodes, dead)
     if move is None or expected is None:
         assert move is expected
@@ -73,19 +69,17 @@ def test_moves(case: tuple) -> None:
 def test_an_open_segment_never_moves() -> None:
     """Goal: a sequencer's quorums do not change. How: neither decision nor edit allows it."""
     logs = logs_of("1", 1, 2, ended=False)
-    assert next_move(LOG, logs, upgraded("www")) is None
+    assert next_move(LOG, logs, log_servers("www")) is None
     edit = MoveSegment(LOG, segment("1", 1).params, segment("123").params)
     assert apply_edits(logs, [edit]).logs == logs
 
 
 def test_what_else_holds_a_segment() -> None:
-    """Goal: an earlier release that stays, the option, and an earlier LSN. How: each alone."""
+    """Goal: the option, and an earlier LSN. How: each alone."""
     logs = logs_of("1", 1, 2)
-    assert next_move(LOG, logs, upgraded("www", but=3)) is None
-    assert next_move(LOG, logs, upgraded("wwg", but=3)) is not None
-    assert next_move(LOG, logs, upgraded("www"), follows_replication=False) is None
-    assert next_move(LOG, logs, upgraded("gww"), follows_replication=False) is not None
-    assert next_move(LOG, logs, upgraded("www"), before=Lsn(4)) is None
+    assert next_move(LOG, logs, log_servers("www"), follows_replication=False) is None
+    assert next_move(LOG, logs, log_servers("gww"), follows_replication=False) is not None
+    assert next_move(LOG, logs, log_servers("www"), before=Lsn(4)) is None
 
 
 def test_an_open_segment_stays_while_it_cannot_be_sealed() -> None:
@@ -105,18 +99,10 @@ def test_newer_segments_hide_no_older_one(before: int | None, base: int | None) 
         for index, copies in enumerate((1, 1, 2, 2), start=1)
     )
     logs = replace(logs_of("1", 1, 2), chains={LOG: Chain(segments)})
-    move = next_move(LOG, logs, upgraded("www"), before=before)
+    move = next_move(LOG, logs, log_servers("www"), before=before)
     assert (move and move.work.base_lsn) == base
 
 
 def test_a_log_without_a_chain_has_no_move() -> None:
     """Goal: its leader may ask before the log exists. How: no chains."""
-    assert next_move(LOG, replace(logs_of("1", 1, 2), chains={}), upgraded("www")) is None
-
-
-@pytest.mark.parametrize(("known", "moves"), [(2, False), (3, True)])
-def test_the_first_format_with_moves(known: int, moves: bool) -> None:
-    """Goal: a node of 0.3.0 holds up no move, and one of 0.2.0 does. How: one such node."""
-    version = f"0.{known}.0+format.{known}"
-    nodes = upgraded("www").edited([3], lambda node: replace(node, binary_version=version))
-    assert (next_move(LOG, logs_of("1", 1, 2), nodes) is not None) is moves
+    assert next_move(LOG, replace(logs_of("1", 1, 2), chains={}), log_servers("www")) is None

@@ -23,7 +23,6 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import ControlAction, ControlStatus, PreviewRestart
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
-from restate_node.wire.wal import encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import DAY_MS, Ledger
 
@@ -118,14 +117,6 @@ def test_a_stop_is_a_fact(
     if error is not None:
         fail(book, call, *error)
     assert stop_of(book.rows, call, book.record(call)) is expected
-
-
-@pytest.mark.parametrize(("known", "expected"), [(Format.FOURTH, 1), (Format.FIFTH, 5)])
-def test_a_stop_raises_the_format_once_all_know_it(known: Format, expected: int) -> None:
-    """Goal: no node of 0.4.0 applies a record differently from its peers."""
-    cancel = wal.ApplyControl(b"t", CALLEE, ControlAction.CANCEL)
-    for command in (cancel, wal.Terminate(CALLEE), wal.Notify(CALLEE, CANCELLATION)):
-        assert format_of_record(encode_record(wal.Envelope(None, 1, command), known)) == expected
 
 
 @pytest.mark.parametrize("ends_before", [True, False])

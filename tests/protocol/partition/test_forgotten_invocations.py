@@ -33,7 +33,6 @@ from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import ApplyControl, AttachTo
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
-from restate_node.wire.wal import encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -105,19 +104,6 @@ def test_a_repeated_submission_outlasts_a_short_retention(target: Target) -> Non
     book.now_ms += ANSWER_KEPT_MS - SHORT.outcome_ms
     book.fire_due()
     assert book.find(call) is None
-
-
-@pytest.mark.parametrize(
-    ("retention", "known", "expected"),
-    [(SHORT, 5, 5), (SHORT, 4, 1), (NOTHING, 5, 1), (Retention(ANSWER_KEPT_MS), 5, 1)],
-)
-def test_a_short_retention_raises_the_format(
-    retention: Retention, known: int, expected: int
-) -> None:
-    """Goal: no node of 0.4.0 applies a record differently from its peers. How: a table."""
-    book = Ledger()
-    book.call(sdk.service(), retention=retention)
-    assert format_of_record(encode_record(book.log[0], known)) == expected
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,9 @@ from restate_node.protocol.partition.invocations.journal_events import (
 )
 from restate_node.protocol.partition.rows.journal_table import events_of
 from restate_node.types import wal
-from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import CANCELLED, RawInvocationId
 from restate_node.types.execution.progress import RETRY_AT, JournalEvent, Paused, RunEnd
 from restate_node.types.messages.invocations import ControlAction
-from restate_node.wire.wal import encode_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -84,13 +82,12 @@ def test_one_pause_is_one_event() -> None:
 
 @pytest.mark.parametrize("action", [ControlAction.RESUME, ControlAction.CANCEL])
 def test_the_due_time_of_a_retry(action: ControlAction) -> None:
-    """Goal: it adds no event, needs format 10, and an operator ends it. How: store two times."""
+    """Goal: it adds no event, and an operator ends it. How: store two times."""
     book = Ledger()
     failed(book, call := book.call(sdk.service()))
     for at_ms in (5, 7):
         due = (JournalEvent(RETRY_AT, str(at_ms)),)
         book.write(7, wal.AttemptProgress(call, book.record(call).run, events=due))
-    assert encode_record(book.log[-1])[0] == Format.TENTH
     [event] = events_of(book.rows, call)
     assert json.loads(event.content)["retry_at_ms"] == 7
     book.write(7, wal.ApplyControl(b"t", call, action))
@@ -106,4 +103,3 @@ def test_only_the_job_that_the_leader_has_seen_ends() -> None:
     assert book.outcome(call) is None
     book.write(7, wal.EndCancelledJob(call, record.run, record.random_seed))
     assert book.outcome(call) == CANCELLED
-    assert encode_record(book.log[-1])[0] == Format.TENTH

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from restate_node.protocol.partition.invocations.operations import OPERATIONS_MAX, operations_of
-from restate_node.protocol.partition.rows.invocation_table import INVOCATION, InvocationRecord
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.messages.invocations import ControlAction
-from restate_node.types.wal import ApplyControl, ApplyControlAs
+from restate_node.types.wal import ApplyControlAs
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -54,12 +51,3 @@ def test_the_newest_stay_until_the_end() -> None:
         act(book, call, ControlAction.CANCEL, str(number))
     book.finish(call, b"x" * 10_000)
     assert noted(book, call) == [f"{number} CANCEL" for number in range(20)[-OPERATIONS_MAX:]]
-
-
-def test_other_rows_keep_their_form() -> None:
-    """Goal: release 0.2.0 reads what a command without a name writes. How: count the fields."""
-    book = Ledger()
-    call = book.call(sdk.service())
-    book.write(7, ApplyControl(b"t", call, ControlAction.PAUSE))
-    row = msgspec.msgpack.decode(book.rows.get(INVOCATION + call) or b"")
-    assert len(row) == len(InvocationRecord.__struct_fields__) == 27

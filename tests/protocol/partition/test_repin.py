@@ -23,7 +23,6 @@ from restate_node.types.execution.progress import (
     Suspended,
 )
 from restate_node.types.messages.invocations import ControlStatus
-from restate_node.wire.wal import decode_record, encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 from tests.protocol.partition.test_batched_operations import ledger
@@ -85,21 +84,12 @@ def test_refusals() -> None:
     assert book.record(change.invocation).pinned == OLD
 
 
-def test_the_record_has_format_4() -> None:
-    """Goal: older releases stop before it. How: encode and decode one."""
-    envelope = wal.Envelope(None, 7, wal.Repin(b"t", begun(Ledger(), None)))
-    record = encode_record(envelope)
-    assert (format_of_record(record), decode_record(record)) == (Format.FOURTH, envelope)
-
-
 def strand(
     book: Ledger, invocation: RawInvocationId, pinned: PinnedDeployment = OLD
 ) -> ControlStatus:
     command = wal.PauseStranded(
         b"t", StrandedReason(invocation, pinned.deployment, "it differs"), None, None
     )
-    envelope = wal.Envelope(None, 7, command)
-    assert format_of_record(encode_record(envelope)) == Format.FIFTH
     book.write(7, command)
     return book.of(OperationApplied)[-1].status
 

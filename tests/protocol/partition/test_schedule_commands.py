@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -11,7 +10,6 @@ from restate_node.protocol.partition.rows.schedule_table import read_schedule
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.protocol.schedules.runs import id_of
 from restate_node.types import wal
-from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Retention
 from restate_node.types.execution.schedules import (
     Change,
@@ -186,26 +184,9 @@ def test_runs_keep_their_ids_under_a_new_target() -> None:
     assert [id_of(record, run) for run in record.requested] == [old, record.running]
 
 
-def test_only_updates_need_format_3() -> None:
-    """Goal: release 0.2.0 stops at an update, and reads the rows of other schedules. How: bytes."""
-    envelope = Replica().change(update(OTHER_BODY, 0, 1000)).log[-1]
-    record = encode_record(envelope, Format.THIRD)
-    assert (record[0], decode_record(record)) == (Format.THIRD, envelope)
-    assert msgspec.msgpack.encode(Run(1)) == msgspec.msgpack.encode([1, None])
-
-
 def test_a_deleted_schedule_leaves_no_rows() -> None:
     """Goal: no leak. How: compare with a replica that never had it."""
     assert Replica().change(CREATE, Delete()).rows == Replica().change(Pause(), Pause()).rows
-
-
-def test_records_have_format_2() -> None:
-    """Goal: release 0.1.0 stops at them instead of misreading them. How: their first bytes."""
-    replica = Replica().change(CREATE)
-    replica.write(0, replica.step())
-    for envelope in replica.log:
-        record = encode_record(envelope, Format.SECOND)
-        assert (record[0], decode_record(record)) == (Format.SECOND, envelope)
 
 
 def test_a_conditional_update_replaces_only_the_definition_that_was_read() -> None:

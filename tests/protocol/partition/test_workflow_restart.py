@@ -20,13 +20,12 @@ from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, Success, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import WorkflowTarget
-from restate_node.types.execution.progress import Completed, PinnedDeployment, ProposedEntry
+from restate_node.types.execution.progress import Completed, PinnedDeployment
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.types.producers import PartitionProducer
-from restate_node.wire.wal import encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -195,13 +194,3 @@ def test_other_calls_take_no_key_and_get_the_link() -> None:
     assert statuses == [ControlStatus.UNSUPPORTED, ControlStatus.DONE, ControlStatus.DONE]
     assert restarted_as(book.record(call)) == raw_id(7, 102)
     assert len(operations_of(book.record(call))) == 2
-
-
-@pytest.mark.parametrize(("known", "expected"), [(Format.THIRD, 1), (Format.FOURTH, 4)])
-def test_a_completed_promise_raises_the_format_once_all_know_it(
-    known: Format, expected: int
-) -> None:
-    """Goal: promises are dated in each upgraded cluster, and in no other."""
-    entry = sdk.complete_promise("p", b"", 1)
-    report = wal.AttemptProgress(OLD, 1, (ProposedEntry(entry.kind, entry.payload),))
-    assert format_of_record(encode_record(wal.Envelope(None, 1, report), known)) == expected

@@ -11,7 +11,6 @@ from typing import Any
 
 from restate_node.access.auth_middleware import Authenticator
 from restate_node.cluster.partition_client import CallTimeouts, PartitionClient
-from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.streams import StreamContext, StreamRoutes
 from restate_node.roles.http_ingress.submission import InvocationClient
@@ -21,7 +20,6 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind
-from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.invocations import Invocation, Outcome, Success
 from restate_node.types.execution.schema import (
     Body,
@@ -162,7 +160,6 @@ class Bench:
     outcome: Outcome | None = field(default_factory=lambda: Success(b'"done"'))
     """Of new invocations; None: they do not end by themselves."""
     ended: asyncio.Event = field(default_factory=asyncio.Event)
-    format: int = int(HIGHEST_FORMAT)
     """Of the cluster."""
     cut_off: str | None = None
     no_room: str | None = None
@@ -180,9 +177,7 @@ class Bench:
             host.cache, self.liveness, host.fabric, CallTimeouts(unanswered_s=6, round_s=10)
         )
         self.calls.start(host.tasks)
-        client = InvocationClient(
-            self.calls, self.world.clock, random.Random(1), ClusterFormat(lambda: self.format)
-        )
+        client = InvocationClient(self.calls, self.world.clock, random.Random(1))
         no_addresses: Any = None
         self.memory = MemoryBudget(BODY_BYTES_MAX)
         self.ingress = Ingress(
@@ -194,9 +189,7 @@ class Bench:
             lambda: self.no_room,
             cut_off=lambda: self.cut_off,
             authenticator=Authenticator("ingress", self.world.clock, Meters()),
-            streams=StreamRoutes(
-                StreamContext(self.calls, no_addresses, ALL_FEATURES, 1, lambda: 1)
-            ),
+            streams=StreamRoutes(StreamContext(self.calls, no_addresses, 1, lambda: 1)),
         )
         self.lead(2)
 

@@ -6,9 +6,8 @@ import asyncio
 
 import pytest
 
-from restate_node.roles.http_ingress import submission
+from restate_node.roles.http_ingress import application, submission
 from restate_node.runtime import memory_budget
-from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Success
 from tests.roles.http_ingress.ingress_world import (
     BODY_BYTES_MAX,
@@ -41,27 +40,21 @@ def test_a_large_body_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
     ingress_world(scenario)
 
 
-@pytest.mark.parametrize("known", [Format.FIRST, Format.SECOND])
-def test_a_body_above_a_piece_is_sent_in_pieces(
-    known: Format, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Goal: a node never has a whole large body, unless an old release is in the cluster. How:
+def test_a_body_above_a_piece_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a node never has a whole large body. How:
     the client's parts do not match the pieces; compare what the leader got before the call.
     """
     monkeypatch.setattr(submission, "PIECE_BYTES", 100)
     monkeypatch.setattr(submission, "INLINE_BYTES_MAX", 100)
+    monkeypatch.setattr(application, "INLINE_BYTES_MAX", 100)
     monkeypatch.setattr(memory_budget, "SMALL_BYTES", 10)
     parts = [b"1" * 60, b"2" * 60, b"3" * 99, b"4", b"5" * 60]
 
     async def scenario(bench: Bench) -> None:
-        bench.format = int(known)
         reply = await bench.request("POST", "/Greeter/greet", list(parts))
         assert (reply.status, reply.body) == (200, b'"done"')
         [(_, request)] = bench.submitted
         call = request.invocation
-        if known is Format.FIRST:
-            assert (call.argument, call.pieces, bench.pieces) == (b"".join(parts), 0, [])
-            return
         pieces = [sent.piece for sent in bench.pieces]
         assert [piece.number for piece in pieces] == list(range(call.pieces))
         assert max(len(piece.content) for piece in pieces) == 100

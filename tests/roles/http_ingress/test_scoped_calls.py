@@ -6,7 +6,6 @@ import json
 
 import pytest
 
-from restate_node.types.data_format import Format
 from tests.roles.http_ingress.ingress_world import Bench, ingress_world, refused
 
 GREET = "/restate/scope/s/call/Greeter/greet"
@@ -62,16 +61,5 @@ def test_a_target_needs_its_scope() -> None:
             body = json.dumps({**target, "idempotencyKey": "k", "scope": scope}).encode()
             found = await bench.request("POST", "/restate/lookup", body)
             assert (found.json["invocationId"] == called.headers["x-restate-id"]) == (scope == "s")
-
-    ingress_world(scenario)
-
-
-def test_scopes_wait_for_the_upgrade() -> None:
-    """Goal: a leader of 0.1.0 never runs a call without its scope. How: format 1."""
-
-    async def scenario(bench: Bench) -> None:
-        bench.format = int(Format.FIRST)
-        assert "upgraded" in refused(await bench.request("POST", GREET, b"1"), 503)
-        assert not bench.submitted
 
     ingress_world(scenario)

@@ -13,7 +13,6 @@ import msgspec
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable, UnknownLog
 from restate_node.cluster.metadata.errors import MetadataUnavailable
 from restate_node.fabric.router import Router
-from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.partition.apply import apply, raise_format
@@ -44,7 +43,6 @@ from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
 from restate_node.sim.probes.state_hash import state_hash
 from restate_node.types.cluster.metadata_kv import VersionedValue
-from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.ids import (
     GenerationalNodeId,
@@ -351,10 +349,7 @@ class Worker:
             self._services(),
             self._repository(),
             PeerClient(self._ask_neighbour, lambda: len(self.world.workers)),
-            ClusterFormat(lambda: self.world.cluster_format),
-            RecordLimit(
-                self.world.record_bytes_max, ClusterFormat(lambda: self.world.cluster_format)
-            ),
+            RecordLimit(self.world.record_bytes_max),
             lacks_space=lambda: self.lacks_space,
             needs_trim=lambda: self.needs_trim,
             **self.world.context_fields,
@@ -474,8 +469,6 @@ class World:
         self.schema = Watch(Schema(Version(0)))
         self.defaults = HandlerDefaults()
         self.tracer: Tracer | None = None
-        self.cluster_format = int(HIGHEST_FORMAT)
-        """What all nodes of the cluster understand."""
         self.record_bytes_max = RECORD_BYTES_MAX
         self.bucket: SimBucket | None = None
         """Where workers that boot from now on have their snapshots."""

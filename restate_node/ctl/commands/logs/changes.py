@@ -14,7 +14,7 @@ import typer
 
 from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
 from restate_node.ctl.bounds import bounds
-from restate_node.ctl.client.connection import CallsFailed
+from restate_node.ctl.client.failures import CallsFailed
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.compare_and_swap import EDIT_ATTEMPTS_MAX, LOGS, read
 from restate_node.ctl.edits.configuration import parse_replication
@@ -180,7 +180,7 @@ async def forced_seal(
     session.show(f"Log {log_id} will end at LSN {tail_lsn}, whatever its log servers hold.")
     session.require("Seal it there?")
     session.require(f"Records of log {log_id} at LSN {tail_lsn} and above will be LOST. Go on?")
-    # Nodes of 0.10.0 or older would seal a new segment, too.
+    # Restate's nodes would seal a new segment, too.
     now, index = await _stored_chain(session, log) or shown, shown.tail.index
     if now.tail.index != index:
         raise CtlError(

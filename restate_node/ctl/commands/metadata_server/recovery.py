@@ -15,7 +15,8 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.client.connection import ClusterClient, failures_text
+from restate_node.ctl.client.connection import ClusterClient
+from restate_node.ctl.client.failures import failures_text
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CallFailed, CtlError

@@ -9,7 +9,8 @@ from functools import partial
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import Nodes
-from restate_node.ctl.client.connection import ClusterClient, failures_text
+from restate_node.ctl.client.connection import ClusterClient
+from restate_node.ctl.client.failures import failures_text
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.nodes.configuration import status_text
 from restate_node.ctl.edits.node_removal import removed_among

@@ -189,7 +189,7 @@ class InvocationExplainer:
         while after is not None:
             request = partial(read, table=table.name, after=after, columns=tuple(columns))
             page = await self._calls.call(partition_key_of_id(raw), request, Rows)
-            for values in page.rows if page.is_narrow else table.narrowed(page.rows, columns):
+            for values in page.rows:
                 yield dict(zip(columns, values, strict=True))
             after = page.after
 

@@ -202,7 +202,7 @@ class Replayer:
         except InvalidSdkResponse as error:
             notes.silences[name] = notes.silences.get(name, 0) + 1
             return _unanswered(str(error))
-        except MalformedMessage as error:  # Releases up to 0.9.0 stored steps unchecked.
+        except MalformedMessage as error:  # Data up to format 9 has unchecked steps.
             return _unanswered(f"not sent, because the journal is malformed: {error}")
         notes.silences.pop(name, None)
         notes.replays[name] = notes.replays.get(name, True) and ending != EXPLICIT_RECOVERY

@@ -197,8 +197,6 @@ class Dispatcher:
             self._has_timed_out = True
             return _blocked(usual)
         has_waited, self._was_declined = self._was_declined, False
-        # Workers before 0.8.0 hand a cancelled one back, too, if it needs a thread.
-        needs_thread = has_waited and self._dispatch.is_cancelled
         has_throttle = self._context.services.throttles.starts is not None
         self._dispatch = replace(
             self._leases.dispatch,
@@ -206,7 +204,7 @@ class Dispatcher:
             is_suspect=suspicion > 0,
             has_waited=has_waited,
             is_resumed=record.entries > 1,
-            is_cancelled=not needs_thread and self._leases.is_cancelled(self._invocation),
+            is_cancelled=self._leases.is_cancelled(self._invocation),
             is_throttled=has_throttle and not passes_throttle(self._invocation, self._context),
         )
         return destination

@@ -42,7 +42,7 @@ def completion_for(
     try:
         if command is None or (found := services.frames.step_of(command)).name != step.name:
             return None
-    except MalformedMessage:  # Releases up to 0.9.0 stored steps unchecked.
+    except MalformedMessage:  # Data up to format 9 has unchecked steps.
         return None
     outcome = Success(request.value)
     if step.failure_code is not None:

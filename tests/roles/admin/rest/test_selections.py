@@ -6,14 +6,12 @@ from itertools import product
 from typing import get_args
 
 import pyarrow
-import pytest
 from datafusion import SessionContext
 from msgspec.structs import asdict
 
 from restate_node.client.api import invocations
 from restate_node.protocol.partition.invocations.stages import STAGES
 from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _needed
-from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import BatchAction, BatchRequest
 from restate_node.types.execution.invocation_filters import (
     SelectedRow,
@@ -56,8 +54,7 @@ SELECTIONS = [
 ]
 
 
-@pytest.mark.parametrize("known", [Feature.STOPS.since - 1, Feature.STOPS.since])
-def test_both_forms_select_the_same(known: int) -> None:
+def test_both_forms_select_the_same() -> None:
     """Goal: a node without SQL acts on the same invocations. How: DataFusion judges each filter,
     and what each action needs, on rows of all kinds.
     """
@@ -68,7 +65,7 @@ def test_both_forms_select_the_same(known: int) -> None:
     table = pyarrow.Table.from_pylist([*map(asdict, ROWS)], pyarrow.schema(types))
     engine.from_arrow(table, "invocations")
     conditions = [
-        *(selection.condition(known) for selection in SELECTIONS),
+        *(selection.condition() for selection in SELECTIONS),
         *(_needed(BatchRequest(action, Selection())) for action in BatchAction),
         _HANDLED_CALLEES,
     ]
@@ -76,7 +73,7 @@ def test_both_forms_select_the_same(known: int) -> None:
         selected = engine.sql(f"select id from invocations where {condition.sql}").to_pydict()["id"]
         held = [row.id for row in ROWS if condition.holds(row)]
         assert sorted(selected, key=int) == held != [], condition.sql
-    assert all(row.state(known).condition(known).holds(row) for row in ROWS)
+    assert all(row.state().condition().holds(row) for row in ROWS)
 
 
 def test_clients_have_the_same_statuses() -> None:

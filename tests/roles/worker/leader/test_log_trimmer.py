@@ -12,14 +12,12 @@ from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots import snapshotter
 from restate_node.runtime.simulated.hosts import current_incarnation
-from restate_node.types.data_format import Format
 from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import encode_epoch_metadata
-from tests.roles.worker.peer_fabric import connect_peers
 from tests.roles.worker.worker_world import P0, MemoryLogs, Worker, World, run
 
 DELAY_MS = 60_000
@@ -320,27 +318,6 @@ def test_a_destination_without_an_interval_is_logged(
 
     snapshots = SnapshotOptions(snapshot_interval_ms=interval_ms)
     run(main, options=replace(options(None), snapshots=snapshots))
-
-
-@pytest.mark.parametrize("cluster_format", [Format.SECOND, Format.THIRD])
-def test_replicas_replace_snapshots_only_if_all_nodes_can_copy_stores(
-    cluster_format: Format,
-) -> None:
-    """Goal: no node of an earlier release meets a trim gap that it cannot bridge. How: two replicas
-    without a repository, and a disk that fills.
-    """
-
-    async def main(world: World) -> None:
-        world.cluster_format = cluster_format
-        connect_peers(world)
-        one, _ = await world.add_workers(2)
-        await world.elect(one)
-        await write(one, 3)
-        one.needs_trim = True
-        await asyncio.sleep(15)
-        assert bool(world.log.trimmed) is (cluster_format is Format.THIRD)
-
-    run(main, options=options(None))
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
-from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.reports import (
     REPORT_BYTES_MAX,
     REPORT_ENTRIES_MAX,
@@ -14,7 +11,6 @@ from restate_node.protocol.invocation.reports import (
 )
 from restate_node.protocol.log.record_limit import RecordLimit, RecordTooLarge
 from restate_node.sim.workloads.fake_sdk import SdkContext
-from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.execution.progress import ProposedEntry
 from restate_node.types.ids import PartitionId
@@ -22,7 +18,7 @@ from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
-from tests.roles.worker.invocation_playground import Playground, becomes, submit
+from tests.roles.worker.invocation_playground import Playground, submit
 from tests.roles.worker.worker_world import P0, World, run
 from tests.waiting import until
 
@@ -30,30 +26,25 @@ MIB = 1024 * 1024
 
 
 @pytest.mark.parametrize(
-    ("configured", "cluster_format", "size", "expected"),
+    ("configured", "size", "expected"),
     [
-        (32 * MIB, Format.SECOND, 32 * MIB, None),
-        (32 * MIB, Format.SECOND, 32 * MIB + 1, "raise networking.message-size-limit"),
-        (50 * MIB, Format.SECOND, 49 * MIB, None),
-        (50 * MIB, Format.FIRST, 49 * MIB, "upgrade all nodes"),
-        (50 * MIB, Format.FIRST, 51 * MIB, "raise networking.message-size-limit"),
-        (50 * MIB, Format.FIRST, 32 * MIB, None),
-        (MIB, Format.FIRST, 2 * MIB, "raise networking.message-size-limit"),
-        (500 * MIB, Format.SECOND, 128 * MIB, None),
-        (500 * MIB, Format.SECOND, 129 * MIB, "up to 128MiB"),
+        (32 * MIB, 32 * MIB, None),
+        (32 * MIB, 32 * MIB + 1, "raise networking.message-size-limit"),
+        (50 * MIB, 49 * MIB, None),
+        (50 * MIB, 51 * MIB, "raise networking.message-size-limit"),
+        (MIB, 2 * MIB, "raise networking.message-size-limit"),
+        (500 * MIB, 128 * MIB, None),
+        (500 * MIB, 129 * MIB, "up to 128MiB"),
     ],
 )
-def test_limits(configured: int, cluster_format: Format, size: int, expected: str | None) -> None:
-    """Goal: the configured limit counts, and less while an older release could not take it; only
-    the second passes by itself. How: a table.
-    """
-    limit = RecordLimit(configured, ClusterFormat(lambda: cluster_format))
+def test_limits(configured: int, size: int, expected: str | None) -> None:
+    """Goal: the configured limit counts. How: a table."""
+    limit = RecordLimit(configured)
     if expected is None:
         limit.check(size)
         return
-    with pytest.raises(RecordTooLarge, match=expected) as refused:
+    with pytest.raises(RecordTooLarge, match=expected):
         limit.check(size)
-    assert refused.value.is_temporary is (expected == "upgrade all nodes")
 
 
 @pytest.mark.parametrize(
@@ -121,23 +112,17 @@ def test_entries_that_each_fit_a_lowered_limit() -> None:
 
 @pytest.mark.medium
 def test_a_result_above_32_mib() -> None:
-    """Goal: a raised limit counts; while a node of an older release is present, the handler is
-    tried again. How: a result of 33 MiB in a mixed cluster, which is then upgraded.
-    """
+    """Goal: a raised limit counts. How: a result of 33 MiB."""
 
     async def main(world: World) -> None:
         async def add(ctx: SdkContext) -> bytes:
             return bytes(33 * MIB)
 
-        world.cluster_format = int(Format.FIRST)
         play = Playground(world, {"Counter/add": add})
         [worker] = await world.add_workers(1)
         await world.elect(worker)
         call = play.call("Counter", "add", "k")
-        asked = asyncio.ensure_future(submit(worker, call))
-        await becomes(worker, call.id, "backing-off")
-        world.cluster_format = int(Format.SECOND)
-        result = (await asked).large
+        result = (await submit(worker, call)).large
         assert result is not None and result.size_bytes == 33 * MIB
 
     run(main, 1, WorkerOptions(invoker=InvokerOptions(message_size_limit_bytes=50 * MIB)))

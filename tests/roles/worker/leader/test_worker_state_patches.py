@@ -9,10 +9,8 @@ import pytest
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.sim.workloads.fake_sdk import SdkContext
-from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Success
 from restate_node.types.introspection import SYS_INBOX
-from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import ReadRows, Rows
 from restate_node.types.messages.processors import PatchState
 from restate_node.types.partition_keys import partition_key_of_key
@@ -66,36 +64,5 @@ def test_a_patch_waits_through_a_change_of_leaders(seed: int) -> None:
         for worker in (one, two):
             assert state_of(worker, "k") == {"x": b"patched"}
             assert worker.hash() == world.expected_hash()
-
-    run(main, seed)
-
-
-def test_a_busy_key_is_refused_until_all_nodes_are_upgraded(seed: int) -> None:
-    """Goal: nodes of release 0.1.0 never meet a record that they cannot read, and no handler loses
-    its state. How: patch a busy and a free key as format 1 allows, then once more with format 2.
-    """
-
-    async def main(world: World) -> None:
-        world.cluster_format = int(Format.FIRST)
-        held = Held(world)
-        [worker] = await world.add_workers(1)
-        await world.elect(worker)
-        call = held.play.call("Counter", "add", "k")
-        await submit(worker, call, wait=False)
-        request = PatchState(P0, "Counter", "k", {"x": b"patched"})
-        with pytest.raises(RpcFailure, match="all nodes of the cluster are upgraded") as refused:
-            await worker.ask(request)
-        assert refused.value.code is RpcCode.NOT_READY
-        await worker.ask(PatchState(P0, "Counter", "free", {"x": b"1"}))
-        await world.caught_up(worker)
-        assert state_of(worker, "free") == {"x": b"1"}
-        assert b"in-turn" not in b"".join(bytes(record) for record in world.log.records)
-
-        world.cluster_format = int(Format.SECOND)
-        await worker.ask(request)
-        held.go_on.set()
-        assert (await submit(worker, call)).outcome == Success(b"handler")
-        await world.caught_up(worker)
-        assert state_of(worker, "k") == {"x": b"patched"}
 
     run(main, seed)

@@ -8,24 +8,18 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.scoped_keys import SCOPED_KEY
 from restate_node.roles.http_ingress.submission import known_id
-from restate_node.roles.worker.invoker.commands import CommandRefused, checked_scope
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.types import wal
-from restate_node.types.data_format import Format
-from restate_node.types.execution.invocations import Invocation, RawInvocationId, raw_id
-from restate_node.types.execution.journal import MessageType
-from restate_node.types.execution.journal_commands import Attach, IdempotentTarget, WorkflowTarget
-from restate_node.types.execution.progress import ProposedEntry
+from restate_node.types.execution.invocations import RawInvocationId, raw_id
+from restate_node.types.execution.journal_commands import IdempotentTarget, WorkflowTarget
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.wire.wal import LARGE_BYTES, encode_record
 from tests.protocol.partition.ledger import (
     DAY_MS,
     Ledger,
@@ -105,24 +99,3 @@ def test_handlers_attach_to_what_clients_call(scope: str | None) -> None:
         (exclusive(), IdempotentTarget("Counter", "k", "add", "once", scope)),
     ]:
         assert resolve(other) == known_id(replace(target, scope=scope), "once")
-
-
-def test_handlers_wait_for_the_upgrade() -> None:
-    """Goal: a replica of 0.1.0 never meets a scope. How: attach with both formats."""
-    attach = Attach(WorkflowTarget("Flow", "k", "s"), 1, wait=True)
-    assert checked_scope(attach, ALL_FEATURES) == "s"
-    with pytest.raises(CommandRefused, match="upgraded"):
-        checked_scope(attach, ClusterFormat(lambda: Format.FIRST))
-
-
-@pytest.mark.parametrize(("scope", "written"), [(None, Format.FIRST), ("s", Format.SECOND)])
-def test_only_scoped_records_have_the_new_format(scope: str | None, written: Format) -> None:
-    """Goal: 0.1.0 stops at a scope, and reads the rest. How: calls and a handler's report."""
-    invocation, target = raw_id(1, 1), replace(service(), scope=scope)
-    entry = ProposedEntry(MessageType.CALL_COMMAND, b"", is_scoped=scope is not None)
-    for command in (
-        wal.Invoke(Invocation(invocation, target, b"")),
-        wal.Invoke(Invocation(invocation, target, bytes(LARGE_BYTES + 1))),
-        wal.AttemptProgress(invocation, 1, (entry,)),
-    ):
-        assert encode_record(wal.Envelope(None, 1, command), Format.SECOND)[0] == written

@@ -16,7 +16,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore, st
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.volume import DiskFaults
-from restate_node.types.data_format import Format, UnsupportedFormat
+from restate_node.types.data_format import OLDEST_PEER_FORMAT, UnsupportedFormat
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
 from restate_node.types.messages.fabric import RpcFailure
@@ -174,7 +174,7 @@ def test_a_store_of_a_newer_format_stops_the_node() -> None:
         await world.caught_up(one)
         assert one.hash() == world.expected_hash()
         store = next(iter(one.manager.stores().values()))
-        assert store.format == Format.SECOND
+        assert store.format == OLDEST_PEER_FORMAT
         transaction = store.begin()
         transaction.put([tables.write_format(P0, 99), tables.write_applied(P0, Lsn(3))])
         store.commit(transaction)

@@ -68,19 +68,6 @@ async def test_compactions_leave_long_rows_where_they_are(tmp_path: Path, option
 
 
 @both_kinds
-async def test_an_earlier_release_reads_a_checkpoint(tmp_path: Path, options) -> None:
-    """Goal: snapshots are whole, also for a node that writes no blob files."""
-    store = RocksStore(tmp_path / "store", options, StoreMemory())
-    rows = await flushed(store, rows_of(0, 4))
-    await store.checkpoint(str(tmp_path / "copy"))
-    await store.close()
-    copy = RocksStore(tmp_path / "copy", replace(options, blob_files=False), StoreMemory())
-    await copy.compact()
-    assert content(copy) == rows
-    await copy.close()
-
-
-@both_kinds
 async def test_a_few_rows_do_not_keep_their_files(tmp_path: Path, options, monkeypatch) -> None:
     """Goal: deleted rows free their space. How: one row of each file stays; several steps."""
     monkeypatch.setattr(blobs, "WASTE_BYTES_MIN", MIB)

@@ -92,7 +92,7 @@ function stepsOf(entries) {
 
 const TITLES = { input: "Input", output: "Output", call: "Input", send: "Input", set: "Value" };
 
-/** Its start, as `payloads.js` takes it. Leaders of release 0.2.0 do not provide that. */
+/** Its start, as `payloads.js` takes it. */
 function payloadOf({ id, index, hex, value_length: length }, { verb, entries, hasFailed }) {
   const title = hasFailed ? "Failure" : (!entries.length && TITLES[verb]) || "Result";
   return { key: `${id} ${index}`, title, length, bytes: hex === undefined ? null : fromHex(hex) };

@@ -155,7 +155,7 @@ function result({ fit, misfits, skipped, isComplete }, verb, done, doing) {
 
 const isUnproven = ({ misfit }) => UNPROVEN.includes(misfit.cause);
 
-/** The step has the number that the timeline and the SDK give it. Nodes of 0.4.0 send none. */
+/** The step has the number that the timeline and the SDK give it. */
 function reason(group) {
   const { step, entry, recorded, now, detail } = group.misfit;
   const place = step ? `step ${step}` : `entry ${entry}`;
