@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from restate_node.sim.__main__ import main
 from restate_node.sim.mutants.backups import MUTANTS
-from restate_node.sim.restoring.__main__ import main
 from restate_node.sim.restoring.run import prove_seed, run_seed
 
 
@@ -32,7 +32,7 @@ def test_a_healthy_backup_restores(seed: int) -> None:
 @pytest.mark.slow
 def test_many_seeds_hold_and_repeat() -> None:
     """Goal: the same for more seeds, each with one trace."""
-    assert main(["--seeds", "4-40"]) == 0
+    assert main(["restoring", "--seeds", "4-40"]) == 0
     assert run_seed(4).trace_hash == run_seed(4).trace_hash
 
 
@@ -41,4 +41,4 @@ def test_many_seeds_hold_and_repeat() -> None:
 def test_planted_bugs_are_found(name: str) -> None:
     """Goal: the run has teeth. How: seeds until one fails, from the one that is known to."""
     first = {"cut-loses-message": 47, "files-are-not-checked": 13}.get(name, 1)
-    assert main(["--seeds", f"{first}-{first + 100}", "--mutant", name]) == 0
+    assert main(["restoring", "--seeds", f"{first}-{first + 100}", "--mutant", name]) == 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.sim.hosts.__main__ import main
+from restate_node.sim.__main__ import main
 from restate_node.sim.hosts.run import run_seed
 
 
@@ -19,10 +19,10 @@ def test_a_cluster_survives_the_loss_of_a_host() -> None:
 @pytest.mark.slow
 def test_many_seeds_hold() -> None:
     """Goal: the same for more seeds."""
-    assert main(["--seeds", "1-20"]) == 0
+    assert main(["hosts", "--seeds", "1-20"]) == 0
 
 
 @pytest.mark.slow
 def test_the_planted_bug_is_found() -> None:
     """Goal: the run has teeth. How: seeds until one fails."""
-    assert main(["--seeds", "1-5", "--mutant", "members-count-as-copies"]) == 0
+    assert main(["hosts", "--seeds", "1-5", "--mutant", "members-count-as-copies"]) == 0
