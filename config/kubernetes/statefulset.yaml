@@ -16,7 +16,7 @@ spec:
       labels: {app.kubernetes.io/name: restate}
     spec:
       # The pause in preStop, shutdown-timeout, and a margin.
-      terminationGracePeriodSeconds: 45
+      terminationGracePeriodSeconds: 75
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

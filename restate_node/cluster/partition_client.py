@@ -128,6 +128,10 @@ class PartitionClient:
             return Locality.UNAVAILABLE
         return Locality.LOCAL if leader == self._metadata.me else Locality.REMOTE
 
+    def leader_for(self, partition_key: int) -> GenerationalNodeId | None:
+        """The leader of the key's partition, if it is alive."""
+        return self._route(partition_key)[1]
+
     def no_room(self, partition_key: int) -> str | None:
         """The reason why the key's partition takes no new work, or None if it takes work.
 

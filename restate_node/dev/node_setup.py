@@ -28,6 +28,7 @@ DEFAULTS: Final = {
     "worker.invoker.abort-timeout": "1d",
     "worker.invoker.connect-timeout": "1d",
     "worker.invoker.http2-keep-alive-interval": "0s",
+    "shutdown-timeout": "5s",
 }
 GRACE_S: Final = 10.0
 """How long the node may take to stop before it is killed. A graceful stop needs less."""

@@ -4,6 +4,8 @@ its start adds. `node.node` starts and stops it.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from restate_node.cluster.formation import ClusterFormation, StartingNode
 from restate_node.cluster.metadata.client import MetadataRejected
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
@@ -19,6 +21,7 @@ from restate_node.roles.log_server.service import LogServerState
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.runtime.ports import Clock
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -33,6 +36,8 @@ class NodeContext(NodeCore):
     members: MemberSupervisor | None = None
     """The supervisor of the further members. Only the first of several members on a host has
     one."""
+    waits_for_steps = True
+    """Whether an orderly stop waits for the running steps of HTTP services."""
 
     def __init__(
         self,
@@ -47,6 +52,8 @@ class NodeContext(NodeCore):
         )
         """The only role that exists before the join: operators provision the cluster on it."""
         self.metadata_server = self.metadata_role and self.metadata_role.server
+        self.awaited_calls: Callable[[], set[RawInvocationId]] = set
+        """Returns the invocations for whose results clients wait at this node's ingress."""
         self.forming = self._build_forming()
         self.reachability = ReachabilityChecker(
             options, self.address, self.fabric, self.cache, self.client, self.forming
@@ -69,6 +76,12 @@ class NodeContext(NodeCore):
         """Whether the node's log server has started without its data, and is not repaired yet."""
         log_server = self.running and self.running.log_server
         return log_server is not None and log_server.server.state is LogServerState.STARTING_UP
+
+    def stops_alone(self) -> bool:
+        """Whether the node waits for its steps, and no other host runs that could take over."""
+        if self.stop_began_s is None or self.running is None or not self.waits_for_steps:
+            return False
+        return all(self.is_on_host(node.id) for node in self.running.membership.alive.value)
 
     @property
     def clock(self) -> Clock:

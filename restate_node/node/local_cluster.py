@@ -31,7 +31,7 @@ from restate_node.types.options.node import NodeOptions
 
 CONFIG_DIRECTORY: Final = "config/three-nodes"
 BASE_DIRECTORY: Final = "cluster-data"
-STOP_WITHIN_S: Final = 10.0
+STOP_WITHIN_S: Final = 70.0
 """How long nodes get to stop before they are killed. It is longer than a graceful stop takes."""
 
 LAST_WORDS_BYTES_MAX: Final = 4096

@@ -1,4 +1,4 @@
-"""SIGTERM costs no call that can end in time: on one node, and on three behind a balancer."""
+"""SIGTERM costs no call that can end in time, and waits for nothing else."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import signal
 import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from itertools import chain, cycle
 from pathlib import Path
@@ -24,6 +24,7 @@ import restate
 from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
+    NO_SHUTDOWN_TIMEOUT,
     NodeProcess,
     end,
     eventually,
@@ -37,6 +38,7 @@ from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 pytestmark = pytest.mark.process
 
 CLIENTS = 16
+JSON = {"content-type": "application/json"}
 NGINX_CONFIG = """
 daemon off; master_process off; pid nginx.pid; error_log nginx.log;
 events {{}}
@@ -74,6 +76,20 @@ async def short(ctx: restate.Context, number: int) -> int:
     return number
 
 
+@jobs.handler()
+async def stepping(ctx: restate.Context, order: list[str]) -> int:
+    """Once released, its step posts to an address. The step has no retries."""
+    name, url = order
+
+    async def post() -> int:
+        begun.add(name)
+        while name not in released:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        return (await asyncio.to_thread(http, url, b"1"))[0]
+
+    return await ctx.run_typed("post", post, restate.RunOptions(max_attempts=1))
+
+
 def register(node: NodeProcess) -> None:
     body = json.dumps({"uri": serve_here(jobs)}).encode()
     eventually(lambda: http(f"{node.admin}/deployments", body)[0] == 201, 60, "registered", [node])
@@ -83,62 +99,138 @@ MEMBERS = [1, pytest.param(2, marks=pytest.mark.slow)]
 
 
 @contextmanager
-def stopping_node(
-    directory: Path, members: int, shutdown_timeout: str, names: Sequence[str]
-) -> Iterator[tuple[list[Future[tuple[int, bytes]]], HTTPConnection]]:
-    """Send SIGTERM to a node with an open call of `held` for each name. Yields the calls, and a
-    connection from before the signal. After the block, the node must end in order.
-    """
-    keys = ["default-num-partitions = 1", *with_members(members)]
-    node = NodeProcess(directory, "n1", [*keys, f'shutdown-timeout = "{shutdown_timeout}"'])
+def lone_node(directory: Path, members: int, timeout: str = "10min") -> Iterator[NodeProcess]:
+    keys = ["default-num-partitions = 2", *with_members(members)]
+    node = NodeProcess(directory, "n1", [*keys, f'shutdown-timeout = "{timeout}"'])
     try:
         register(node.start().wait_ready())
-        with (
-            ThreadPoolExecutor() as threads,
-            closing(HTTPConnection(HOST, node.ingress_port)) as probe,
-        ):
-            probe.connect()
-            url = f"{node.ingress}/Jobs/held"
-            calls = [threads.submit(http, url, json.dumps(name).encode(), 120) for name in names]
-            eventually(lambda: begun.issuperset(names), 30, "the calls run", [node])
-            node.running.send_signal(signal.SIGTERM)
-            eventually(lambda: is_refused(node), 30, "the port closes", [node])
-            yield calls, probe
-        assert node.ended() == 0 and "did not stop" not in node.log.read_text()
-        assert 'stopping reason="received SIGTERM"' in node.log.read_text()
+        yield node
     finally:
-        released.update(names)
+        released.update(begun)
         end([node])
+
+
+def begin_stop(node: NodeProcess, number: int = signal.SIGTERM) -> None:
+    node.running.send_signal(number)
+    health = f"{node.ingress}/restate/health"
+    eventually(lambda: http(health)[0] in (0, 503), 30, "the health check fails", [node])
+
+
+def send_step(node: NodeProcess, name: str, path: str) -> str:
+    """Begin a step that will post to this path of the ingress. Returns where its result is."""
+    order = json.dumps([name, f"{node.ingress}/{path}"]).encode()
+    sent = json.loads(http(f"{node.ingress}/Jobs/stepping/send", order)[1])
+    eventually(lambda: name in begun, 30, "the step runs", [node])
+    return f"{node.ingress}/restate/invocation/{sent['invocationId']}/attach"
+
+
+def wait_for_notice(node: NodeProcess, what: str) -> None:
+    eventually(lambda: f'waits_for="{what}"' in node.log.read_text(), 30, what, [node])
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("members", MEMBERS)
 def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
-    """Goal: open calls get their results, while the health route says that the node stops.
-    How: two open calls at SIGTERM; release one before a probe, and one after the probe.
+    """Goal: an open call gets its result. How: release it after the signal."""
+    name = f"open {members}"
+    with lone_node(tmp_path, members) as node, ThreadPoolExecutor() as threads:
+        call = threads.submit(http, f"{node.ingress}/Jobs/held", json.dumps(name).encode(), 120)
+        eventually(lambda: name in begun, 30, "the call runs", [node])
+        begin_stop(node)
+        released.add(name)
+        assert call.result() == (200, json.dumps(name).encode())
+        assert node.ended() == 0 and "did not stop" not in node.log.read_text()
+        assert 'stopping reason="received SIGTERM"' in node.log.read_text()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("members", MEMBERS)
+def test_a_lone_node_serves_its_steps(tmp_path: Path, members: int) -> None:
+    """Goal: a step's send is stored. A new call is not, and no caller delays the end. How: all
+    three reach a node that waits for that step, with a timeout that the test would not survive.
     """
-    names = f"first {members}", f"second {members}"
-    with stopping_node(tmp_path, members, "10min", names) as ((first, second), probe):
-        released.add(names[0])
-        assert first.result() == (200, json.dumps(names[0]).encode())
-        probe.request("GET", "/restate/health")
-        with probe.getresponse() as health:
-            assert (health.status, health.headers["connection"]) == (503, "close")
-        released.add(names[1])
-        assert second.result() == (200, json.dumps(names[1]).encode())
+    name = f"sends {members}"
+    with lone_node(tmp_path, members) as node, ThreadPoolExecutor() as threads:
+        result = send_step(node, name, "Jobs/short/send")
+        begin_stop(node)
+        new = threads.submit(http, f"{node.ingress}/Jobs/held", b'"never"', 120)
+        attached = threads.submit(http, result, None, 120)
+        wait_for_notice(node, "running steps")
+        assert not new.done() and not attached.done()
+        released.add(name)
+        assert new.result()[0] == 503 and b"has not stored the call" in new.result()[1]
+        assert attached.result()[0] == 503 and b"attach by the id" in attached.result()[1]
+        assert node.ended() == 0
+        node.start().wait_ready()
+        assert http(result, None, 60) == (200, b"202") and "never" not in begun
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("members", MEMBERS)
-def test_a_call_that_outlasts_the_node_gets_its_id(tmp_path: Path, members: int) -> None:
-    """Goal: the caller can attach later, and the node ends in time. How: never release the call."""
-    with stopping_node(tmp_path, members, "12s", [f"lasts {members}"]) as ((call,), _):
-        status, body = call.result()
-        assert status == 503 and b"attach by the id" in body
+def test_a_refusal_fails_no_step(tmp_path: Path, members: int) -> None:
+    """Goal: a step that calls its lone node is cut off, and never gets the 503."""
+    name = f"calls {members}"
+    with lone_node(tmp_path, members, "8s") as node:
+        result = send_step(node, name, "Jobs/short")
+        begin_stop(node)
+        released.add(name)
+        assert node.ended() == 0 and "steps aborted" in node.log.read_text()
+        node.start().wait_ready()
+        assert http(result, None, 60) == (200, b"200")
 
 
-def is_refused(node: NodeProcess) -> bool:
-    return http(f"{node.ingress}/restate/health")[0] == 0
+@pytest.mark.medium
+def test_a_second_ctrl_c_ends_the_node(tmp_path: Path) -> None:
+    """Goal: at once, and the step runs again."""
+    with lone_node(tmp_path, 1) as node:
+        result = send_step(node, "interrupted", "Jobs/short/send")
+        begin_stop(node, signal.SIGINT)
+        wait_for_notice(node, "running steps")
+        node.running.send_signal(signal.SIGINT)
+        assert node.ended() == 130 and "ending at once" in node.log.read_text()
+        released.add("interrupted")
+        node.start().wait_ready()
+        assert http(result, None, 60) == (200, b"202")
+
+
+@pytest.mark.medium
+def test_idle_clients_do_not_delay_a_stop(tmp_path: Path) -> None:
+    """Goal: the node ends long before its timeout. How: on both ports, one client is silent, and
+    one has stopped within its body.
+    """
+    with lone_node(tmp_path, 1) as node, ExitStack() as clients:
+        for port, path in ((node.ingress_port, "/Jobs/short"), (node.admin_port, "/query")):
+            clients.enter_context(closing(HTTPConnection(HOST, port))).connect()
+            stalled = clients.enter_context(closing(HTTPConnection(HOST, port)))
+            stalled.request("POST", path, b"1", {"content-length": "9", **JSON})
+        begin_stop(node)
+        wait_for_notice(node, "open requests")
+        assert node.ended() == 0
+
+
+@pytest.mark.slow
+def test_nodes_that_stop_together_release_their_callers(tmp_path: Path) -> None:
+    """Goal: none waits for an answer that needs the others. How: each has a caller of each call."""
+    nodes = trio(tmp_path)
+    try:
+        for node in nodes:
+            node.keys = [*node.keys, NO_SHUTDOWN_TIMEOUT]
+            node.start()
+        register(nodes[0].wait_ready())
+        eventually(lambda: len(leaders(nodes)) == PARTITIONS, 60, "leaders", nodes)
+        later = f"{nodes[0].ingress}/Jobs/short/send?delay=1h"
+        sent = [json.loads(http(later, b"1")[1])["invocationId"] for _ in range(4)]
+        callers = [HTTPConnection(HOST, node.ingress_port) for node in nodes for _ in sent]
+        for caller, invocation in zip(callers, cycle(sent)):
+            caller.request("GET", f"/restate/invocation/{invocation}/attach")
+        for node in nodes:
+            node.running.send_signal(signal.SIGTERM)
+        assert [node.ended() for node in nodes] == [0] * 3
+        for caller in callers:
+            with closing(caller), caller.getresponse() as response:
+                assert response.status == 503
+    finally:
+        end(nodes)
 
 
 @contextmanager
@@ -188,7 +280,7 @@ def pools(_: Path, nodes: Sequence[NodeProcess]) -> Iterator[Callable[[], int]]:
 
     def call() -> int:
         connection = connected()
-        connection.request("POST", "/Jobs/short", b"1", {"content-type": "application/json"})
+        connection.request("POST", "/Jobs/short", b"1", JSON)
         with connection.getresponse() as response:
             response.read()
         idle[connection.port].append(connection)

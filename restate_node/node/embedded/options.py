@@ -26,9 +26,9 @@ from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import FABRIC_SOCKET, EmbeddedOptions
 
 LOOPBACK: Final = "127.0.0.1"
-DEFAULTS: Final = {"default-num-partitions": "4", "log-filter": "warn"}
+DEFAULTS: Final = {"default-num-partitions": "4", "log-filter": "warn", "shutdown-timeout": "5s"}
 """The defaults that differ for an embedded node: one process serves all partitions, and each costs
-memory and time at the start."""
+memory and time at the start. The application's next start waits for a stop."""
 MAPPING_NAME: Final = "config="
 LAST_RUN_FILE: Final = ".last-run"
 

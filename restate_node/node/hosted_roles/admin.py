@@ -24,6 +24,7 @@ from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.server import (
     HttpServer,
     HttpServerOptions,
+    ShutdownHooks,
     options_within,
 )
 from restate_node.runtime.task_center import TaskKind
@@ -107,9 +108,11 @@ class AdminRole(HostedRole):
         )
         options = options_within(open_files_max() // OPEN_FILES_DIVISOR, limits)
         address, socket_path, tls = listener
+        hooks = ShutdownHooks(may_close=node.outlast_steps)
         server = HttpServer(
-            "admin API", application, _admin_error, address, socket_path, options, tls=tls
+            "admin API", application, _admin_error, address, socket_path, options, hooks, tls
         )
+        node.open_requests.append(server.count_busy)
         node.live.follow(lambda new: server.limit_requests(new.admin.concurrent_api_requests_limit))
         node.tasks.spawn(TaskKind.INGRESS, "admin port", server.run())
         return server

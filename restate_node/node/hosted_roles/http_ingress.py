@@ -10,10 +10,12 @@ import asyncio
 from functools import partial
 
 from restate_node.node.context import NodeContext
+from restate_node.node.draining import release_callers
 from restate_node.node.hosted_roles.role import HostedRole
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.node.serving.listeners import Listener
 from restate_node.node.shutdown_deadlines import ShutdownDeadlines
+from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.responses import error_answer
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.real.host.open_files import open_files_max
@@ -50,7 +52,12 @@ class HttpIngressRole(HostedRole):
         self._serving: asyncio.Task[None] | None = None
         if isinstance(members, RealProcesses):
             members = PortSharing(members.requests, partial(self._pass_on, members))
-        self.server = _build_server(node, listener, members)
+        self._ingress = ingress = ingress_api(node)
+        self._release_callers = partial(release_callers, node, ingress)
+        hooks = ShutdownHooks(self._on_closed, ingress.stop_waiting, node.outlast_steps)
+        self.server = _build_server(node, ingress, listener, hooks, members)
+        node.awaited_calls = ingress.awaited_calls
+        node.open_requests.append(self.server.count_busy)
 
     async def start(self) -> None:
         node, server = self._node, self.server
@@ -66,6 +73,10 @@ class HttpIngressRole(HostedRole):
         if self._serving is not None:
             self._serving.cancel()
             await asyncio.wait([self._serving])
+
+    def _on_closed(self) -> None:
+        self._ingress.begin_stop()
+        self._node.tasks.spawn(TaskKind.ADMIN, "callers at the stop", self._release_callers())
 
     def _pass_on(self, further: RealProcesses, descriptor: int, head: bytes) -> bool:
         """Give a connection to a further member. Returns False if this member should serve it."""
@@ -84,8 +95,14 @@ class HttpIngressRole(HostedRole):
             yield metrics.INGRESS_PROCESSES, 0 if members is None else len(members.loads())
 
 
-def _build_server(node: NodeContext, listener: Listener, sharing: PortSharing | None) -> HttpServer:
-    ingress, options = ingress_api(node), node.live.options.ingress
+def _build_server(
+    node: NodeContext,
+    ingress: Ingress,
+    listener: Listener,
+    hooks: ShutdownHooks,
+    sharing: PortSharing | None,
+) -> HttpServer:
+    options = node.live.options.ingress
     limits = HttpServerOptions(
         requests_max=options.concurrent_api_requests_limit,
         http2_streams_max=options.http2_max_concurrent_streams,
@@ -102,7 +119,7 @@ def _build_server(node: NodeContext, listener: Listener, sharing: PortSharing | 
         listener.address,
         listener.socket_path,
         options_within(open_files_max(), limits),
-        notices=ShutdownHooks(ingress.begin_stop, ingress.stop_waiting),
+        notices=hooks,
         tls=listener.tls,
         sharing=sharing,
     )

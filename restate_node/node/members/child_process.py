@@ -46,6 +46,7 @@ from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processes import (
     CheckMember,
     DrainRequests,
+    DrainStage,
     MemberChecked,
     MemberMetrics,
     ReadMemberMetrics,
@@ -115,7 +116,7 @@ class _ChildMember:
         router = self._node.fabric.router
         router.serve(CheckMember, self._check)
         router.serve(ReadMemberMetrics, read_metrics)
-        router.serve(DrainRequests, self._end_requests)
+        router.serve(DrainRequests, self._drain)
 
     async def serve_clients(self, inherited: InheritedState, security: PortSecurity) -> None:
         node = self._node
@@ -151,10 +152,9 @@ class _ChildMember:
             why_not_ready=self._not_ready.value,
         )
 
-    async def _end_requests(self, _: Peer, request: DrainRequests) -> RequestsDrained:
+    async def _drain(self, _: Peer, request: DrainRequests) -> RequestsDrained:
         self._node.begin_stop()
-        if self._ingress is not None:
+        await self._node.drain(request.stage)
+        if request.stage is DrainStage.REQUESTS and self._ingress is not None:
             await self._ingress.drain()
-        if request.finishes_steps:
-            await self._node.finish_steps()
         return RequestsDrained()

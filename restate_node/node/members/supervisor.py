@@ -3,7 +3,7 @@ updates their settings, and chooses a member for each connection. A `runtime.sup
 keeps its process running.
 
 A request to one member may need a partition of another. So at a stop, all members first end their
-open requests, then their running steps, and only then does any give up its partitions.
+running steps, then their open requests, and only then does any give up its partitions.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processes import (
     CheckMember,
     DrainRequests,
+    DrainStage,
     MemberChecked,
     MemberMetrics,
     ReadMemberMetrics,
@@ -52,6 +53,8 @@ START_S_MAX: Final = 20.0
 """The longest wait for further members. The ports for clients then open, even if one still
 starts."""
 POLL_AGAIN_S: Final = 2.0
+LATE_S: Final = 0.25
+"""A member learns of a stop after the first member, so its deadlines are later."""
 REMOVED: Final = "it was removed from the cluster: delete its data directory to start it anew"
 
 assert CHECK_INTERVAL_S + ANSWER_TIMEOUT_S <= CHECK_S_MAX, "all silence of a member counts"
@@ -183,7 +186,6 @@ class MemberSupervisor:
     async def start(self, running: NodeParts) -> None:
         """Keep all members running until the stop. Returns when each serves or has failed."""
         tasks, self._demoted = self._first.tasks, running.membership.demoted
-        tasks.spawn(TaskKind.INGRESS, "requests of members", self._end_requests_at_stop())
         for number in self._plan.further:
             leaving = MemberRetirement(self._first, running, number)
             log = logger.bind(name=member_name(self._first.options.node_name, number))
@@ -222,9 +224,17 @@ class MemberSupervisor:
         asked = (one.ask(ReadMemberMetrics(), MemberMetrics) for one in self._serving())
         return [answer.page for answer in await asyncio.gather(*asked) if answer and answer.page]
 
-    async def finish_steps(self) -> None:
-        """At a stop, let the members end the steps that no other node can take over."""
-        await self._drain(DrainRequests(finishes_steps=True))
+    async def drain(self, stage: DrainStage) -> None:
+        """At a stop, wait until the members have finished this stage."""
+        first = self._first
+        deadlines, spent_s = ShutdownDeadlines.of(first.options), first.stopping_for_s
+        timeout_s = deadlines.processes_s + LATE_S - spent_s
+        if stage is DrainStage.REQUESTS:
+            timeout_s = deadlines.requests_left_s(spent_s) + LATE_S
+        if timeout_s > 0:
+            request = DrainRequests(stage)
+            ends = (one.ask(request, RequestsDrained, timeout_s) for one in self._serving())
+            await asyncio.gather(*ends)
 
     def loads(self) -> dict[int, int]:
         """The connections of each member that takes new ones."""
@@ -311,17 +321,3 @@ class MemberSupervisor:
 
     def _has_started(self, number: int) -> None:
         self._starting.set(self._starting.value - {number})
-
-    async def _end_requests_at_stop(self) -> None:
-        try:
-            await asyncio.Event().wait()
-        finally:
-            await self._drain(DrainRequests())
-
-    async def _drain(self, request: DrainRequests) -> None:
-        first, now_s = self._first, self._first.ports.clock.monotonic()
-        spent_s = 0.0 if first.stop_began_s is None else now_s - first.stop_began_s
-        timeout_s = ShutdownDeadlines.of(first.options).processes_s - spent_s
-        if timeout_s > 0:
-            ends = (one.ask(request, RequestsDrained, timeout_s) for one in self._serving())
-            await asyncio.gather(*ends)

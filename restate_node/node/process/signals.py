@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+import structlog
 
 from restate_node.node.node import Node
 from restate_node.node.reloading.jwks_refresher import JwksRefresher
@@ -14,13 +17,29 @@ from restate_node.node.reloading.reloader import ConfigFile, Reloader
 from restate_node.node.reloading.sighup import follow_hangups
 from restate_node.runtime.task_center import TaskKind
 
+logger = structlog.get_logger(__name__)
 
-def follow_signals(stop: Callable[[str], None]) -> None:
-    """Call `stop` with the reason at each SIGTERM and SIGINT."""
+EXIT_INTERRUPTED: Final = 130
+DUPLICATE_S: Final = 0.1
+"""A wrapper such as `sudo` passes on a Ctrl-C that the node has got from the terminal, too."""
+
+
+def follow_signals(node: Node, stop: Callable[[str], None] | None) -> None:
+    """Call `stop` with the reason at each SIGTERM and SIGINT.
+
+    Without `stop`, they stop the node in order, and a SIGINT during that stop ends the process.
+    """
+
+    def stop_node(reason: str) -> None:
+        if reason.endswith("SIGINT") and node.stopping_for_s > DUPLICATE_S:
+            logger.warning("ending at once, running steps will run again", reason=reason)
+            os._exit(EXIT_INTERRUPTED)  # As after a crash, all that was confirmed is on disk.
+        node.tasks.request_shutdown(reason)
+
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         name = signal.Signals(number).name
-        loop.add_signal_handler(number, stop, f"received {name}")
+        loop.add_signal_handler(number, stop or stop_node, f"received {name}")
 
 
 class Reloading(NamedTuple):

@@ -18,9 +18,10 @@ from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.http_ingress.requests import ClientDisconnected
 from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.runtime.asgi import Receive
+from restate_node.types.execution.invocations import RawInvocationId
 
 LISTEN_AFTER_S: Final = 0.5
-_RETRY_SOON: Final = (b"retry-after", b"1")
+RETRY_SOON: Final = (b"retry-after", b"1")
 _Answer = TypeVar("_Answer")
 
 
@@ -33,20 +34,27 @@ class PendingRequests:
         """All waiting clients. A listener is done when its client has disconnected."""
         self._recent: dict[asyncio.Task[Any], tuple[float, Receive]] = {}
         """The clients that will get a listener, and when. The earliest is the first."""
+        self._awaited: dict[asyncio.Task[Any], RawInvocationId] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def stop(self) -> None:
-        """End all waits, because the node stops."""
+    def awaited(self) -> set[RawInvocationId]:
+        """The invocations for whose ends clients wait."""
+        return set(self._awaited.values())
+
+    def stop(self, invocations: set[RawInvocationId] | None = None) -> None:
+        """End the waits for these invocations, or all waits, because the node stops."""
         for task in self._listeners:
-            task.cancel()
+            if invocations is None or self._awaited.get(task) in invocations:
+                task.cancel()
 
     async def wait(
         self,
         request: Awaitable[_Answer],
         id_field: tuple[bytes, bytes],
         receive: Receive | None = None,
+        awaited: RawInvocationId | None = None,
     ) -> _Answer:
-        """Wait for the leader's answer.
+        """Wait for the leader's answer, which comes at the end of `awaited` if that is given.
 
         Raises IngressError, with the header `id_field`, if no leader answers or the node stops. If
         `receive` is given, it also raises ClientDisconnected.
@@ -54,6 +62,8 @@ class PendingRequests:
         task = asyncio.current_task(self._loop)
         assert task is not None, "requests run in tasks"
         self._listeners[task] = None
+        if awaited is not None:
+            self._awaited[task] = awaited
         if receive is not None:
             due_s = self._loop.time() + LISTEN_AFTER_S
             self._recent[task] = due_s, receive
@@ -72,8 +82,10 @@ class PendingRequests:
                 "id in x-restate-id, or repeat the request with the same idempotency key or "
                 "workflow key"
             )
-            raise IngressError(503, text, (id_field, _RETRY_SOON)) from None
+            raise IngressError(503, text, (id_field, RETRY_SOON)) from None
         finally:
+            if awaited is not None:
+                del self._awaited[task]
             self._recent.pop(task, None)
             if (listener := self._listeners.pop(task)) is not None:
                 listener.cancel()
@@ -109,7 +121,7 @@ def _unconfirmed(unanswered: LeaderTimeout, *headers: tuple[bytes, bytes]) -> In
         f"not confirmed in time: {unanswered}; it may still happen. Ask again with the same "
         "idempotency key or workflow key, or attach by the id in x-restate-id"
     )
-    return IngressError(503, text, (*headers, _RETRY_SOON))
+    return IngressError(503, text, (*headers, RETRY_SOON))
 
 
 async def _cancel_when_gone(task: asyncio.Task[Any], receive: Receive) -> None:

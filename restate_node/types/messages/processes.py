@@ -5,6 +5,8 @@ Both always run the same release, so these messages may change freely.
 
 from __future__ import annotations
 
+from enum import IntEnum
+
 import msgspec
 
 from restate_node.types.ids import Version
@@ -44,12 +46,21 @@ class MemberMetrics(msgspec.Struct, frozen=True, array_like=True):
     page: bytes
 
 
-class DrainRequests(msgspec.Struct, frozen=True, array_like=True):
-    """Tells a member that its host is stopping: finish client requests, but keep partitions."""
+class DrainStage(IntEnum):
+    """What the members of a stopping host wait for, in this order. See `node.draining`."""
 
-    finishes_steps: bool = False
-    """No member has open requests any more, so the member lets its running steps end, too."""
+    SHORT_CALLS = 0
+    STEPS = 1
+    REQUESTS = 2
+
+
+class DrainRequests(msgspec.Struct, frozen=True, array_like=True):
+    """Tells a member that its host is stopping: finish this stage, but keep partitions. All members
+    of a host run the same release.
+    """
+
+    stage: DrainStage
 
 
 class RequestsDrained(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to DrainRequests: the member has no clients any more."""
+    """The answer to DrainRequests: the member has finished the stage."""

@@ -21,6 +21,7 @@ from tests.node.counting_cluster import run_for
 from tests.waiting import until
 
 TWICE = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
+ONCE = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
 
 
 def now_s() -> float:
@@ -62,6 +63,10 @@ def shop(ledger: Ledger, rng: Random) -> restate.VirtualObject:
 
     @service.handler(invocation_retry_policy=TWICE, **briefly)
     async def limited(ctx: restate.ObjectContext, seconds: float) -> str:
+        return await step(ctx, seconds)
+
+    @service.handler(invocation_retry_policy=ONCE)
+    async def single(ctx: restate.ObjectContext, seconds: float) -> str:
         return await step(ctx, seconds)
 
     @service.handler()
@@ -121,24 +126,6 @@ def with_special_steps(service: restate.VirtualObject, ledger: Ledger, rng: Rand
                 raise ConnectionError("refused")
 
         await ctx.run_typed("fail", fail, restate.RunOptions(max_attempts=1))
-
-    @service.handler()
-    async def fans_out(ctx: restate.ObjectContext, count: int) -> int:
-        """Sends `count` calls before a step, and again in the message with its result."""
-
-        def send() -> None:
-            for _ in range(count):
-                ctx.generic_send("Shop", "add", b"1", key="sum")
-
-        async def fail_once() -> None:
-            await ledger.step(ctx.key(), 2)
-            asyncio.get_running_loop().call_soon(send)
-            if not ledger.repeated():
-                raise ConnectionError("refused")
-
-        send()
-        await ctx.run_typed("fail", fail_once, restate.RunOptions(max_attempts=1))
-        return int(await ctx.generic_call("Shop", "add", b"0", key="sum"))
 
     @service.handler()
     async def writes(ctx: restate.ObjectContext, when: str) -> str:

@@ -9,15 +9,14 @@ from random import Random
 import pytest
 
 from restate_node import testing
-from restate_node.protocol.invocation import handover
-from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
+from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.task_center import TaskKind
 from restate_node.types.nodes import DEFAULT_ROLES, Role
 from tests.node.counting_cluster import run_for
 from tests.node.moves.moving_cluster import MovingCluster, now_s, run
 from tests.waiting import until
 
-STEPS_S = 5 * 7 / 8
+STEPS_S = 60 * 7 / 8
 """The time that steps get from the default `shutdown-timeout`."""
 
 
@@ -28,7 +27,7 @@ async def stop(moving: MovingCluster, *names: str) -> float:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize(("step_s", "starts"), [(3, 1), (6, 2)])
+@pytest.mark.parametrize(("step_s", "starts"), [(8, 1), (55, 2)])
 def test_a_stop_waits_for_a_step_within_its_timeout(nodes: int, step_s: int, starts: int) -> None:
     """Goal: a short step is spared, a long one does not delay the stop, and no next step begins."""
 
@@ -124,37 +123,62 @@ def test_a_failure_during_the_stop_of_a_single_node_counts() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_stop_does_not_fail_a_step_for_good(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a step without retries that meets the closed port runs again. How: it raises during the
-    stop, in an SDK that counts as another than Python's.
-    """
-    monkeypatch.setattr(handover, "PYTHON_SDK", "another")
+def test_a_step_that_fails_for_good_during_a_stop_runs_once(nodes: int) -> None:
+    """Goal: its failure is its result, as without the stop. How: a step without retries."""
 
     async def scenario(moving: MovingCluster) -> None:
         call, leader = await moving.begin("a/fails_once"), moving.leader
         await stop(moving, leader)
         await moving.cluster.start(leader)
-        assert await call.attach() is None and moving.ledger.repeated() == ["a"]
+        with pytest.raises(testing.HandlerFailed, match="refused"):
+            await call.attach()
+        assert not moving.ledger.repeated()
 
     run(scenario, nodes=nodes)
 
 
-def test_calls_behind_a_dropped_result_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: no gap in the journal. How: a fan-out, whose calls are reported in portions."""
-    monkeypatch.setattr(handover, "PYTHON_SDK", "another")
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_the_ports_close_after_the_last_step(nodes: int) -> None:
+    """Goal: no step meets a closed port, and one that is cut off uses up no attempt. How: a step
+    that outlasts the timeout, in a handler with one attempt.
+    """
 
     async def scenario(moving: MovingCluster) -> None:
-        count = NEAR_CALLS_MAX + 1
-        call = await moving.begin("a/fans_out", count)
-        await stop(moving, "n1")
+        call, leader = await moving.begin("a/single", 55), moving.leader
+        node, stopping = moving.node(leader), asyncio.ensure_future(stop(moving, leader))
+        await node.steps_ended.wait()
+        assert not any(attempts.kept() for attempts in node.parts.worker._former_terms)
+        assert not any(term.invoker.kept() for term in node.partitions.terms())
+        assert node.stopping_for_s == pytest.approx(STEPS_S, abs=0.1)
+        await stopping
+        await moving.cluster.start(leader)
+        assert await call.attach() == "a"
+        assert any("waiting before the stop" in line for line in moving.cluster.log)
+
+    run(scenario, nodes=nodes)
+
+
+def test_a_lone_node_stores_sends_while_it_waits() -> None:
+    """Goal: they run after the restart, so they do not delay the stop. How: a send each second."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        await moving.begin("a/one", 10)
+        node, stopping = moving.node("n1"), asyncio.ensure_future(stop(moving, "n1"))
+        client = InvocationClient(node.parts.calls, node.clock, Random(1))
+        handler = node.cache.schema.value.handler("Shop", "one")
+        for key in "01234567":
+            await run_for(1)
+            await client.send(client.invocation(CallRequest(handler, key, b"5")))
+        assert await stopping == pytest.approx(10, abs=0.2)
+        assert list(moving.ledger.starts) == ["a"]
         await moving.cluster.start("n1")
-        assert await call.attach() == 2 * count and moving.ledger.repeated() == ["a"]
+        await until(lambda: len(moving.ledger.starts) == 9)
 
     run(scenario, nodes=1)
 
 
 def test_leaders_move_while_open_requests_drain() -> None:
-    """Goal: steps get the whole timeout. How: a request delays the stop by its three quarters."""
+    """Goal: steps get the whole timeout. How: a request delays the stop."""
 
     async def open_request() -> None:
         try:

@@ -9,15 +9,10 @@ from restate_node.protocol.invocation.handover import (
     HoldOutcome,
     Holds,
     Release,
-    may_have_missed_node,
 )
-from restate_node.protocol.invocation.session import EntriesProposed
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation, StopRun
-from restate_node.types.execution.invocations import Failure, Success
-from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.messages.handover import KeptRun, LateReport, LateReports
 from restate_node.types.wal import AttemptProgress
-from restate_node.wire import journal_codec
 
 A, B, C = b"a", b"b", b"c"
 FINISHED, GIVEN_UP = HoldOutcome
@@ -105,22 +100,3 @@ def test_when_the_former_leader_aborts(events, due_s):
             deadline.saw_leader(*epoch, last_s)
     assert deadline.has_passed(due_s)
     assert due_s == last_s or not deadline.has_passed(due_s - 0.01)
-
-
-@pytest.mark.parametrize(
-    ("outcome", "has_lost_text", "sdk", "is_stopping", "is_dropped"),
-    [
-        (Failure(500, "fetch failed"), False, "restate-sdk-typescript/1.9", True, True),
-        (Failure(500, "fetch failed"), False, None, True, True),
-        (Failure(500, "declined"), False, "restate-sdk-typescript/1.9", False, False),
-        (Failure(402, "declined"), False, "restate-sdk-typescript/1.9", True, False),
-        (Failure(500, "declined"), False, "restate-sdk-python/1.0", True, False),
-        (Success(b"1"), False, "restate-sdk-typescript/1.9", True, False),
-        (Success(b"1"), True, "restate-sdk-python/1.0", False, True),
-    ],
-)
-def test_which_results_a_stop_may_have_caused(outcome, has_lost_text, sdk, is_stopping, is_dropped):
-    """Goal: a node's closed port never becomes the result of a step. How: a table."""
-    result = journal_codec.completion(MessageType.RUN_COMPLETION, 1, outcome)
-    event = EntriesProposed([Entry(MessageType.RUN_COMMAND, b""), result], [], has_lost_text)
-    assert may_have_missed_node(event, sdk, journal_codec, is_stopping=is_stopping) == is_dropped

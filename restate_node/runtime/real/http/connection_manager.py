@@ -29,6 +29,11 @@ class ServerConnection(Protocol):
         """Whether a request is in progress, or bytes of a response have not left."""
         ...
 
+    @property
+    def progress(self) -> tuple[int, int] | None:
+        """A value that changes when the client sends or reads. None while the application works."""
+        ...
+
     def hang_up(self) -> None:
         """Close the connection, even if the client does not read its last bytes."""
         ...
@@ -51,10 +56,6 @@ class ConnectionManager(Generic[Connection]):
     tasks: set[asyncio.Task[None]] = field(default_factory=set[asyncio.Task[None]], init=False)
     stopping: bool = field(default=False, init=False)
     _date: tuple[int, bytes] = field(default=(0, b""), init=False)
-
-    @property
-    def is_busy(self) -> bool:
-        return any(connection.is_busy for connection in self.connections)
 
     def start(self, serving: Coroutine[Any, Any, None]) -> None:
         """Serve requests in a task that ends with the server."""

@@ -62,6 +62,7 @@ class Http1ServerConnection(asyncio.Protocol):
     transport: asyncio.Transport
     _scope: Scope
     _socket: int
+    _received_count = 0
 
     def __init__(self, clients: Http1ConnectionManager) -> None:
         self._clients = clients
@@ -99,6 +100,7 @@ class Http1ServerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._lingering:
             return
+        self._received_count += 1
         if (pass_on := self._clients.pass_on) and self._may_move() and pass_on(self._socket, data):
             self.transport.close()
             return
@@ -161,6 +163,13 @@ class Http1ServerConnection(asyncio.Protocol):
     @property
     def is_busy(self) -> bool:
         return self._current is not None or self.transport.get_write_buffer_size() > 0
+
+    @property
+    def progress(self) -> tuple[int, int] | None:
+        unsent_bytes = self.transport.get_write_buffer_size()
+        if self._current is not None and self._current.body_ended and not unsent_bytes:
+            return None
+        return self._received_count, unsent_bytes
 
     def hang_up(self) -> None:
         self._cancel_timer()

@@ -119,6 +119,7 @@ class Http2ServerConnection(asyncio.Protocol):
         self._senders: OrderedDict[Http2Exchange, None] = OrderedDict()
         """The exchanges that have a body to send, in the order of their turns."""
         self._unwritten = bytearray()
+        self._received_count = 0
         self._is_greeted = False
         self._is_reading = self._is_writable = self._has_heard = True
         self._idle_timer = self._loop.call_later(clients.head_timeout_s, self.hang_up)
@@ -128,6 +129,7 @@ class Http2ServerConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._has_heard = True
+        self._received_count += 1
         self._frames.feed(data)
         if self._is_reading:
             self._take_frames()
@@ -148,6 +150,12 @@ class Http2ServerConnection(asyncio.Protocol):
     @property
     def is_busy(self) -> bool:
         return bool(self._exchanges or self._unwritten or self._transport.get_write_buffer_size())
+
+    @property
+    def progress(self) -> tuple[int, int] | None:
+        if any(one.body_ended and one not in self._senders for one in self._exchanges.values()):
+            return None
+        return self._received_count, self._transport.get_write_buffer_size()
 
     def announce_stop(self) -> None:
         if self._is_greeted:

@@ -7,22 +7,23 @@ a TCP address and on a unix socket.
 An offer to change the protocol (`Upgrade: h2c`, as Java's and curl's clients make it) is ignored:
 the request is answered in HTTP/1.1.
 
-A cancellation stops the server in three steps:
+A cancellation stops the server in four steps:
 
-    1. It refuses new connections. Open ones get GOAWAY, or `connection: close` with a response.
-    2. It serves requests until all have ended and the port is quiet, for at most `drain_s`.
-    3. It asks the application to answer whatever it can, and cuts the rest.
+    1. It serves as usual, until its `ShutdownHooks` let it close.
+    2. It refuses new connections. Open ones get GOAWAY, or `connection: close` with a response.
+    3. It serves requests until all have ended and the port is quiet, for at most `drain_s`.
+    4. It asks the application to answer whatever it can, and cuts the rest.
 
 Invariants: a connection that says nothing is closed after `identify_timeout_ms`; requests and
-connections are bounded, and idle ones give their slots to new ones; a stop takes at most `drain_s`
-and twice `stop_grace_s`.
+connections are bounded, and idle ones give their slots to new ones; after step 1, a stop takes at
+most `drain_s` and twice `stop_grace_s`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from time import monotonic
@@ -31,6 +32,7 @@ from typing import Final
 from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer, Receive, Scope, Send
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.runtime.real.http.connection_manager import ServerConnection
 from restate_node.runtime.real.http.http1_connection import Http1ConnectionManager
 from restate_node.runtime.real.http.http2_manager import Http2ConnectionManager
 from restate_node.runtime.real.http.request_count import RequestCount
@@ -44,6 +46,8 @@ QUIET_S: Final = 0.25
 """A stopping server keeps idle connections until the port has been quiet for this long. A client
 that sends a request while its connection closes cannot tell whether it may repeat the request.
 """
+STALLED_S: Final = 3.0
+"""A stopping server gives up on clients that have neither sent nor read for this long."""
 POLL_S: Final = 0.01
 HTTP2_PREFACE = b"PRI "
 """HTTP/2 begins with `PRI * HTTP/2.0`; no method of HTTP/1.1 does."""
@@ -131,6 +135,8 @@ class ShutdownHooks:
     on_drained: Callable[[], None] = lambda: None
     """Called when the time for requests is over. The application should answer the clients that
     still wait."""
+    may_close: Callable[[], Awaitable[float]] = lambda: asyncio.sleep(0, math.inf)
+    """Awaited first, while the server works as usual. Returns a further limit for `drain_s`."""
 
 
 class HttpServer:
@@ -212,6 +218,10 @@ class HttpServer:
         """The open connections whose protocol is known."""
         return len(self._http1.connections) + len(self._http2.connections)
 
+    def count_busy(self) -> int:
+        """The number of connections with a request in progress."""
+        return len(self._busy())
+
     def limit_requests(self, requests_max: int) -> None:
         """Replace `HttpServerOptions.requests_max`."""
         self._bounded.requests_max = requests_max
@@ -243,29 +253,37 @@ class HttpServer:
                 await self._stop()
 
     async def _stop(self) -> None:
+        drain_s = min(await self._notices.may_close(), self._options.drain_s)
         self._notices.on_stopping()
         self._front.stop_accepting()
         self._http1.announce_stop()
         self._http2.announce_stop()
         try:
-            await wait_at_most(self._options.drain_s, self._drained())
+            await wait_at_most(drain_s, self._drained())
         finally:
             self._notices.on_drained()
             grace_s = self._options.stop_grace_s
             await asyncio.gather(self._http1.stop(grace_s), self._http2.stop(grace_s))
 
     async def _drained(self) -> None:
-        """Wait until all connections are closed, or have been idle for `QUIET_S`.
+        """Wait until all connections are closed, have been idle for `QUIET_S`, or have stalled.
 
         It polls, so that it adds no cost to requests.
         """
+        progress, progress_s = None, monotonic()
         while True:
             await asyncio.sleep(POLL_S)
             if not self.connection_count and not self._front.newcomer_count:
                 return
             quiet_s = monotonic() - max(self._bounded.answered_s, self._front.accepted_s)
-            if quiet_s >= QUIET_S and not self._http1.is_busy and not self._http2.is_busy:
+            seen, progress = progress, [connection.progress for connection in self._busy()]
+            if progress != seen or None in progress:
+                progress_s = monotonic()
+            if quiet_s >= QUIET_S and (not progress or monotonic() - progress_s >= STALLED_S):
                 return
+
+    def _busy(self) -> list[ServerConnection]:
+        return [one for one in (*self._http1.connections, *self._http2.connections) if one.is_busy]
 
 
 class _ConcurrencyLimiter:
