@@ -1,7 +1,8 @@
 """Decides which stream writes of an attempt go to the log: each once, in order, and within the
 limits.
 
-An attempt lives only in the memory of its leader, so this does too. Driven by `AttemptStream`.
+An attempt lives only in the memory of the leader that began it, so this does too.
+Driven by `AttemptStream`.
 """
 
 from __future__ import annotations
@@ -26,11 +27,6 @@ class StreamWriters:
         self._steps: set[tuple[str, str]] = set()
         self._cancelled_steps = 0
         self._cancelled_writers: frozenset[str] = frozenset()
-
-    @property
-    def has_open_writer(self) -> bool:
-        """Whether a writer has not sent its last write."""
-        return len(self._counts) > len(self._ended)
 
     def cancel(self, steps: int) -> None:
         """Record that the invocation was cancelled when `steps` steps had begun.

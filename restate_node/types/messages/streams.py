@@ -27,6 +27,17 @@ class SubmitWrite(Message, frozen=True):
     `amendment`."""
 
 
+class StoredStream(Message, frozen=True):
+    """What the tables say about a write."""
+
+    kept_bytes: int
+    """The size of the stream's committed text."""
+    is_repeated: bool
+    """Whether the write replays text that an earlier attempt has committed."""
+    cancellation: tuple[int, int] | None
+    """The journal index of the invocation's cancellation, and the number of steps before it."""
+
+
 class WriteStatus(IntEnum):
     """The result of a write."""
 

@@ -6,6 +6,8 @@ import asyncio
 from collections import Counter, defaultdict
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
+from itertools import count
 from random import Random
 
 import restate
@@ -83,8 +85,8 @@ def shop(ledger: Ledger, rng: Random) -> restate.VirtualObject:
         return await ctx.object_call(add, f"sum of {ctx.key()}", 0)
 
     @service.handler()
-    async def parallel(ctx: restate.ObjectContext, count: int) -> int:
-        steps = [step(ctx, 2 + number / 1000, str(number)) for number in range(count)]
+    async def parallel(ctx: restate.ObjectContext, width: int) -> int:
+        steps = [step(ctx, 2 + number / 1000, str(number)) for number in range(width)]
         await restate.gather(*steps)
         return len({await one for one in steps})
 
@@ -98,7 +100,43 @@ def shop(ledger: Ledger, rng: Random) -> restate.VirtualObject:
         await step(ctx, 0)
         await ctx.sleep(timedelta(hours=1))
 
-    return with_special_steps(service, ledger, rng)
+    return with_special_steps(with_races(service, ledger), ledger, rng)
+
+
+def with_races(service: restate.VirtualObject, ledger: Ledger) -> restate.VirtualObject:
+    async def work(name: str, seconds: float, fails: bool) -> None:
+        await ledger.step(name, seconds)
+        if fails:
+            raise RuntimeError("too slow")
+
+    def step(ctx, name, seconds, fails=False):
+        return ctx.run_typed(name, partial(work, name, seconds, fails))
+
+    @service.handler(invocation_retry_policy=ONCE)
+    async def hedges(ctx: restate.ObjectContext, fast_s: float) -> str:
+        slow = step(ctx, "slow", 5, fails=True)
+        return (await restate.select(slow=slow, fast=step(ctx, "fast", fast_s)))[0]
+
+    @service.handler(invocation_retry_policy=ONCE)
+    async def times_out(ctx: restate.ObjectContext) -> str:
+        timer = ctx.sleep(timedelta(seconds=2))
+        return (await restate.select(slow=step(ctx, "slow", 5, fails=True), timer=timer))[0]
+
+    @service.handler()
+    async def pipeline(ctx: restate.ObjectContext) -> None:
+        numbers = count()
+        async for done in restate.as_completed(step(ctx, "a", 0), step(ctx, "b", 5)):
+            await done
+            await step(ctx, f"mail {next(numbers)}", 2)
+
+    @service.handler()
+    async def in_turn(ctx: restate.ObjectContext) -> None:
+        """Its second step has a command from the start, but begins only when it is awaited."""
+        first, second = step(ctx, "a", 2), step(ctx, "b", 2)
+        await first
+        await second
+
+    return service
 
 
 def with_special_steps(service: restate.VirtualObject, ledger: Ledger, rng: Random):
@@ -134,7 +172,9 @@ def with_special_steps(service: restate.VirtualObject, ledger: Ledger, rng: Rand
                 if when != "late":
                     await out.write(text)
                 await ledger.step(f"{ctx.key()}/{text}", seconds)
-                await out.write(".")
+                for number in range(20):
+                    await out.write(f" {number}")
+                    await asyncio.sleep(seconds / 30)
             return text
 
         once = restate.RunOptions(max_attempts=1)
@@ -161,6 +201,10 @@ class MovingCluster:
     @property
     def leader(self) -> str | None:
         return self.cluster._machines.leader_of(0)
+
+    @property
+    def invoker(self):
+        return self.node(self.leader).partitions.processor(0).work.invoker
 
     async def begin(self, target: str, *argument: object) -> testing.Invocation:
         """Send a call to `Shop`, and wait until a further step has begun."""

@@ -14,6 +14,7 @@ from restate_node.roles.worker.leader.takeover import Takeover
 from restate_node.roles.worker.leader.term_reports import TermReports
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.types.messages.fabric import Swimlane
+from restate_node.types.messages.handover import LateWrite
 from restate_node.types.wal import StorePiece
 from tests.node.counting_cluster import run_for
 from tests.node.moves.moving_cluster import MovingCluster, now_s, run
@@ -21,6 +22,17 @@ from tests.node.test_hold import set_hold
 from tests.waiting import until
 
 AT_ONCE_S = 0.3
+
+
+def delay_takeover(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    run_takeover = Takeover.run
+
+    async def late(takeover: Takeover) -> None:
+        await asyncio.sleep(seconds)
+        await run_takeover(takeover)
+
+    monkeypatch.setattr(Takeover, "run", late)
+
 
 # ---------------------------------------------------------------- steps that are spared
 
@@ -58,6 +70,19 @@ def test_results_of_any_number_and_size_arrive(handler: str, argument: object) -
         assert await call.attach() == ("a" if handler == "writes" else argument)
         assert not moving.ledger.repeated()
         await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("handler", ["pipeline", "in_turn"])
+def test_the_request_ends_when_no_step_runs(handler: str) -> None:
+    """Goal: not before a step that is awaited later, and not after one that has never begun."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call, began_s = await moving.begin(f"a/{handler}"), now_s()
+        await moving.move()
+        await call.attach()
+        assert not moving.ledger.repeated() and now_s() - began_s < 8
 
     run(scenario)
 
@@ -153,18 +178,94 @@ def test_a_timer_ends_a_hold() -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("when", ["early", "late"])
-def test_a_step_that_writes_to_its_stream_runs_again(when: str) -> None:
-    """Goal: a refused write is not its result. How: the first write before or after the move."""
+def test_a_timer_before_the_move_ends_the_hold() -> None:
+    """Goal: also if the former leader has never sent it. How: that leader drains for 3 s first."""
 
     async def scenario(moving: MovingCluster) -> None:
-        call = await moving.begin("a/writes", when)
+        call = await moving.begin("a/races")
+        moving.invoker.drain()
+        await run_for(3)
         await moving.move()
-        assert len(moving.ledger.starts["a/words"]) == (2 if when == "early" else 1)
+        assert await asyncio.wait_for(call.attach(), AT_ONCE_S) == "timer"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_before_move", [False, True])
+def test_the_loser_of_a_race_fails_no_call(is_before_move: bool) -> None:
+    """Goal: a handler with one attempt returns the winner, whose result it has missed."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/hedges", 2)
+        if is_before_move:  # The result is reported, and the move comes before its receipt.
+            moving.invoker.find(call.raw_id).attempt.stored = lambda _: None
+            await run_for(2)
+        await moving.move()
+        assert await call.attach() == "fast"
+        assert len(moving.ledger.starts["fast"]) == 1
+
+    run(scenario)
+
+
+def test_a_failure_behind_a_missed_timer_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the timer has won. How: the new leader asks only after the step has failed."""
+    delay_takeover(monkeypatch, 1.5)
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/times_out")
+        moving.invoker.drain()
+        await run_for(4)
+        await moving.move()
+        assert await call.attach() == "timer" and not moving.ledger.cuts
+
+    run(scenario)
+
+
+# ---------------------------------------------------------------- streams
+
+
+async def read(call: testing.Invocation) -> list[tuple[str, object]]:
+    return [(event.kind, event.data) async for event in call.stream()]
+
+
+@pytest.mark.parametrize("event", ["move", "stop"])
+@pytest.mark.parametrize("when", ["early", "late"])
+@pytest.mark.parametrize("after_s", [0, 3.5])
+def test_a_step_that_writes_to_its_stream_finishes(event: str, when: str, after_s: float) -> None:
+    """Goal: readers get what they get without the move. How: before and among the writes."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        expected = await read(await moving.begin("control/writes", when))
+        call = await moving.begin("a/writes", when)
+        reading = asyncio.ensure_future(read(call))
+        await run_for(after_s)
+        await (moving.move() if event == "move" else moving.cluster.stop(moving.leader))
+        assert text_of(await reading) == text_of(expected) and expected[-1] == (await reading)[-1]
+        assert not moving.ledger.repeated() and moving.outcomes() == {"finished": 1}
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def text_of(events: list[tuple[str, object]]) -> str:
+    assert {kind for kind, _ in events} == {"chunk", "end"}
+    return "".join(data for kind, data in events if kind == "chunk")
+
+
+def test_a_former_leader_that_takes_no_writes_is_given_up() -> None:
+    """Goal: the refused write is not the step's result. How: no handler, as in release 0.13.0."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/writes", "late")
+        moving.node(moving.leader).fabric.router.forget(LateWrite)
+        await moving.move()
         assert await call.attach() == "words" and len(moving.ledger.starts["a/words"]) == 2
         await moving.check_nothing_is_left()
 
     run(scenario)
+
+
+# ---------------------------------------------------------------- holds that are given up
 
 
 def test_a_second_move_aborts_the_step() -> None:
@@ -231,18 +332,11 @@ def test_reports_of_another_invocation_with_the_same_id_do_not_count(monkeypatch
     """Goal: after a kill that the former leader has missed, the id's next invocation gets none of
     them. How: the kept run has another seed, and its result is in the first answer.
     """
-    run_takeover = Takeover.run
-
-    async def late(takeover: Takeover) -> None:
-        await asyncio.sleep(1)
-        await run_takeover(takeover)
-
-    monkeypatch.setattr(Takeover, "run", late)
+    delay_takeover(monkeypatch, 1)
 
     async def scenario(moving: MovingCluster) -> None:
         call = await moving.begin("a/one", 0.5)
-        invoker = moving.node(moving.leader).partitions.processor(0).work.invoker
-        invoker.find(call.raw_id).random_seed += 1
+        moving.invoker.find(call.raw_id).random_seed += 1
         await moving.move()
         assert await call.attach() == "a"
         assert moving.ledger.repeated() == ["a"] and not moving.ledger.cuts

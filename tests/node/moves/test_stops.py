@@ -158,6 +158,22 @@ def test_the_ports_close_after_the_last_step(nodes: int) -> None:
     run(scenario, nodes=nodes)
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(
+    ("call", "winner"), [(("a/hedges", 2), "fast"), (("a/times_out",), "timer")]
+)
+def test_the_loser_of_a_race_fails_no_call(nodes: int, call: tuple, winner: str) -> None:
+    """Goal: a handler with one attempt returns the winner, which has ended during the stop."""
+
+    async def scenario(moving: MovingCluster) -> None:
+        sent, leader = await moving.begin(*call), moving.leader
+        await stop(moving, leader)
+        await moving.cluster.start(leader)
+        assert await sent.attach() == winner
+
+    run(scenario, nodes=nodes)
+
+
 def test_a_lone_node_stores_sends_while_it_waits() -> None:
     """Goal: they run after the restart, so they do not delay the stop. How: a send each second."""
 

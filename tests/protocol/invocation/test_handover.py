@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from restate_node.protocol.invocation.handover import (
@@ -11,6 +12,7 @@ from restate_node.protocol.invocation.handover import (
     Release,
 )
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation, StopRun
+from restate_node.types.execution.journal import MessageType
 from restate_node.types.messages.handover import KeptRun, LateReport, LateReports
 from restate_node.types.wal import AttemptProgress
 
@@ -76,6 +78,35 @@ def test_an_event_during_a_request(event, answer, outcome):
     awaited = holds.awaited()
     event(holds)
     assert holds.release(awaited, answer) == [Release(A, True, outcome)]
+
+
+@pytest.mark.parametrize(
+    ("kinds", "entries_seen", "is_awaited", "is_excused"),
+    [
+        ([], 2, True, False),
+        ([MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION], 2, True, False),
+        ([MessageType.CALL_INVOCATION_ID_COMPLETION], 2, True, False),
+        ([MessageType.GET_LAZY_STATE_COMPLETION], 2, True, False),
+        ([MessageType.RUN_COMMAND, MessageType.SLEEP_COMPLETION], 2, False, True),
+        ([MessageType.CALL_COMPLETION], 2, False, True),
+        ([MessageType.SIGNAL_NOTIFICATION], 2, False, True),
+        ([MessageType.SLEEP_COMPLETION], None, False, False),
+    ],
+)
+def test_what_a_missed_entry_does_to_a_hold(kinds, entries_seen, is_awaited, is_excused):
+    """Goal: only news from outside ends it, and excuses only a handler that would have got it."""
+    holds = Holds()
+    holds.begin(LateReports((), (A,), (KeptRun(A, 1, 7, entries_seen),)))
+    holds.missed(A, kinds)
+    assert (holds.awaited() == (A,), holds.excuses_failure(A)) == (is_awaited, is_excused)
+
+
+def test_both_releases_read_a_kept_run():
+    """Goal: the field `entries_seen` is optional, and release 0.13.0 skips it."""
+    former = msgspec.defstruct("KeptRun", ["invocation", "run", "random_seed"], array_like=True)
+    encode, decode = msgspec.msgpack.encode, msgspec.msgpack.decode
+    assert decode(encode(KeptRun(A, 1, 7, 3)), type=former) == former(A, 1, 7)
+    assert decode(encode(former(A, 1, 7)), type=KeptRun) == KeptRun(A, 1, 7, None)
 
 
 @pytest.mark.parametrize(
