@@ -39,6 +39,10 @@ class Run(Protocol):
         """Write events for steps that have used up their own retries. The attempt goes on."""
         ...
 
+    def has_name(self, name: str) -> bool:
+        """Whether the invocation's object may already have this key, state key or promise."""
+        ...
+
     def joins_thread(self, destination: Destination) -> None:
         """Record that the worker still runs the thread of an earlier attempt."""
         ...
