@@ -42,6 +42,11 @@ async def video(ctx):
     await ctx.run_typed("encode", encode, restate.RunOptions(max_attempts=1))
 
 @jobs.handler()
+async def upload(ctx):
+    command = "touch begun; until [ -e go ]; do sleep 0.1; done; sleep 4"
+    return await ctx.run_typed("upload", lambda: subprocess.call(command, shell=True))
+
+@jobs.handler()
 async def mail(ctx):
     await ctx.run_typed("mail", lambda: {}["SMTP_HOST"], restate.RunOptions(max_attempts=1))
 
@@ -93,6 +98,23 @@ async def test_a_stop_of_all_processes_uses_no_attempt(directory: Path, home: Pa
         async with worker():
             assert await node.result(sent["invocationId"], END_S_MAX) is None
     assert (home / "begun").read_text() == ".."
+
+
+@pytest.mark.medium
+async def test_a_stop_waits_for_a_long_step(directory: Path, home: Path, worker) -> None:
+    """Goal: with default flags the step runs once, and one line names it. How: its subprocess ends
+    only after that line.
+    """
+    async with restate_node.embedded(None, directory) as node, worker() as stopping:
+        await read_until(stopping, b"serving")
+        sent = (await node.request("POST", "/Jobs/upload/send"))["invocationId"]
+        await until((home / "begun").exists, END_S_MAX)
+        stopping.terminate()
+        await read_until(stopping, f"60 minutes for the running steps of {sent} of Jobs/".encode())
+        (home / "go").touch()
+        assert await node.result(sent, END_S_MAX) == 0
+        assert b"the stop waits" not in await stopping.stdout.read()
+        assert await stopping.wait() == 0
 
 
 @pytest.mark.slow

@@ -280,7 +280,7 @@ async def test_a_stop_waits_longer_for_jobs(world, node, monkeypatch, caplog):
         return await long.astatus() == await short.astatus() == "started"
 
     await until(have_started, 0.5)
-    monkeypatch.setattr(LongSteps, "job_timeout_s", 25.0)
+    monkeypatch.setattr(LongSteps, "timeout_s", 25.0)
     await deploy(world, worker, jobs, "v1")
     assert (await short.aresult(0), await long.aresult()) == (1, 1)
     (line,) = [one for one in caplog.messages if "interrupts a job" in one]
@@ -302,7 +302,7 @@ async def test_cancel_reaches_a_replaced_worker(world, node, monkeypatch, versio
         finally:
             ended.set()
 
-    monkeypatch.setattr(LongSteps, "job_timeout_s", 25.0)
+    monkeypatch.setattr(LongSteps, "timeout_s", 25.0)
     jobs, task = release(export)
     worker = await world.connect(jobs, version="v1")
     job = await task.adelay()

@@ -19,7 +19,7 @@ FROZEN = {
     "connection.local_dialer": "start_helper",
     "connection.socket_pipe": "register_at_fork",
     "child_processes": "__init__ get_preparation_data register_at_fork register_at_fork "
-    "set_wakeup_fd signal start subprocess_exec subprocess_shell",
+    "set_wakeup_fd signal start subprocess_exec subprocess_shell system",
     "django_connections": "health_check_done health_check_enabled",
     "graceful_shutdown": "signal signal signal signal signal",
     "loop_thread": "settrace settrace",
@@ -28,6 +28,8 @@ FROZEN = {
     "recycling": "limit_max_requests max_requests",
     "temporary_worker": "_initializing fork signal signal signal signal",
     "web_servers": "post_fork_hook signal wsgi",
+    "witness": "fork signal",
+    "witness_client": "register_at_fork start_helper",
     "steps.loop_hooks": "run_in_executor run_in_executor run_sync_in_worker_thread "
     "set_task_factory set_task_factory",
     "steps.threads": "register_at_fork",

@@ -14,7 +14,7 @@ Patches:
     steps.loop_hooks    the loop's `run_in_executor`, and anyio's threads: a retry must find the
                         threads of its step. The task factory: `sys.exit` fails only one attempt
     child_processes     `Popen`, uvloop's subprocesses and `multiprocessing`: a child of a step must
-                        take no jobs, and the reaper must know it
+                        take no jobs, and the reaper must know it. `os.system`: its step has a child
     django_connections  the health check of a connection: a step is no request, so Django would keep
                         a dead one
     recycling           gunicorn's `max_requests`: a worker that waits for a step serves no pages
@@ -33,13 +33,14 @@ Signal handlers:
 
 Hooks at a fork, which keep the parent's state out of the child:
 
-    connection.socket_pipe, steps.threads, versions.code_version, child_processes
+    connection.socket_pipe, steps.threads, versions.code_version, child_processes, witness_client
 
-Helper processes, of which `helper_processes` starts the first three:
+Helper processes, of which `helper_processes` starts the first four:
 
     connection.local_dialer   the embedded node
     connection.liveness       the watchdog of `connect`: it renews leases while a step holds the GIL
     reaper_client, reaper     ends the children of unfinished steps, which would run beside a retry
+    witness_client, witness   notes the stop signals that reach the children of steps
     temporary_worker          runs the handlers while a server's master waits for a result
 
 `log_forwarding` and `tracing` change nothing. They pass the node's log to Python's logging, and the

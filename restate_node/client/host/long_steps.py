@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import ClassVar, Final
 
@@ -9,6 +10,10 @@ from restate_node.client.host.log_forwarding import logger
 
 LONG_S: Final = 5.0
 """A longer wait for a step is logged."""
+NAMED_MAX: Final = 5
+WAITS: Final = (
+    "the stop waits up to %.0f minutes for the running steps of %s%s: a second signal ends them now"
+)
 
 
 class Conflict(StrEnum):
@@ -26,10 +31,17 @@ class LongSteps:
     """Logs the warning for a long step that delays this process's end, or is interrupted by it."""
 
     remedy: ClassVar[str] = "run long steps in a process of their own, with `restate-node worker`"
-    job_timeout_s: ClassVar[float] = 0.0
-    """The stop timeout of jobs, if that is longer. Only `restate-node worker` sets it. During the
-    stop, it returns to 0 once no job needs it.
+    timeout_s: ClassVar[float] = 0.0
+    """How long running steps may go on, if that is longer than the stop timeout. Only `restate-node
+    worker` sets it. During the stop, it returns to 0 once no step needs it.
     """
+
+    @classmethod
+    def announce_wait(cls, handlers: Mapping[str, str]) -> None:
+        """Log what the stop waits for. `handlers` has the handler's path of each invocation."""
+        named = [f"{one} of {path.removeprefix('/invoke/')}" for one, path in handlers.items()]
+        more = f" and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
+        logger.warning(WAITS, cls.timeout_s / 60, ", ".join(named[:NAMED_MAX]), more)
 
     @classmethod
     def warn(cls, conflict: Conflict, invocation: str = "") -> None:

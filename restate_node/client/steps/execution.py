@@ -249,6 +249,8 @@ class Execution:
         del self.running[step]
         if step.result is None and step.error is None and not step.is_unwanted:
             self.forget(step)
+        elif self.stream is None and step.error and step.is_interruption(step.error):
+            self.forget(step)  # Otherwise a terminal error would be stored as its result.
         elif self.stream is None and self.steps.get(step.position) is step:
             self.steps[step.position] = self.steps.pop(step.position)
         if self.stream is None:

@@ -93,7 +93,6 @@ class HostDriver:
         if kind is Kind.REUSED_PROCESS:
             self._final_status(self._ask("enqueue", kind, f"{name}/former", []))
         plan = ["convert" if ending in rules.TO_GROUP else "wait"]
-        plan += ["slowly"] if self._host in rules.WITH_SLOW_SUBPROCESS else []
         plan += ["pool"] if ending is Ending.PROGRAM_ENDS else []
         plan += ["raise"] if ending in rules.RAISING else []
         task = kind + "_with_retry" * (ending is Ending.RAISES_WITH_RETRY)

@@ -2,7 +2,6 @@
 
 wait      until its gate opens, or until it is cancelled. Only its first run waits
 convert   the same, in a subprocess
-slowly    that subprocess needs three seconds to end after a signal
 pool      use a process pool. The first run does so when its program has begun to end
 raise     raise at its end, instead of returning
 """
@@ -27,7 +26,8 @@ from restate_node.tasks.django.api import base, signals
 LEDGER = Path("../ledger")
 POLL_S = 0.05
 SHORT_LIMIT_S, LONG_LIMIT_S = 2, 600
-SLOW_CONVERTER = "trap 'sleep 3; exit 255' TERM INT; (echo; exec cat)"
+CONVERTER = "sh", "-c", "echo; exec cat"
+"""A subprocess that prints a line when it is ready for a signal."""
 
 jobs = restate_node.Tasks("Jobs")
 
@@ -68,11 +68,6 @@ def must_wait(job):
     return os.path.exists(gate_of(job))
 
 
-def converter_of(plan):
-    """The command of a subprocess that prints a line when it is ready for a signal."""
-    return "sh", "-c", SLOW_CONVERTER if "slowly" in plan else "echo; exec cat"
-
-
 def use_pool(*, at_exit):
     from restate_node.sdk.step_host import STEP_HOST
 
@@ -91,12 +86,12 @@ def work(job, plan):
         if "convert" in plan:
             with (
                 open(gate_of(job)) as gate,
-                subprocess.Popen(converter_of(plan), stdin=gate, stdout=PIPE) as converter,
+                subprocess.Popen(CONVERTER, stdin=gate, stdout=PIPE) as converter,
             ):
                 converter.stdout.readline()
                 note(job, "waits")
             if converter.returncode:
-                raise OSError("the converter has failed")
+                raise restate.TerminalError("the converter has failed")
         if "pool" in plan:
             use_pool(at_exit="wait" in plan)
         if "raise" in plan:
@@ -116,9 +111,7 @@ async def async_work(job, plan, *, has_own_loop=True):
                 await asyncio.sleep(POLL_S)
         if "convert" in plan:
             gate = os.open(gate_of(job), os.O_RDONLY)
-            converter = await asyncio.create_subprocess_exec(
-                *converter_of(plan), stdin=gate, stdout=PIPE
-            )
+            converter = await asyncio.create_subprocess_exec(*CONVERTER, stdin=gate, stdout=PIPE)
             os.close(gate)
             await converter.stdout.readline()
             note(job, "waits")

@@ -14,7 +14,7 @@ from restate_node.tasks.django.backend import served_nodes
 
 PASSED_ON: Final = {
     "concurrency": "The most tasks that run at once.",
-    "stop-timeout": "How long running tasks may take after SIGTERM, such as 10m. By default 25s.",
+    "stop-timeout": "How long running tasks may take after SIGTERM, such as 10m. By default 1h.",
     "code-version": "Names the code, such as a commit.",
 }
 
