@@ -158,6 +158,11 @@ async def set_up_services(application: object, node: object) -> None:
             await set_up(node)
 
 
+def encodes_values(ctx: object) -> bool:
+    """Whether the application of this handler has a codec."""
+    return getattr(ctx, "journal_codec", None) is not None
+
+
 def has_codec(application: object) -> bool:
     return getattr(endpoint_of(application), "journal_value_codec", None) is not None
 

@@ -108,7 +108,7 @@ class TaskFunction:
         fails.
         """
         try:
-            return self.signature.encode_result(result)
+            return self.signature.encode_result(result, has_details=attempt.arguments.reads_details)
         except TypeError as error:
             if attempt.arguments.signature is None and not attempt.is_scheduled:
                 raise restate.TerminalError(str(error)) from None

@@ -8,9 +8,11 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Final, Generic, TypeVar
 
 from restate_node.tasks import node_calls
+from restate_node.tasks.errors import JobNotFoundError
 from restate_node.tasks.node_access import ACCESS, aask, ask
 from restate_node.tasks.records import Json
 from restate_node.types.execution.jobs import JobStatus
@@ -20,6 +22,10 @@ Result = TypeVar("Result", covariant=True)
 RELAYED_WAIT_S_MAX: Final = 1.0
 """The longest single wait for a result in a job's process. That process makes one call at a time,
 so it splits longer waits."""
+NOT_COMMITTED: Final = (
+    "the job is enqueued when its transaction commits, and that has not happened: use the job "
+    "after the commit, or send it with using(on_commit=False)"
+)
 
 
 class Job(Generic[Result]):
@@ -33,6 +39,8 @@ class Job(Generic[Result]):
     ) -> None:
         self.id = id
         """The id of its invocation, such as `inv_1…`."""
+        self.awaits_commit = False
+        """Whether `delay` was called in a transaction that has not committed."""
         self._restore = restore
         self._eager = eager
 
@@ -48,10 +56,11 @@ class Job(Generic[Result]):
         Raises:
             JobFailedError: The job has failed. This and the next two are a `restate.HttpError`.
             JobCancelledError: The job was cancelled.
-            JobNotFoundError: The node does not have the job.
+            JobNotFoundError: The node does not have the job, or its transaction has not committed.
             TypeError: The job has succeeded, but its result does not fit the annotation.
             TimeoutError: The job has not ended in time, and goes on.
         """
+        self._check_sent()
         if self.id in self._eager:
             return self._restore(self._eager[self.id])
         if ACCESS.relay is not None:
@@ -72,11 +81,16 @@ class Job(Generic[Result]):
 
         Returns:
             False if it has ended, is unknown, or was cancelled before.
+
+        Raises:
+            JobNotFoundError: The job's transaction has not committed.
         """
+        self._check_sent()
         return self.id not in self._eager and ask(partial(node_calls.cancel, self.id))
 
     async def aresult(self, timeout_s: float | None = None) -> Result:
         """The async form of `result`."""
+        self._check_sent()
         if self.id in self._eager:
             return self.result()
         if ACCESS.relay is not None:
@@ -93,7 +107,12 @@ class Job(Generic[Result]):
 
     async def acancel(self) -> bool:
         """The async form of `cancel`."""
+        self._check_sent()
         return self.id not in self._eager and await aask(partial(node_calls.cancel, self.id))
+
+    def _check_sent(self) -> None:
+        if self.awaits_commit:
+            raise JobNotFoundError(HTTPStatus.NOT_FOUND.value, NOT_COMMITTED)
 
     def _wait(self, timeout_s: float | None) -> Json:
         return ask(partial(node_calls.result, self.id, timeout_s), needs_handlers=True)

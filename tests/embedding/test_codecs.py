@@ -61,6 +61,26 @@ async def test_a_codec_covers_each_path(directory):
         assert not any(b"a-private-diagnosis" in file.read_bytes() for file in files)
 
 
+@pytest.mark.medium
+async def test_a_stream_needs_consent_to_plain_text(directory):
+    """Goal: no chunk bypasses the codec unasked. How: a step streams without and with consent."""
+    chat = restate.Service("Chat")
+
+    @chat.handler()
+    async def answer(ctx, plain_text: bool):
+        async def ask():
+            async with restate_node.stream(ctx, "answer", plain_text=plain_text) as writer:
+                await writer.write("a diagnosis")
+            return "written"
+
+        return await ctx.run_typed("ask", ask, restate.RunOptions(max_attempts=1))
+
+    async with restate_node.embedded(with_codec(chat), directory, version="1") as node:
+        with pytest.raises(restate.HttpError, match="pass plain_text=True"):
+            await node.client.service_call(answer, False)
+        assert await node.client.service_call(answer, True) == "written"
+
+
 @pytest.mark.slow
 def test_a_connected_caller_can_have_a_codec():
     """Goal: it needs no name. Without a codec, no services are a mistake. How: build both."""

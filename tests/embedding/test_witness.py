@@ -20,7 +20,6 @@ ASKING = """
 import os, signal, time
 from restate_node.client.host.witness_client import WITNESS
 
-os.setpgid(0, 0)
 signal.signal(signal.SIGINT, lambda *_: None)
 signal.signal(signal.SIGTERM, lambda *_: None)
 WITNESS.start()

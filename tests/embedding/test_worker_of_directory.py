@@ -14,6 +14,8 @@ import pytest
 import restate
 
 import restate_node
+from restate_node.client.connection import local_dialer
+from restate_node.embedding import ConfigurationError
 from tests.embedding.embedded_nodes import END_S_MAX, fetch, node_has_ended, output_of, running
 from tests.ports import free_ports
 from tests.waiting import until
@@ -98,6 +100,22 @@ async def test_a_stop_of_all_processes_uses_no_attempt(directory: Path, home: Pa
         async with worker():
             assert await node.result(sent["invocationId"], END_S_MAX) is None
     assert (home / "begun").read_text() == ".."
+
+
+@pytest.mark.medium
+async def test_a_caller_creates_no_relative_directory(home: Path, worker, monkeypatch) -> None:
+    """Goal: it fails in another directory, and finds a worker that starts with it. How: both."""
+    monkeypatch.chdir(home)
+    with monkeypatch.context() as patch:
+        patch.setattr(local_dialer, "CREATION_S_MAX", 0)
+        for app in (None, restate.app([])):
+            with pytest.raises(ConfigurationError, match="data does not exist"):
+                await restate_node.embedded(app, "data").__aenter__()
+    assert not (home / "data").exists()
+    monkeypatch.setattr(local_dialer, "CREATION_S_MAX", END_S_MAX)
+    async with worker() as process, restate_node.embedded(None, "data") as node:
+        await read_until(process, b"serving")
+        assert await node.request("POST", "/Jobs/pid") == process.pid
 
 
 @pytest.mark.medium

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import nullcontext
 from dataclasses import InitVar, dataclass, field, fields, make_dataclass
 from datetime import datetime
 from http import HTTPMethod
@@ -15,7 +16,6 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from restate_node.tasks import changed_fields
-from restate_node.tasks.job_log import warn_once
 from restate_node.tasks.unset_fields import HEADER_BYTES_MAX
 from restate_node.tasks.values import Signature
 from tests.tasks.test_task_values import echo_of
@@ -150,16 +150,17 @@ def test_a_field_that_json_lacks_is_built_anew() -> None:
         (datetime, type("Timestamp", (datetime,), {})(2030, 1, 2), True),
     ],
 )
-def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bool) -> None:
+def test_a_derived_field_arrives_intact_or_is_refused(hint, value, arrives: bool) -> None:
     """Goal: a job never gets another type than its class builds. How: a field with init=False."""
     kind = make_dataclass("Cart", [("index", hint, field(init=False, default="built anew"))])
     sent = kind()
     sent.index = value
-    assert arrived(kind, sent).index == (value if arrives else "built anew")
+    with nullcontext() if arrives else pytest.raises(TypeError, match="index has init=False"):
+        assert arrived(kind, sent).index == value
 
 
 @pytest.mark.parametrize(
-    ("build", "value", "warns"),
+    ("build", "value", "is_refused"),
     [
         (lambda: defaultdict(int), defaultdict(int, lamp=2), True),
         (dict, {"user": "ada", "form": OrderedDict(gift=True)}, True),
@@ -168,20 +169,19 @@ def test_a_derived_field_arrives_intact_or_stays_behind(hint, value, arrives: bo
         (lambda: Counter("a"), Counter(), True),
         (lambda: defaultdict(int), defaultdict(int), False),
         (lambda: [threading.Lock()], [threading.Lock()], False),
-        (lambda: None, Counter(), False),
+        (lambda: None, Counter(), True),
+        (lambda: Counter("a"), Counter("aa"), True),
         (dict, {"lamp": 2}, False),
         (threading.Lock, threading.Lock(), False),
     ],
 )
-def test_items_that_stay_behind_get_one_warning(build, value, warns: bool, caplog) -> None:
-    """Goal: no derived container arrives silently with other items. How: send two carts twice."""
-    warn_once.cache_clear()
+def test_items_never_stay_behind(build, value, is_refused: bool) -> None:
+    """Goal: no derived container arrives with other items. How: send two carts."""
     kind = make_dataclass("Cart", [("index", Any, field(init=False, default_factory=build))])
     sent = kind()
     sent.index = value
-    for _ in range(2):
-        arrived(list[kind], [sent, sent])
-    assert [".Cart.index has init=False" in one for one in caplog.messages] == [True] * warns
+    with pytest.raises(TypeError, match="index has init=False") if is_refused else nullcontext():
+        assert len(arrived(list[kind], [sent, sent])) == 2
 
 
 def test_a_tuple_does_not_hold_a_derived_field_back() -> None:
@@ -236,3 +236,27 @@ def test_what_cannot_arrive_is_refused(monkeypatch) -> None:
     monkeypatch.setattr("restate_node.tasks.values.HEADER_BYTES_MAX", HEADER_BYTES_MAX // 1000)
     with pytest.raises(ValueError, match="too many dataclasses"):
         echo_of(list[Price]).delay([Price(cents) for cents in range(100)])
+
+
+def test_a_large_cache_is_refused(monkeypatch) -> None:
+    """Goal: no field is left out for its size. How: fields with init=False fill the header."""
+    monkeypatch.setattr("restate_node.tasks.values.HEADER_BYTES_MAX", HEADER_BYTES_MAX // 1000)
+    with pytest.raises(ValueError, match="too many dataclasses"):
+        arrived(list[Basket], [Basket({}) for _ in range(20)])
+
+
+def test_a_result_keeps_the_fields_that_its_class_would_change() -> None:
+    """Goal: as an argument does. How: return a basket with a random id, and with prices."""
+    basket = Basket({"a": [Price(1)]})
+    assert repr(echo_of(Basket).delay(basket).result()) == repr(basket)
+
+
+def test_a_new_derived_field_does_not_fit_older_code() -> None:
+    """Goal: its job waits, as for any new field. How: only the caller's class has it."""
+    before = make_dataclass("Cart", [("number", int)])
+    after = make_dataclass("Cart", [("number", int), ("total", int, field(init=False, default=0))])
+    cart = after(7)
+    cart.total = 500
+    sent = Signature(echo_of(after).__wrapped__, "echo").encode([cart], {})
+    with pytest.raises(TypeError, match="Cart has no field 'total'"):
+        Signature(echo_of(before).__wrapped__, "echo").check(sent)

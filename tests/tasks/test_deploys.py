@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 from dataclasses import make_dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import wraps
 from itertools import pairwise
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -347,22 +348,46 @@ async def test_a_value_that_is_no_longer_valid(world, node):
         await job.aresult(3)
 
 
-@pytest.mark.parametrize(
-    ("extra", "seen"), [("ignore", "a=1"), ("allow", "a=1 b=2"), ("forbid", "a=1 b=2")]
-)
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
 @with_caller
-async def test_a_model_decides_on_a_new_field(world, node, caplog, extra, seen):
-    """Goal: the job waits only if the old model forbids the field. How: the caller comes first."""
+async def test_a_new_field_of_a_model_arrives(world, node, extra):
+    """Goal: the job waits unless the old model keeps the field. How: the caller comes first."""
     before = pydantic.create_model("Order", __config__={"extra": extra}, a=int)
     after = pydantic.create_model("Order", __base__=before, b=(int, 0))
     (old, _), (new, task) = release(taking(before)), release(taking(after))
     worker = await world.connect(old)
     job = await task.adelay(after(a=1, b=2))
     await asyncio.sleep(3)
-    assert await job.astatus() == ("waiting" if extra == "forbid" else "succeeded")
+    assert await job.astatus() == ("succeeded" if extra == "allow" else "waiting")
     await deploy(world, worker, new, "v2")
-    assert await job.aresult(3) == seen
-    assert caplog.text.count("without the field 'b' of its argument order") == (extra == "ignore")
+    assert await job.aresult(3) == "a=1 b=2"
+
+
+@with_caller
+async def test_a_renamed_field_of_a_model_arrives(world, node):
+    """Goal: a waiting job runs if the new model reads its field. How: the old name as alias."""
+    names = pydantic.AliasChoices("cents", "amount")
+    before = pydantic.create_model("Order", amount=int)
+    after = pydantic.create_model("Order", cents=(int, pydantic.Field(5, validation_alias=names)))
+    (_, task), (new, _) = release(taking(before)), release(taking(after))
+    await world.connect(new)
+    for cents in (5, 500):
+        assert await (await task.adelay(before(amount=cents))).aresult(3) == f"cents={cents}"
+
+
+@with_caller
+async def test_a_datetime_keeps_its_zone_both_ways(world, node):
+    """Goal: its name passes the node. How: add a week across the start of daylight saving."""
+
+    async def postpone(start):
+        return start + timedelta(days=7)
+
+    jobs, task = release(postpone)
+    await world.connect(jobs)
+    start = datetime(2027, 3, 25, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+    job = await task.adelay(start)
+    for result in (await job.aresult(3), await jobs.job(job.id).aresult(3)):
+        assert repr(result) == repr(await postpone(start))
 
 
 @with_caller

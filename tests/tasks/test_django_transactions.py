@@ -1,4 +1,4 @@
-"""Django's backend stores a job only when the transaction of its caller commits."""
+"""A job is stored only when the transaction of its caller commits."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 async def test_a_job_waits_for_the_commit(env: dict[str, str]) -> None:
     """Goal: no job misses the rows of its transaction, and none outlives a rollback. How: the
-    program asserts this for `enqueue` and `delay_on_commit`.
+    program asserts this for `enqueue`, `delay` and `delay_on_commit`.
     """
     code, printed = await output_of("-m", "tests.tasks.library.transactions", env=env)
     assert code == 0, printed

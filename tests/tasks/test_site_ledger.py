@@ -123,7 +123,7 @@ def install(home: Path, release: int, node: dict[str, str]) -> None:
     home.mkdir(exist_ok=True)
     parameters = ", ".join(f"since_{one}=0" for one in range(release + 1))
     added = "".join(ADDED.format(release=one) for one in range(release + 1))
-    (home / "settings.py").write_text(SETTINGS.format(node=node))
+    (home / "settings.py").write_text(SETTINGS.format(node=node | {"service": "DjangoTasks"}))
     (home / "shop.py").write_text(SHOP.format(release=release, parameters=parameters) + added)
     (home / "site_program.py").write_text(SITE.format(release=release))
 

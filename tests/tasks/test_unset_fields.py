@@ -70,11 +70,11 @@ def test_the_arguments_have_all_fields() -> None:
     assert json.loads(text) == {"given": {"Name": None, "inner": None}}
 
 
-def test_a_header_beyond_its_limit(monkeypatch, caplog) -> None:
-    """Goal: the job is still accepted, with a warning. How: a tiny limit."""
+def test_a_header_beyond_its_limit(monkeypatch) -> None:
+    """Goal: no job runs with all fields set instead. How: a tiny limit."""
     monkeypatch.setattr(unset_fields, "HEADER_BYTES_MAX", 4)
-    assert signature(Changes).encode([NOTHING], {}).unset is None
-    assert "too many models" in caplog.text
+    with pytest.raises(ValueError, match="too many models"):
+        signature(Changes).encode([NOTHING], {})
 
 
 @pytest.mark.parametrize("header", ["", "é", "AAAA", "eJwzBAAAMgAy"])

@@ -1,12 +1,14 @@
 """What is shown of a step that has failed for good. In virtual time."""
 
 import asyncio
+import time
 from unittest.mock import patch
 
 import pytest
 import restate
 from restate.exceptions import RetryableError
 
+from restate_node.client.host.witness_client import WITNESS
 from restate_node.protocol.partition.invocations import incidents
 from tests.workers.step_lab import ONCE, in_lab
 
@@ -71,16 +73,16 @@ async def test_a_handled_error_is_no_failure(lab):
     assert listed.failure == "[500] sold out"
 
 
-@pytest.mark.parametrize(("fails_after_s", "runs"), [(0.5, 2), (4, 1)])
+@pytest.mark.parametrize(("is_signalled", "runs"), [(True, 2), (False, 1)])
 @in_lab
-async def test_a_failure_during_a_stop(lab, fails_after_s, runs):
+async def test_a_failure_during_a_stop(lab, monkeypatch, is_signalled, runs):
     """Goal: it uses the step's attempt, unless the signal may have caused it. How: a charge with
-    one attempt fails right after its worker's stop has begun, or later.
+    one attempt fails during its worker's stop, with or without a signal to all processes.
     """
 
     async def charge():
         lab.starts["charge"] += 1
-        await asyncio.sleep(fails_after_s)
+        await asyncio.sleep(0.5)
         raise TimeoutError("the bank has not answered")
 
     async def handler(ctx):
@@ -89,6 +91,8 @@ async def test_a_failure_during_a_stop(lab, fails_after_s, runs):
     await lab.open(handler, ("node-1",))
     call = lab.call()
     await lab.begun()
+    signal_s = time.monotonic() if is_signalled else 0
+    monkeypatch.setattr(WITNESS, "last_signal_s", lambda: signal_s)
     await lab.workers.popitem()[1].stop()
     await lab.add_worker()
     with pytest.raises(restate.HttpError, match="the bank"):

@@ -45,6 +45,8 @@ STARTS_MAX: Final = 3
 YIELD_S: Final = 0.3
 """How long a process without node options leaves the restart of the node to a process with options,
 which would otherwise replace the new node again."""
+CREATION_S_MAX: Final = 15.0
+"""How long a process that only calls waits for its directory: its worker may start with it."""
 
 
 class LocalDialer:
@@ -55,7 +57,10 @@ class LocalDialer:
     pause_s = 0.02
     takes_attempts_back = False
 
-    def __init__(self, directory: Path, options: EmbeddedOptions | None) -> None:
+    def __init__(
+        self, directory: Path, options: EmbeddedOptions | None, *, may_create: bool = True
+    ) -> None:
+        self._may_create = may_create
         self._directory = directory
         self._options = options
         self._failed_starts = 0
@@ -65,6 +70,8 @@ class LocalDialer:
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
         """Implements `Dialer.join`."""
         try:
+            if not self._may_create:
+                await _until_created(self._directory)
             if not self._may_start and _is_free(prepare_home(self._directory)):
                 self._may_start = True
                 await asyncio.sleep(YIELD_S)
@@ -131,6 +138,22 @@ class LocalDialer:
         if self._node_pid and os.getpid() == 1:
             with suppress(ChildProcessError):
                 os.waitpid(self._node_pid, os.WNOHANG)
+
+
+async def _until_created(directory: Path) -> None:
+    """Wait until another process has created the directory. Raises ConfigurationError.
+
+    Under cron, a relative path names another directory, in which no worker would get the calls.
+    """
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + CREATION_S_MAX
+    while not directory.exists():  # noqa: ASYNC240
+        if loop.time() >= end_s:
+            raise ConfigurationError(
+                f"{directory} does not exist, so no worker would get the calls of this process: "
+                "start the application first, or give an absolute path"
+            )
+        await asyncio.sleep(LocalDialer.pause_s)
 
 
 def _is_free(home: Path) -> bool:

@@ -4,13 +4,18 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import django
+import pytest
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 
 from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import NotSentError
 from restate_node.tasks.django.options import BackendOptions
 
-settings.TASKS["default"]["OPTIONS"] = {"connect": sys.argv[1], "request_timeout_s": 0.1}
+options = {"connect": sys.argv[1], "request_timeout_s": 0.1}
+with pytest.raises(ImproperlyConfigured, match=r"needs a 'service'.* in 'DjangoTasks_bulk'"):
+    BackendOptions.of("bulk", options)
+settings.TASKS["default"]["OPTIONS"] = options | {"service": "Library"}
 django.setup()
 
 from tests.tasks.library.tasks import count  # noqa: E402

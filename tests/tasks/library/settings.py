@@ -6,6 +6,7 @@ HOME = os.environ["LIBRARY_HOME"]
 SECRET_KEY = "test"
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "restate_node.tasks.django"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{HOME}/db"}}
+DATABASES["other"] = DATABASES["default"] | {"NAME": f"{HOME}/other"}
 TASKS = {
     "default": {
         "BACKEND": "restate_node.tasks.django.backend.Backend",

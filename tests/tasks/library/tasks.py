@@ -35,6 +35,9 @@ def break_connection() -> int:
     return os.getpid()
 
 
+def undecorated() -> None: ...
+
+
 @jobs.task
 async def count_async() -> int:
     return await Group.objects.acount()

@@ -3,11 +3,14 @@
 from contextlib import suppress
 
 import django
+import pytest
 from django.db import transaction
+
+from restate_node.tasks import JobNotFoundError
 
 django.setup()
 
-from tests.tasks.library.tasks import count, jobs  # noqa: E402
+from tests.tasks.library.tasks import count, count_async, jobs  # noqa: E402
 
 
 def statuses(*results):
@@ -21,6 +24,26 @@ with transaction.atomic():
     committed = count.enqueue()
     assert statuses(rolled_back, committed) == [None, None]
 assert statuses(rolled_back, committed) == [None, "waiting"]
+
+limited = jobs.task(name="limited", concurrency=1)(lambda: None)
+with transaction.atomic():
+    sent = count_async.delay(), limited.delay(), limited.using(key="7").delay()
+    ids = [job.id for job in sent]
+    with suppress(OSError), transaction.atomic():
+        rolled_back, audit = count_async.delay(), count_async.using(on_commit=False).delay()
+        raise OSError
+    assert statuses(*sent, rolled_back, audit) == [None, None, None, None, "waiting"]
+    for use in (sent[0].result, sent[0].cancel):
+        with pytest.raises(JobNotFoundError, match="when its transaction commits"):
+            use()
+assert statuses(*sent, rolled_back) == ["waiting", "waiting", "waiting", None]
+assert [job.id for job in sent] == ids
+
+with transaction.atomic(using="other"):
+    with transaction.atomic():
+        in_both = count_async.delay(), count.enqueue()
+    assert statuses(*in_both) == [None, None]
+assert statuses(*in_both) == ["waiting", "waiting"]
 
 jobs.eager, ran = True, []
 note = jobs.task(name="note")(lambda what: ran.append(what))

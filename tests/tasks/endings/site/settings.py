@@ -10,6 +10,6 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "../dat
 TASKS = {
     "default": {
         "BACKEND": "restate_node.tasks.django.backend.Backend",
-        "OPTIONS": NODE | {"include": ["kinds.jobs"]},
+        "OPTIONS": NODE | {"service": "DjangoTasks", "include": ["kinds.jobs"]},
     }
 }
