@@ -245,6 +245,32 @@ async def test_a_result_waits_within_a_bound(lab, monkeypatch, bytes_max, starts
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("size", [2**20 - 2, 2**20 - 1, 3 * 2**20 + 7])
+@in_lab
+async def test_a_large_result_outlasts_its_worker(lab, size):
+    """Goal: it is stored whole. How: the step ends during a pause; replace the worker."""
+    text = ("0123456" * size)[:size]
+
+    async def export() -> str:
+        lab.starts["export"] += 1
+        await asyncio.sleep(2)
+        return text
+
+    async def handler(ctx):
+        return await ctx.run_typed("export", export) == text
+
+    await lab.open(handler, (), size=2)
+    invocation = await lab.send()
+    await lab.begun()
+    await lab.operate(invocation, "pause")
+    await lab.workers.popitem()[1].stop()
+    await lab.add_worker()
+    await lab.operate(invocation, "resume")
+    assert await lab.caller.run(lab.caller.node.result(invocation, 30)) is True
+    assert lab.starts == {"export": 1}
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize("attempts", [1, 9], ids=["paused", "backing off"])
 @in_lab
 async def test_a_result_is_stored_without_an_attempt(lab, attempts):

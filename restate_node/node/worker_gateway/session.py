@@ -17,7 +17,6 @@ from typing import Annotated, Any, Final, Protocol
 
 import msgspec
 
-from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.asgi import Scope
@@ -27,10 +26,8 @@ from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.types.cluster.hosts import host_of
-from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.ids import GenerationalNodeId
-from restate_node.types.messages.fabric import RpcFailure
-from restate_node.types.messages.workers import StepResultStored, StoreStepResult, WorkerState
+from restate_node.types.messages.workers import WorkerState
 from restate_node.types.workers import link as paths
 from restate_node.types.workers.link import (
     SERIES_BYTES,
@@ -46,7 +43,6 @@ from restate_node.worker_pool.worker import PreemptionReason, Worker
 
 OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16
-RESULT_BYTES_MAX: Final = 1024 * 1024
 PROCESS_BYTES_MAX: Final = 64
 COUNTS_BYTES_MAX: Final = 16 * 1024
 _Count = Annotated[int, msgspec.Meta(gt=0, lt=1 << 31)]
@@ -277,22 +273,10 @@ class LinkSession:
         """Pass a step's result to the leader of its partition. Returns the status of the answer."""
         header = dict(stream.head[2]).get(paths.STEP_HEADER, "")
         step = msgspec.json.decode(header, type=paths.FinishedStep)
-        value = await stream.receive_all(RESULT_BYTES_MAX)
-        holder, node = self._holder, self._apis.node
+        holder = self._holder
         if holder is None or step.invocation not in self._process.leases:
             return paths.REFUSED
-        try:
-            invocation = parse_id_text(step.invocation)
-            answer = await node.parts.calls.call(
-                partition_key_of_id(invocation),
-                lambda partition: StoreStepResult(partition, invocation, holder.uri, step, value),
-                StepResultStored,
-            )
-        except LeaderTimeout:
-            return paths.NOT_NOW
-        except (ValueError, OverflowError, RpcFailure):
-            return paths.REFUSED
-        return 200 if answer.is_stored else paths.REFUSED
+        return await self._apis.step_results.store(step, holder.uri, stream)
 
     async def _hear_watchdog(self, stream: LinkStream) -> None:
         """Renew or revoke the leases of the process that a watchdog names. The id of a process is a

@@ -33,7 +33,7 @@ def completion_for(
     deployment = deployment_at(services.schema.value, request.uri)
     if deployment is None or record.target.service not in deployment.services:
         return None
-    if MARK in request.value or not 0 <= step.position < record.entries:
+    if (MARK in request.value and not request.pieces) or not 0 <= step.position < record.entries:
         return None
     indexes = range(min(record.entries, ENTRIES_SEARCHED_MAX))
     entries = (read_entry(store, invocation, index) for index in indexes)
