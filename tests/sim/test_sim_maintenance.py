@@ -37,16 +37,20 @@ def test_restarts_keep_to_the_budget_and_change_no_other_fault() -> None:
 
 @pytest.mark.medium
 def test_planned_moves_repeat_no_step() -> None:
-    """Goal: K6 and all other invariants. How: a rolling restart and pins, without a fault."""
+    """Goal: K6, K8 and all other invariants. How: a rolling restart and pins, without a fault."""
     report = run_seed(RunOptions(1, None, WORLD, NO_FAULTS))
     assert report.is_green, failure_text(report)
 
 
 @pytest.mark.medium
-def test_a_release_before_the_reports_is_found() -> None:
-    """Goal: those moves hand over running steps, and K6 sees them. How: plant the bug."""
-    report = run_seed(RunOptions(1, "release-before-reports", WORLD, NO_FAULTS))
-    assert any(finding.startswith("K6") for finding in report.findings)
+@pytest.mark.parametrize(
+    ("bug", "invariant"),
+    [("release-before-reports", "K6"), ("missed-timer-holds", "K8"), ("loser-fails-call", "K8")],
+)
+def test_a_bug_in_the_handover_is_found(bug: str, invariant: str) -> None:
+    """Goal: those moves hand over running steps, and the checkers see them. How: plant the bug."""
+    report = run_seed(RunOptions(1, bug, WORLD, NO_FAULTS))
+    assert any(finding.startswith(invariant) for finding in report.findings)
 
 
 @pytest.mark.slow

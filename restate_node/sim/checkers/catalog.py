@@ -40,6 +40,7 @@ from restate_node.sim.checkers import (
     outage_recovery,
     outcome_consistency,
     placement_stability,
+    race_outcomes,
     raft_leader_complete,
     raft_logs_match,
     raft_state_machine,
@@ -132,5 +133,6 @@ CHECKERS: Final[tuple[Checker, ...]] = (
     disks_bounded.CHECKER,
     short_absence.CHECKER,
     steps_start_once.CHECKER,
+    race_outcomes.CHECKER,
 )
 """All invariants of a cluster that has lost no more than it tolerates."""

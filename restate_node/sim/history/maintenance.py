@@ -14,3 +14,24 @@ class StepStarted(Event, frozen=True):
 
     def line(self) -> Line:
         return "service", "step", f"{self.invocation} begins step {self.step}"
+
+
+class RaceEnded(Event, frozen=True):
+    """The caller of a race has got its outcome. That is `won` if the sure winner has won."""
+
+    key: str
+    outcome: str
+
+    def line(self) -> Line:
+        return "service", "race", f"{self.key}: {self.outcome}"
+
+
+class TimerWon(Event, frozen=True):
+    """A handler has got the timer that it races against a step. It first ran at `began`."""
+
+    invocation: str
+    partition: int
+    began: float
+
+    def line(self) -> Line:
+        return "service", "race", f"{self.invocation} gets its timer"

@@ -73,6 +73,8 @@ TELLING: Final = {
     "last-copy-deleted": "P18",
     "no-detour": "V5",
     "release-before-reports": "K6",
+    "missed-timer-holds": "K8",
+    "loser-fails-call": "K8",
     "tokens-pile-up": "F2",
     "last-come-first-served": "F3",
     "schedule-continues-from-now": "T1",

@@ -19,6 +19,7 @@ comes twice, it calls `on_broken` of `served`, and the attempt fails.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -161,22 +162,45 @@ class SdkContext:
             if self._ended:
                 raise SuspendedError(*missing)
             self._tell_wait(missing)
-            data = await self._call.receive()
-            self._ended = not data
-            for frame in self._decoder.receive(data):
-                self._take(Entry(frame.kind, frame.payload))
+            await self._receive()
 
     # ------------------------------------------------------------ what handlers do
 
     async def run(self, work: Work, name: str = "step") -> bytes:
         """Run a side effect and store its result."""
-        number = self.next_completion()
-        message = pb.RunCommandMessage(result_completion_id=number, name=name)
-        self.command(MessageType.RUN_COMMAND, message)
-        await self.execute(step := CompletionId(number), work)
+        await self.execute(step := self.begin_step(name), work)
         outcome = await self.result(step)
         assert isinstance(outcome, Success)
         return outcome.value
+
+    def begin_step(self, name: str) -> CompletionId:
+        """Write the command of a side effect, and return the id of its result."""
+        number = self.next_completion()
+        message = pb.RunCommandMessage(result_completion_id=number, name=name)
+        self.command(MessageType.RUN_COMMAND, message)
+        return CompletionId(number)
+
+    async def first(self, steps: dict[CompletionId, Work], *others: CompletionId) -> NotificationId:
+        """Run side effects side by side, until one of them or of `others` has its notification."""
+        awaited, reading = (*steps, *others), None
+        tasks = [asyncio.ensure_future(self.execute(*step)) for step in steps.items()]
+        try:
+            while not (known := [one for one in self._known if one in awaited]):
+                if not (running := [task for task in tasks if not task.done() or task.result()]):
+                    await (reading or self.results(*awaited))
+                    reading = None
+                    continue
+                if reading is None and not self._ended:
+                    reading = asyncio.ensure_future(self._receive())
+                waiting = running if reading is None else [*running, reading]
+                await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+                if reading is not None and reading.done():
+                    reading = reading.result()
+            return known[0]
+        finally:
+            for task in filter(None, (*tasks, reading)):
+                if not task.cancel():
+                    task.exception()  # The attempt has ended, so it does not matter.
 
     async def execute(self, step: CompletionId, work: Work) -> None:
         """Propose the result of a side effect, unless the journal has one."""
@@ -418,6 +442,12 @@ class SdkContext:
         message.result_completion_id = self.next_completion()
         self.command(kind, message)
         return await self.result(CompletionId(message.result_completion_id))
+
+    async def _receive(self) -> None:
+        data = await self._call.receive()
+        self._ended = not data
+        for frame in self._decoder.receive(data):
+            self._take(Entry(frame.kind, frame.payload))
 
     def _negotiated(self) -> int:
         headers = dict(self._call.head.headers)

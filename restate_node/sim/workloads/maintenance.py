@@ -4,8 +4,8 @@ At the end, an HTTP service runs one step after the other:
 
     Shift/work ─ a few steps ─▶ sends the next Shift/work for its key, until the maintenance ends
 
-An operator restarts each host in order, and then pins leaders. Each move waits until the cluster
-has recovered from the last one.
+Other handlers run `races` beside it. An operator restarts each host in order,
+and then pins leaders. Each move waits until the cluster has recovered from the last one.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from restate_node.sim.history.maintenance import StepStarted
 from restate_node.sim.operators.console import Console
 from restate_node.sim.operators.maintenance import keep_pinning, pin_somewhere
 from restate_node.sim.restoring.site import ConditionTimeout, until
+from restate_node.sim.workloads import races
 from restate_node.sim.workloads.failing_disk import is_tolerated
 from restate_node.sim.workloads.fake_sdk import SdkContext, served
 from restate_node.sim.workloads.handlers import Handlers
@@ -76,7 +77,9 @@ class Maintenance:
         if not scenario.has_maintenance or scenario.quiet_seconds or not is_tolerated(world):
             return
         world.services.options = SimServiceOptions()  # A broken connection repeats a step.
-        world.services.serve(SHIFTS, served({f"{SERVICE}/work": self._work}, self._broken))
+        racing = races.Races(world, lambda: self._is_over)
+        handlers = {f"{SERVICE}/work": self._work, **racing.handlers}
+        world.services.serve(SHIFTS, served(handlers, self._broken))
         try:
             await self._calm_down()
             life = world.lives[0]
@@ -90,7 +93,7 @@ class Maintenance:
                 await asyncio.sleep(CALM_SECONDS)
                 await self._calm_down()
             self._is_over = True
-            await until(lambda: not self._working, "all calls end")
+            await until(lambda: not (self._working or racing.running), "all calls end")
         except ConditionTimeout as failure:
             world.on_finding(f"planned maintenance is stuck: {failure}")
 
@@ -132,7 +135,8 @@ class Maintenance:
 async def _begin_shifts(life: NodeIncarnation) -> None:
     node = life.node
     client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
-    handler = node.cache.schema.value.handler(SERVICE, "work")
-    assert handler is not None, "a run with maintenance registers the service"
-    for key in KEYS:
-        await client.submit(client.invocation(CallRequest(handler, key, b"")), wait=False)
+    for name, keys in (("work", KEYS), ("judge", races.KEYS)):
+        handler = node.cache.schema.value.handler(SERVICE, name)
+        assert handler is not None, "a run with maintenance registers the service"
+        for key in keys:
+            await client.submit(client.invocation(CallRequest(handler, key, b"")), wait=False)

@@ -103,9 +103,18 @@ def schema(load: WorkloadSpec) -> Schema:
         kept, story = replace(_OVERRIDES, idempotency_retention_ms=STORIES_KEPT_MS), {"tell": PLAIN}
         deployments.append(deployment_of("dp_stories", STORIES, programs, {"Story": story}, kept))
     if load.has_maintenance:
-        shifts = {"Shift": {"work": EXCLUSIVE}}
-        deployments.append(deployment_of("dp_shifts", SHIFTS, programs, shifts))
+        deployments.append(_shifts(programs))
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
+
+
+def _shifts(version_max: int) -> Deployment:
+    """The deployment of planned maintenance. A race has one attempt, and the default timeouts."""
+    once = RetryOverrides(attempts_max=1, on_attempts_max=OnAttemptsExhausted.KILL)
+    overrides = Overrides(journal_retention_ms=0, retry=once)
+    race = _service("Race", {"hedge": EXCLUSIVE, "timeout": EXCLUSIVE}, overrides)
+    shift = {"Shift": {"work": EXCLUSIVE, "judge": EXCLUSIVE}}
+    plain = deployment_of("dp_shifts", SHIFTS, version_max, shift)
+    return replace(plain, services={**plain.services, "Race": race})
 
 
 def _orders() -> Deployment:
