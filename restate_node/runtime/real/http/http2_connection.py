@@ -29,7 +29,7 @@ import structlog
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from h2.exceptions import ProtocolError
+from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes, Settings
 from hpack import Decoder, HeaderTuple
 
@@ -42,6 +42,7 @@ from restate_node.runtime.real.http.http2_frames import (
     FrameReader,
     FrameTooLarge,
     goaway,
+    rst_stream,
     stream_of_open_head,
 )
 from restate_node.runtime.real.http.http2_manager import Http2ConnectionManager
@@ -73,7 +74,7 @@ TABLE_BYTES_MAX: Final = 4096
 DECODED_BYTES_MAX: Final = 4 * HEAD_BYTES_MAX
 """Up to this size a head is decoded and gets 431. A larger one costs the connection."""
 SETTINGS_MAX: Final = 64
-_UNKNOWN_REQUEST: Final = ServerRequestHead("GET", b"/", "2", ())
+_UNKNOWN_REQUEST: Final = ServerRequestHead("GET", b"/", "2", (), length=None)
 _BAD_TRAILERS: Final = malformed("a trailer is malformed: it is not valid in HTTP/2")
 
 
@@ -322,6 +323,13 @@ class Http2ServerConnection(asyncio.Protocol):
             if exchange.send_frame():
                 self._senders[exchange] = None
             self.flush_soon()
+
+    def reset_stream(self, stream: int, code: ErrorCode) -> None:
+        try:
+            self.h2.reset_stream(stream, code)
+        except StreamClosedError:
+            self._write(rst_stream(stream, code))
+        self.flush_soon()
 
     def flush_soon(self) -> None:
         was_empty = not self._unwritten

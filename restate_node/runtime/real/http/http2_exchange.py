@@ -44,6 +44,10 @@ class Multiplexer(Protocol):
         """Write the frames that `h2` has made."""
         ...
 
+    def reset_stream(self, stream: int, code: ErrorCode) -> None:
+        """Send RST_STREAM, even if the client's last frame has just closed the stream."""
+        ...
+
     def ask_for_turns(self, exchange: Http2Exchange) -> None:
         """Call the exchange's `send_frame` whenever there is room, until it returns False."""
         ...
@@ -90,7 +94,8 @@ class Http2Exchange(ServerExchange):
         if not self.started and not self.client_left:
             self._start = {"status": bad.status, "headers": headers}
             self._write(body, more=bad.resets_stream)  # A closed stream could not be reset.
-        if not self.ended:
+        # Also after an early response: the error must not depend on when the bad frame arrives.
+        if bad.resets_stream or not self.ended:
             self.reset(ErrorCode.PROTOCOL_ERROR)
             self._end()
 
@@ -215,6 +220,5 @@ class Http2Exchange(ServerExchange):
     def reset(self, code: ErrorCode) -> None:
         """End the stream in both directions."""
         if not self.client_left:
-            self._connection.h2.reset_stream(self.stream, code)
-            self._connection.flush_soon()
+            self._connection.reset_stream(self.stream, code)
             self.leave()

@@ -92,6 +92,11 @@ def stream_of_open_head(frame: bytes) -> int | None:
     return None
 
 
+def rst_stream(stream: int, code: ErrorCode) -> bytes:
+    """Encode a RST_STREAM frame."""
+    return _HEAD.pack(4 << 8 | FrameType.RST_STREAM, 0, stream) + code.to_bytes(4)
+
+
 def goaway(last_stream: int, code: ErrorCode = ErrorCode.NO_ERROR) -> bytes:
     """Encode a GOAWAY frame.
 

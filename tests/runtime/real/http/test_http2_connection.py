@@ -414,6 +414,17 @@ async def test_a_wrong_length_fails_alone(length: str, trailers: list[tuple[str,
         assert (await client.answers(waiting))[0].body == b"2 0 "
 
 
+@pytest.mark.parametrize("flags", [0, Flag.END_STREAM])
+async def test_a_wrong_length_after_an_early_response_resets_the_stream(flags: int) -> None:
+    """Goal: the same error as before the response. How: send the body only after it."""
+    async with connected() as (_, _, client):
+        stream = client.request("/large", b"", ("content-length", "1"), ends=False)
+        assert len((await client.answers(stream))[0].body) == LARGE_BYTES
+        client.flush(frame(FrameType.DATA, b"body", stream, flags))
+        await client.until(lambda: client.streams[stream].reset == ErrorCode.PROTOCOL_ERROR)
+        assert await serves(client)
+
+
 @pytest.mark.parametrize(("block", "flags"), [(b"\x84", Flag.END_STREAM), (b"\x90", 0)])
 async def test_malformed_trailers_fail_alone(block: bytes, flags: int) -> None:
     """Goal: the connection stays. How: a pseudo-header, and trailers that end nothing."""
