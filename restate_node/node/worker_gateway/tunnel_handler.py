@@ -74,6 +74,8 @@ class TunnelContext:
 class TunnelHandler:
     """The `ConnectionHandler` of a tunnel."""
 
+    has_leases = False
+
     def __init__(self, tunnels: TunnelContext, address: str) -> None:
         """Create the handler and its `tunnel`, which the caller attaches to the connection."""
         self._port = tunnels.port
