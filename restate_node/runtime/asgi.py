@@ -15,6 +15,13 @@ Headers: TypeAlias = Iterable[tuple[bytes, bytes]]
 ErrorAnswer: TypeAlias = Callable[[int, str], tuple[Headers, bytes]]
 """Returns headers and body for an error of the port, in the format of its clients."""
 
+
+class ResponseAborted(Exception):
+    """An application cannot complete the response that it has begun, for an expected reason. The
+    server ends the response so that the client sees that it is incomplete.
+    """
+
+
 WHOLE_BODY: Final = "restate.whole_body"
 """Our server adds this key to a scope: the body of the request, if it is small and has arrived
 completely. An application that takes it from there needs no timeout. `receive` returns the same

@@ -6,9 +6,10 @@ always possible. `types.introspection` and `types.cluster_tables` declare the ta
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import count
 from typing import Any, Final
 
 
@@ -139,6 +140,17 @@ def columns_of(text: str, like: SqlTable | None = None) -> tuple[Column, ...]:
                 raise ValueError(f"give the column {name} a line with two spaces and its meaning")
             columns.append(declared[name])
     return tuple(columns)
+
+
+def distinct_names(names: Sequence[str]) -> list[str]:
+    """The keys of a result's columns in a JSON object: a second `id` becomes `id:1`."""
+    taken, keys = set(names), dict[str, None]()
+    for name in names:
+        others = (key for number in count(1) if (key := f"{name}:{number}") not in taken)
+        key = next(others) if name in keys else name
+        keys[key] = None
+        taken.add(key)
+    return list(keys)
 
 
 def by_name(tables: Iterable[SqlTable]) -> Mapping[str, SqlTable]:

@@ -16,6 +16,7 @@ import pyarrow as _pyarrow  # pyright: ignore[reportMissingTypeStubs]
 
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.render import Json, Table
+from restate_node.types.sql_table import distinct_names
 
 _pa: Any = _pyarrow
 
@@ -34,9 +35,9 @@ class ResultSet:
 
     def objects(self) -> list[dict[str, Json]]:
         """The result as one JSON object per row, without nulls."""
+        keys = distinct_names(self.columns)
         return [
-            {name: v for name, v in zip(self.columns, row, strict=True) if v is not None}
-            for row in self.rows
+            {key: v for key, v in zip(keys, row, strict=True) if v is not None} for row in self.rows
         ]
 
 

@@ -7,9 +7,10 @@ its ingress.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 
-from restate_node.runtime.asgi import AsgiApplication, Message, Scope
+from restate_node.runtime.asgi import AsgiApplication, Message, ResponseAborted, Scope
 from restate_node.runtime.asgi_calls import response_headers
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
@@ -62,10 +63,11 @@ async def answer_with(
 ) -> None:
     """Serve the request on `stream` with an ASGI application, adding `headers` to its response.
 
-    The application's exceptions propagate. The caller MUST abort the stream afterwards.
+    Unexpected exceptions propagate. The caller MUST abort the stream afterwards.
     """
     request = _ServedRequest(stream, headers)
-    await application(scope, request.receive, request.send)
+    with suppress(ResponseAborted):
+        await application(scope, request.receive, request.send)
     if stream.is_finished:
         await stream.drained()
 

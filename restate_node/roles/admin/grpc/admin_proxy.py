@@ -11,8 +11,7 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final
 from urllib.parse import unquote
 
-from restate_node.roles.admin.sql.errors import QueryError
-from restate_node.runtime.asgi import AsgiApplication, Message
+from restate_node.runtime.asgi import AsgiApplication, Message, ResponseAborted
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.wire.pb.operator_pb2 import AdminApiRequest, AdminApiResponse
 
@@ -43,7 +42,7 @@ class AdminProxy:
             "headers": list(_HEADERS),
             **self._caller(),
         }
-        with as_status(StatusCode.ABORTED, QueryError):  # after the first rows of a query
+        with as_status(StatusCode.ABORTED, ResponseAborted):  # after the first rows of a query
             await self._application(scope, exchange.receive, exchange.send)
         for first in range(0, max(1, len(exchange.answer)), PIECE_BYTES):
             piece = bytes(exchange.answer[first : first + PIECE_BYTES])

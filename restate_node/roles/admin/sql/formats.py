@@ -1,7 +1,8 @@
-"""Encodes batches for clients, as an Arrow IPC stream or as JSON.
+"""Encodes batches for clients, as an Arrow IPC stream, as JSON, or as a table.
 
     ff ff ff ff …                         schema, batches, end: what the command line reads
     {"rows":[{"id":"inv_1…",…},…]}        one object per row, without columns that are null
+    [{"name":"id",…},…] ⏎ ["inv_1…",…] ⏎  the columns, then a line for each row: for the web UI
 
 Values in JSON have the format of Arrow's own writer, because clients parse them:
 `2026-11-25T22:19:42.680Z` with the fewest groups of digits, `PT86400S`, bytes in hexadecimal, and
@@ -16,14 +17,16 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from functools import partial
+from math import isfinite
 from operator import methodcaller
-from typing import Any, Final
+from typing import Any, Final, Literal, assert_never
 
 import msgspec
 
 from restate_node.roles.admin.sql.arrow import DataType, RecordBatch, pa
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.session import QueryResult
+from restate_node.types.sql_table import distinct_names
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SECONDS_END: Final = len("1970-01-01T00:00:00")
@@ -39,7 +42,15 @@ def encode(answer: QueryResult, form: ResultFormat) -> Iterator[bytes]:
 
     A result without batches is no error.
     """
-    return _arrow(answer) if form is ResultFormat.ARROW else _json(answer)
+    match form:
+        case ResultFormat.ARROW:
+            return _arrow(answer)
+        case ResultFormat.JSON:
+            return _json(answer)
+        case ResultFormat.TABLE:
+            return _table(answer)
+        case _:
+            assert_never(form)
 
 
 # ---------------------------------------------------------------- Arrow
@@ -79,6 +90,41 @@ class _Sink(io.RawIOBase):
         return bytes(written)
 
 
+# ---------------------------------------------------------------- table
+
+
+def _table(answer: QueryResult) -> Iterator[bytes]:
+    """Lines of JSON. Each cell is a string or null, so a browser cannot round or reorder it."""
+    encoder, schema = msgspec.json.Encoder(), answer.schema
+    columns = [
+        {"name": column.name, "key": key, "kind": _kind(column.type)}
+        for column, key in zip(schema, distinct_names(schema.names), strict=True)
+    ]
+    yield encoder.encode_lines([columns])
+    for batch in answer.batches:
+        cells = (map(_cell, _converter(column.type)(column)) for column in batch.columns)
+        yield encoder.encode_lines(zip(*cells, strict=True))
+
+
+def _kind(kind: DataType) -> Literal["text", "time", "json"]:
+    """What the cells of a column are. Those of numbers, booleans and nested values are JSON."""
+    types = pa.types
+    if types.is_dictionary(kind):
+        return _kind(kind.value_type)
+    if types.is_temporal(kind):
+        return "time"
+    checks = (types.is_integer, types.is_floating, types.is_decimal, types.is_boolean)
+    return "json" if types.is_nested(kind) or any(check(kind) for check in checks) else "text"
+
+
+def _cell(value: Any) -> str | None:
+    if value is None or isinstance(value, str):
+        return value
+    if isinstance(value, float) and not isfinite(value):
+        return str(Decimal(value))  # NaN or Infinity, which JSON lacks
+    return msgspec.json.encode(value).decode()
+
+
 # ---------------------------------------------------------------- JSON
 
 
@@ -95,7 +141,7 @@ def _json(answer: QueryResult) -> Iterator[bytes]:
 def rows_of(batch: RecordBatch) -> list[dict[str, Any]]:
     """Rows as objects, without columns that are null."""
     rows: list[dict[str, Any]] = [{} for _ in range(batch.num_rows)]
-    for name, column in zip(batch.schema.names, batch.columns, strict=True):
+    for name, column in zip(distinct_names(batch.schema.names), batch.columns, strict=True):
         if column.null_count == len(rows):
             continue  # In a list of invocations, many columns have only nulls.
         for row, value in zip(rows, _converter(column.type)(column), strict=True):

@@ -13,6 +13,8 @@ class ResultFormat(Enum):
 
     ARROW = "application/vnd.apache.arrow.stream"
     JSON = "application/json"
+    TABLE = "application/vnd.restate-node.table"
+    """Private to the web UI."""
 
 
 class SqlQuery(msgspec.Struct):
@@ -22,6 +24,8 @@ class SqlQuery(msgspec.Struct):
 
 
 class SqlRows(msgspec.Struct):
-    """The result for a client that accepts JSON. A row leaves out its null columns."""
+    """The result for a client that accepts JSON. A row leaves out its null columns. A second
+    column with the name `id` has the key `id:1`.
+    """
 
     rows: list[dict[str, Any]]

@@ -23,6 +23,7 @@ from restate_node.runtime.asgi import (
     ErrorAnswer,
     Headers,
     Message,
+    ResponseAborted,
     Scope,
 )
 from restate_node.runtime.memory_budget import SMALL_BYTES
@@ -101,6 +102,8 @@ class ServerExchange(ABC):
                 logger.error("request without a response", path=self._head.target[:200])
         except asyncio.CancelledError:
             status, text = 503, "this node is stopping: ask another one"
+        except ResponseAborted as aborted:
+            logger.warning("response aborted", path=self._head.target[:200], reason=str(aborted))
         except Exception:
             logger.exception("request failed", path=self._head.target[:200])
         self._body.clear()  # An idle connection still refers to its last exchange.

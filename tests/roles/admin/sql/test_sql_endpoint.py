@@ -11,10 +11,12 @@ import pytest
 from starlette.applications import Starlette
 from starlette.routing import Route
 
-from restate_node.roles.admin.sql.endpoint import QUERY_BYTES_MAX, query_endpoint
+from restate_node.roles.admin.sql.endpoint import HELD_BYTES_MAX, QUERY_BYTES_MAX, query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_service import QueryService
+from restate_node.roles.admin.sql.result_types import ResultFormat
+from restate_node.runtime.asgi import ResponseAborted
 from restate_node.types.introspection import STATE
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
@@ -156,3 +158,23 @@ async def test_unreadable_rows_are_a_failure_of_the_server() -> None:
     full = engine_of(Portions([STATE.row({})]), queries_max=0, wait_s=0.01)
     status, _, body = await ask(full, query("select 1"))
     assert status == 503 and "try again later" in json.loads(body)["message"]
+
+
+@pytest.mark.parametrize("form", ResultFormat)
+async def test_an_error_after_the_first_rows(form: ResultFormat) -> None:
+    """Goal: it has its status, unless the answer is large. Then no client takes the answer for
+    complete. How: a source that fails after one row of either size.
+    """
+
+    async def asked(length: int) -> tuple[int, str, bytes]:
+        source = Portions([STATE.row({"key": "k" * length})], failure="no leader")
+        return await ask(engine_of(source), query("select key from state"), form.value)
+
+    status, _, body = await asked(1)
+    assert status == 500 and "no leader" in json.loads(body)["message"]
+    if form is ResultFormat.TABLE:
+        last = (await asked(HELD_BYTES_MAX))[2].splitlines()[-1]
+        assert json.loads(last) == {"message": "Datafusion error: no leader", "is_too_large": False}
+    else:
+        with pytest.raises(ResponseAborted, match="no leader"):
+            await asked(HELD_BYTES_MAX)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from restate_node.ctl.output.sql_rows import read_answer
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.types.introspection import STATE
 from tests.roles.admin.sql.sql_world import CapturedRows, Portions, engine_of, whole
@@ -69,3 +70,36 @@ async def test_answers_come_in_pieces() -> None:
     chunks = [chunk async for chunk in engine.query("select key from state", ResultFormat.JSON)]
     assert len(chunks) == 4
     assert json.loads(b"".join(chunks)) == {"rows": [{"key": "k"}] * 9}
+
+
+async def test_no_column_replaces_another() -> None:
+    """Goal: equal names get their own keys in JSON, and stay as they are in Arrow and tables."""
+    sql = """select a.id, b.id, 3 as "id:1" from (values (1)) a(id), (values (2)) b(id)"""
+    engine = engine_of(CapturedRows())
+    assert await whole(engine, sql) == b'{"rows":[{"id":1,"id:2":2,"id:1":3}]}'
+    answer = read_answer([await whole(engine, sql, ResultFormat.ARROW)])
+    assert answer.columns == ("id", "id", "id:1")
+    assert answer.objects() == [{"id": 1, "id:2": 2, "id:1": 3}]
+
+
+@pytest.mark.parametrize(
+    ("expression", "kind", "cell"),
+    [
+        ("'007'", "text", "007"),
+        ("arrow_cast('a', 'Dictionary(Int8, Utf8)')", "text", "a"),
+        ("decode('0007', 'hex')", "text", "0007"),
+        ("null", "text", None),
+        ("18446744073709551615", "json", "18446744073709551615"),
+        ("cast('1.50' as decimal(3, 2))", "json", "1.50"),
+        ("cast('-inf' as float)", "json", "-Infinity"),
+        ("true", "json", "true"),
+        ("named_struct('2', 'a', '1', [1, null])", "json", '{"2":"a","1":[1,null]}'),
+        ("date '2026-01-02'", "time", "2026-01-02"),
+        ("interval '1 day'", "time", "1 days"),
+    ],
+)
+async def test_a_table_has_a_schema_and_strings(expression: str, kind: str, cell: Any) -> None:
+    """Goal: a browser has nothing to round, reorder or guess. How: table."""
+    answer = await whole(engine_of(CapturedRows()), f"select {expression} as x", ResultFormat.TABLE)
+    lines = [json.loads(line) for line in answer.splitlines()]
+    assert lines == [[{"name": "x", "key": "x", "kind": kind}], [cell]]
