@@ -10,6 +10,7 @@ Driven by `roles.worker.invoker.retrier`, and read by `roles.worker.facts`.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final, NamedTuple
 
 from restate_node.protocol.invocation.crashes import SUSPICION_MAX
@@ -21,7 +22,7 @@ from restate_node.types.execution.invocations import RawInvocationId, id_text
 INVOCATIONS_MAX: Final = 30_000
 MESSAGE_CHARACTERS_MAX: Final = 200
 GRACE_MS: Final = 60_000
-"""The time after which an invocation whose retry is still running no longer counts as failing."""
+"""The time after which an invocation whose retry has not begun no longer counts as failing."""
 
 _BLAMES: Final[dict[str, FailureSource]] = {
     ErrorCode.UNREACHABLE: FailureSource.DEPLOYMENT,
@@ -59,7 +60,7 @@ class _CounterKey(NamedTuple):
 
 class _CounterEntry(NamedTuple):
     since_ms: int
-    expires_ms: int
+    expires_ms: float
 
 
 @dataclass(slots=True)
@@ -105,6 +106,12 @@ class FailureCounter:
         since_ms, _ = group.entries.get(invocation, (now_ms, 0))
         group.entries[invocation] = _CounterEntry(since_ms, now_ms + delay_ms + GRACE_MS)
         self.causes[invocation] = cause
+
+    def attempt_began(self, invocation: RawInvocationId) -> None:
+        """Keep counting an invocation while its retry runs, however long that takes."""
+        if (cause := self.causes.get(invocation)) is not None:
+            entries = self._groups[cause].entries
+            entries[invocation] = entries[invocation]._replace(expires_ms=inf)
 
     def reached(self, called: tuple[str, str]) -> None:
         """Record that an attempt has added to the journal, so its deployment works."""

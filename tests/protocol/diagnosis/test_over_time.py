@@ -70,3 +70,14 @@ def test_failing_invocations_are_counted_until_they_go_on() -> None:
     tally.forget(one)
     assert tally.examples(5000)[two].blame is FailureSource.HANDLER, "the deployment works again"
     assert tally.examples(2100 + GRACE_MS) == {} and not tally.causes
+
+
+def test_an_invocation_is_failing_while_its_retry_runs() -> None:
+    """Goal: `doctor` counts what the filter `retrying` selects. How: an attempt of an hour."""
+    counter, invocation = FailureCounter(), raw_id(1, 1)
+    counter.failed(invocation, ("dp", "A/b"), AttemptFailure(ErrorCode.ABORTED, "late"), 0, 100)
+    counter.attempt_began(invocation)
+    assert list(counter.examples(3_600_000)) == [invocation]
+    counter.forget(invocation)
+    counter.attempt_began(invocation)
+    assert not counter.examples(3_600_000)
