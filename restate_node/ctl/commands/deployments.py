@@ -65,8 +65,9 @@ async def list_deployments(session: Session) -> Report:
     """What needs each deployment, and which can be removed.
 
     New calls of the services in LATEST-FOR go to a deployment. So do WAITING invocations, which are
-    delayed, queued or have recorded nothing yet, and the runs of SCHEDULES. PINNED invocations have
-    begun on it, and stay until they end or are moved.
+    delayed, queued or have recorded nothing yet, and the runs of SCHEDULES. One that runs on a
+    replaced deployment counts there, too. PINNED invocations have begun on it, and stay until they
+    end or are moved.
 
     Example:
       restatectl deployments list

@@ -139,7 +139,8 @@ class CheckReport:
 class DeploymentUsage(msgspec.Struct, frozen=True):
     """What needs a deployment. New calls of the services in `latest_for` go to it, and so do the
     `waiting` invocations, which are not pinned yet, and the runs of `schedules`. An old version of
-    workers also gets those of the handlers that a release has dropped.
+    workers also gets those of the handlers that a release has dropped. An invocation that is not
+    pinned also counts as `waiting` at the deployment where its attempt runs.
     """
 
     id: str

@@ -21,6 +21,10 @@ async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
             pinned[deployment] += count
         elif home := schema.home_of(service, handler):
             waiting[home.id] += count
+    for (service, handler, id), count in (await checks.stored.count_unpinned_attempts()).items():
+        # It needs both deployments: this one now, and its home if the attempt fails.
+        if (home := schema.home_of(service, handler)) is None or home.id != id:
+            waiting[id] += count
     async for view in checks.schedules.all():
         service, *_, handler = view.target.split("/")
         if view.status != "ended" and (home := schema.home_of(service, handler)):

@@ -47,6 +47,7 @@ _AT_WORK: Final = tuple(text for text in _OPEN if text != PAUSED)
 RUNNABLE: Final = (STAGES[Stage.INVOKED].text,)
 _COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id", "target_handler_name")
 _LISTED: Final = (*_COUNTED, "target_service_ty", "id", "created_at")
+_OF_ATTEMPT: Final = (*_COUNTED, "last_attempt_deployment_id")
 _OF_PAUSE: Final = ("status", "pinned_deployment_id", "last_operation", "last_operation_by")
 
 
@@ -134,6 +135,23 @@ class InvocationReader:
         partitions = self.partitions
         for start in range(0, len(partitions), COUNTS_AT_ONCE):
             await asyncio.gather(*map(count, partitions[start : start + COUNTS_AT_ONCE]))
+        return counts
+
+    async def count_unpinned_attempts(self) -> Counter[tuple[str, str, str]]:
+        """The number of running attempts that have recorded nothing yet, and so are not pinned, for
+        each service, handler and deployment.
+        """
+        counts = Counter[tuple[str, str, str]]()
+        for partition in self.partitions:
+            request: ReadRows | None = replace(
+                _listing(partition, ("running",)), table=SYS_INVOCATION.name, columns=_OF_ATTEMPT
+            )
+            while request is not None:
+                page = await self._rows(request)
+                for status, service, pinned, handler, deployment in page.rows:
+                    if status == "running" and pinned is None and deployment is not None:
+                        counts[service, handler, deployment] += 1
+                request = None if page.after is None else replace(request, after=page.after)
         return counts
 
     async def paused_by(
