@@ -18,6 +18,7 @@ from restate_node.types.execution.schedule_models import (
     ScheduleRun,
     ScheduleView,
     revised,
+    with_plain_body,
 )
 from restate_node.types.texts.decoding import with_choices
 
@@ -50,13 +51,13 @@ class ScheduleClient:
         given = {"name": name, "target": target} | ({} if body is None else {"body": body})
         new = _definition(given | fields)
         view, _ = await self._ask(lambda control: control.create(new))
-        return view
+        return with_plain_body(view)
 
     async def update(self, name: str, **fields: object) -> ScheduleView:
         """Change these fields, which are those of `create`. None resets a field."""
         changes = {field: msgspec.UNSET if new is None else new for field, new in fields.items()}
         new = _definition(revised(await self.get(name), changes))
-        return await self._ask(lambda control: control.update(new))
+        return with_plain_body(await self._ask(lambda control: control.update(new)))
 
     async def list(self) -> list[ScheduleView]:
         """All schedules, ordered by name."""
@@ -64,18 +65,18 @@ class ScheduleClient:
         first = ""
         while first is not None:
             page = await self._ask(lambda control, first=first: control.page(first))
-            views += page.schedules
+            views += map(with_plain_body, page.schedules)
             first = page.next
         return views
 
     async def get(self, name: str) -> ScheduleView:
-        return await self._ask(lambda control: control.get(name))
+        return with_plain_body(await self._ask(lambda control: control.get(name)))
 
     async def pause(self, name: str) -> ScheduleView:
-        return await self._ask(lambda control: control.pause(name))
+        return with_plain_body(await self._ask(lambda control: control.pause(name)))
 
     async def resume(self, name: str) -> ScheduleView:
-        return await self._ask(lambda control: control.resume(name))
+        return with_plain_body(await self._ask(lambda control: control.resume(name)))
 
     async def delete(self, name: str) -> None:
         await self._ask(lambda control: control.delete(name))

@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -22,6 +22,7 @@ class _Definition(msgspec.Struct, frozen=True, kw_only=True):
     target: str
     """`Service/handler` or `Service/key/handler`."""
     body: Any = msgspec.UNSET
+    """Any JSON. Its numbers, escapes and order of keys stay as they are written."""
     scope: str | None = None
     limit_key: str | None = None
     cron: str | None = None
@@ -33,6 +34,9 @@ class _Definition(msgspec.Struct, frozen=True, kw_only=True):
     jitter: str = "0s"
     overlap: Overlap | None = None
     catch_up: CatchUp = "last"
+
+
+_Schedule = TypeVar("_Schedule", bound=_Definition)
 
 
 class NewSchedule(_Definition, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -67,6 +71,24 @@ class SchedulePage(msgspec.Struct, frozen=True):
     next: str | None
 
 
+def fields_in(document: bytes | msgspec.Raw) -> dict[str, object]:
+    """Decode the JSON of a schedule. Its body stays `Raw`, because a float would round a number.
+
+    Raises the exceptions of msgspec.
+    """
+    fields = msgspec.json.decode(document, type=dict[str, Any])
+    if "body" in fields:
+        fields["body"] = msgspec.json.decode(document, type=dict[str, msgspec.Raw])["body"]
+    return fields
+
+
+def with_plain_body(schedule: _Schedule) -> _Schedule:
+    """The same schedule, with a `Raw` body decoded."""
+    if not isinstance(schedule.body, msgspec.Raw):
+        return schedule
+    return msgspec.structs.replace(schedule, body=msgspec.json.decode(schedule.body))
+
+
 def definition_in(document: Mapping[str, object]) -> dict[str, object]:
     """The JSON of a schedule without the fields that only answers have."""
     progress = set(ScheduleView.__struct_fields__).difference(NewSchedule.__struct_fields__)
@@ -75,6 +97,7 @@ def definition_in(document: Mapping[str, object]) -> dict[str, object]:
 
 def has_definition(view: ScheduleView, definition: NewSchedule) -> bool:
     """Whether a schedule still has the definition that an earlier view of it had."""
+    view, definition = with_plain_body(view), with_plain_body(definition)
     fields = NewSchedule.__struct_fields__
     return all(getattr(view, field) == getattr(definition, field) for field in fields)
 
@@ -84,7 +107,7 @@ def revised(view: ScheduleView, changes: Mapping[str, object]) -> dict[str, obje
 
     A new rule replaces the old one, whether that is `cron` or `every`.
     """
-    fields = definition_in(msgspec.to_builtins(view))
+    fields = definition_in(fields_in(msgspec.json.encode(view)))
     given = {field: value for field, value in changes.items() if value is not msgspec.UNSET}
     replaced = set(changes)
     if "cron" in given or "every" in given:

@@ -12,7 +12,7 @@ import msgspec
 
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
-from restate_node.types.execution.schedule_models import NewSchedule, ScheduleView
+from restate_node.types.execution.schedule_models import NewSchedule, ScheduleView, fields_in
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.texts.decoding import UNDECODABLE, with_choices
 from restate_node.wire.pb.schedules_pb2 import Document, Named
@@ -60,7 +60,7 @@ class ScheduleService:
 
 def _definition(json: bytes) -> NewSchedule:
     try:
-        return msgspec.json.decode(json, type=NewSchedule)
+        return msgspec.convert(fields_in(json), NewSchedule)
     except UNDECODABLE as error:
         text = f"invalid schedule: {with_choices(error, NewSchedule)}"
         raise GrpcError(StatusCode.INVALID_ARGUMENT, text) from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 import xxhash
@@ -22,7 +22,9 @@ from restate_node.types.execution.schedule_models import (
     ScheduleRun,
     ScheduleView,
     definition_in,
+    fields_in,
 )
+from restate_node.types.texts.decoding import UNDECODABLE
 
 _FROM = Parameter("from", str, "`next` of the page before")
 _ONCE = Parameter("idempotency-key", str, "A repeated request adds no run", "header")
@@ -32,8 +34,8 @@ Answer = TypeVar("Answer")
 class _Revision(msgspec.Struct):
     """A schedule as the sender has read it, and its new definition."""
 
-    expected: dict[str, Any]
-    wanted: dict[str, Any]
+    expected: msgspec.Raw
+    wanted: msgspec.Raw
 
 
 class ScheduleRoutes:
@@ -58,7 +60,7 @@ class ScheduleRoutes:
     )
     async def create_schedule(self, request: Request) -> Response:
         """Create a schedule."""
-        wanted = await read(request, NewSchedule)
+        wanted = converted(_fields(await read(request, msgspec.Raw)), NewSchedule)
         audit(request, wanted.name)
         view, is_new = await _answer(self._control.create(wanted))
         return json_response(201 if is_new else 200, view)
@@ -79,7 +81,7 @@ class ScheduleRoutes:
     )
     async def update_schedule(self, request: Request) -> Response:
         """Replace the definition of a schedule."""
-        wanted = _definition(request, await read(request, dict[str, Any]))
+        wanted = _definition(request, await read(request, msgspec.Raw))
         return json_response(200, await _answer(self._control.update(wanted)))
 
     async def _update_if_unchanged(self, request: Request) -> Response:
@@ -117,8 +119,16 @@ def _name(request: Request) -> str:
     return request.path_params["schedule"]
 
 
-def _definition(request: Request, document: dict[str, Any]) -> NewSchedule:
-    fields = definition_in(document)
+def _fields(document: msgspec.Raw) -> dict[str, object]:
+    try:
+        return fields_in(document)
+    except UNDECODABLE as error:
+        status = 422 if isinstance(error, msgspec.ValidationError) else 400
+        raise ApiError(status, f"the request body cannot be read: {error}") from None
+
+
+def _definition(request: Request, document: msgspec.Raw) -> NewSchedule:
+    fields = definition_in(_fields(document))
     if fields.setdefault("name", _name(request)) != _name(request):
         raise ApiError(400, "a schedule cannot be renamed: create another one")
     return converted(fields, NewSchedule)
