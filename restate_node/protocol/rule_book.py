@@ -44,9 +44,12 @@ class RuleDoesNotExist(msgspec.Struct, frozen=True, tag="does_not_exist"):
 
 
 class RuleMatches(msgspec.Struct, frozen=True, tag="matches"):
-    """A precondition: replace the rule only if it still has this version."""
+    """A precondition: replace the rule only if it still has this version. A new description does
+    not change the version, so `description` can name the expected one.
+    """
 
     version: int
+    description: str | UnsetType | None = UNSET
 
 
 class LimitsUpdate(msgspec.Struct, frozen=True):
@@ -94,6 +97,8 @@ def put_rules(book: RuleBook, puts: Sequence[PutRule], now_ms: int) -> tuple[Rul
         old = rules.get(put.pattern)
         if isinstance(put.precondition, RuleMatches):
             _expect(put.pattern, old, put.precondition.version)
+            if old is not None and put.precondition.description not in (UNSET, old.description):
+                raise RuleConflict(f"the rule '{put.pattern}' has another description by now")
         elif isinstance(put.precondition, RuleDoesNotExist) and old is not None:
             raise RuleConflict(f"the rule '{put.pattern}' exists already")
         rules[put.pattern] = _replaced(before.get(put.pattern), put, book.version + 1, now_ms)
