@@ -13,6 +13,7 @@ RULE_BOOK_KEY = "rule_book"
 BACKUP_PROOF_KEY = "backup_proof"
 RESTORE_KEY = "restore_summary"
 STREAM_SIGNING_KEY = "stream_signing_key"
+LOGOUTS_KEY = "web_ui_logouts"
 
 _EPOCH_METADATA_PREFIX = "pp_epoch_"
 

@@ -116,7 +116,7 @@ async def test_signed_tokens_at_the_ports(tmp_path: Path) -> None:
             return got.read()
 
     with running(tmp_path, 'auth.mode = "require"', *lines) as node:
-        for padding, cookies in ((12_080, 5), (3_000, 2), (0, 1)):
+        for padding, cookies in ((12_080, 6), (3_000, 3), (0, 2)):
             token = signer.token(roles=["read"], groups="x" * padding)
             assert len(token) <= SIGNED_BYTES_MAX
             auth("/ui/api/login", {"token": token})

@@ -34,9 +34,9 @@ DISABLED_FEATURES = (
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    """A browser that resolves no names, so it reaches only this machine."""
+    """A browser that resolves only names below `localhost`, so it reaches only this machine."""
     assert PROGRAM is not None, "there is no chromium on PATH: install it"
-    rules = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    rules = "--host-resolver-rules=MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
     features = f"--disable-features={','.join(DISABLED_FEATURES)}"
     with (
         sync_playwright() as playwright,

@@ -31,7 +31,7 @@ def page(browser: Browser) -> Iterator[Page]:
             errors.append(message.text)
 
     expect.set_options(timeout=WITHIN_S * 1000)
-    with browser.new_context(viewport=DESKTOP) as context:
+    with browser.new_context(viewport=DESKTOP, ignore_https_errors=True) as context:
         context.set_default_timeout(WITHIN_S * 1000)
         opened = context.new_page()
         opened.on("pageerror", lambda error: errors.append(error.stack))

@@ -185,6 +185,19 @@ def send(node: NodeProcess, path: str, argument: object = None) -> str:
     return call(node, f"restate/send/{path}", argument)["invocationId"]
 
 
+def rows(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
+    request = Request(f"{node.admin}/query", json.dumps({"query": sql}).encode(), JSON)
+    with urlopen(request, timeout=WITHIN_S) as answer:
+        return json.load(answer)["rows"]
+
+
+def wait_for_rows(node: NodeProcess, condition: str, count: int = 1) -> list[dict[str, Any]]:
+    """Wait until so many invocations match."""
+    sql = f"select * from sys_invocation where {condition}"
+    eventually(lambda: len(rows(node, sql)) == count, WITHIN_S, f"{count}: {condition}", [node])
+    return rows(node, sql)
+
+
 def failing_checkout(node: NodeProcess, customer: str, error: str) -> str:
     """The id of a checkout whose payment fails until `faults` is cleared."""
     faults[customer], key = error, quote(customer, safe="")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from playwright.sync_api import Locator, Page, ViewportSize, expect
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from playwright.sync_api import Locator, Page, Route, ViewportSize, expect
 
 from tests.page.browser import PHONE
 from tests.process.node_processes import NodeProcess
@@ -29,6 +32,30 @@ def confirm(page: Page, verb: str) -> None:
 
 def card(page: Page, title: str) -> Locator:
     return page.locator("section.card").filter(has=page.get_by_role("heading", name=title))
+
+
+def run_query(page: Page, sql: str) -> None:
+    page.get_by_label("Query").fill(sql)
+    press(page, "Run")
+
+
+def download(page: Page, label: str) -> str:
+    with page.expect_download() as started:
+        press(page, label)
+    return started.value.path().read_bytes().decode()
+
+
+@contextmanager
+def lost_answers(page: Page, pattern: str) -> Iterator[None]:
+    """The node gets these requests, and the page does not get their answers."""
+
+    def lose(route: Route) -> None:
+        route.fetch()
+        route.abort()
+
+    page.route(pattern, lose)
+    yield
+    page.unroute(pattern, lose)
 
 
 def check_views(page: Page, node: NodeProcess, views: dict[str, str]) -> None:

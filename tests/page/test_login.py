@@ -18,13 +18,15 @@ from tests.access.guarded_node import (
     wait_for_line,
     write_tokens,
 )
+from tests.page.browser import PHONE
 from tests.page.shop import register, send
-from tests.page.steps import auth, check_views, confirm, press, see
+from tests.page.steps import auth, check_views, confirm, press, run_query, see
 from tests.process.node_processes import NodeProcess
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 LONG = "a.very.long.name.of.a.user@subdivision.example.com"
+IS_NAME_WHOLE = "((s) => s.scrollWidth <= s.clientWidth)(document.querySelector('.brand span'))"
 KNOWN = (*ENTRIES, entry(LONG, "read", "invoke", services=("Payment",)))
 
 
@@ -59,8 +61,8 @@ def test_an_operator(page: Page, node: NodeProcess) -> None:
         expect(page.get_by_role("alert")).to_contain_text(said)
     log_in(page, "operate")
     expect(page.locator(".user")).to_have_text("operate")
-    [cookie] = page.context.cookies()
-    assert (cookie.get("httpOnly"), cookie.get("sameSite")) == (True, "Strict")
+    flags = [(cookie.get("httpOnly"), cookie.get("sameSite")) for cookie in page.context.cookies()]
+    assert flags == [(True, "Strict")] * 2
     assert "rst_" not in page.evaluate("document.cookie + JSON.stringify(localStorage)")
     press(page, "Kill…")
     confirm(page, "Kill")
@@ -93,13 +95,48 @@ def test_a_reader(page: Page, node: NodeProcess) -> None:
 
 @pytest.mark.slow
 def test_a_token_expires(page: Page, node: NodeProcess) -> None:
-    """Goal: the page asks again, and keeps what was typed. How: let it expire while editing."""
+    """Goal: the page keeps what was typed for the same user. How: let it expire while editing."""
     reload(node, *KNOWN, entry("brief", "read"))
     auth(page, node, "sql")
     log_in(page, "brief")
     page.locator("textarea").fill("select 4711")
     reload(node, *KNOWN, entry("brief", "read", expires_at_ms=1000))
     see(page, "the token of brief has expired")
-    log_in(page, "read")
+    reload(node, *KNOWN, entry("brief", "read"))
     expect(page.locator("textarea")).to_have_value("select 4711")
-    expect(page.locator(".user")).to_have_text("read")
+
+
+def test_the_next_user_sees_nothing_of_the_last(page: Page, node: NodeProcess) -> None:
+    """Goal: no history, draft, dialog or address stays. How: one token expires, one logs out."""
+
+    def leave_traces() -> None:
+        page.get_by_role("link", name="SQL").click()
+        run_query(page, "select 'a secret' as s")
+        see(page, "History")
+
+    def check_clean(user: str) -> None:
+        log_in(page, user)
+        expect(page.locator(".user")).to_have_text(user)
+        see(page, "Overview")
+        expect(page.get_by_role("dialog")).to_have_count(0)
+        page.get_by_role("link", name="SQL").click()
+        see(page, "sys_inbox")
+        kept = page.evaluate("JSON.stringify(localStorage)")
+        assert "secret" not in page.content() + page.url + kept
+
+    reload(node, *KNOWN, entry("brief", "read"))
+    auth(page, node, "")
+    expect(page.get_by_label("Token")).to_be_focused()
+    log_in(page, "brief")
+    leave_traces()
+    press(page, "Keyboard shortcuts")
+    reload(node, *KNOWN)
+    see(page, "the token is not known")
+    check_clean(LONG)
+    box = page.locator("header.top").bounding_box()
+    assert box is not None and box["height"] < 70, "the header has one line"
+    page.set_viewport_size(PHONE)
+    assert page.evaluate(IS_NAME_WHOLE)
+    leave_traces()
+    press(page, "Log out")
+    check_clean("read")

@@ -276,7 +276,7 @@ def test_a_stale_edit_is_refused(page: Page, node: NodeProcess) -> None:
     edit()
     page.route("**/services/Cart/state", overtake)
     confirm(page, "Save 1 change")
-    see(page, "Your change was dropped")
+    see(page, "It is unknown whether your change was applied")
     edit()
     assert call(node, "Cart/dora/add", {"name": "plum", "amount": 1}) == 3
     press(page, "Save 1 change")
@@ -295,7 +295,9 @@ def test_sql_console(page: Page, node: NodeProcess) -> None:
     page.keyboard.press("Control+Enter")
     with page.expect_download() as download:
         press(page, "CSV")
-    assert download.value.path().read_text() == '"n","t"\n"9007199254740993","\'=a,""b"""\n'
+    assert (
+        download.value.path().read_text("utf-8-sig") == '"n","t"\n"9007199254740993","\'=a,""b"""\n'
+    )
     page.get_by_label("Query").fill("select repeat(key, 3500000) as x from state limit 1")
     press(page, "Run")
     see(page, "Filter by service_name")

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from restate_node.roles.admin.ui import activity
-from restate_node.roles.admin.ui.static_files import STATIC, security_policy
+from restate_node.roles.admin.ui.static_files import SECURITY_POLICY, STATIC
 from restate_node.types.execution.invocation_filters import Selection, Status
 from tests.page.shop import JSON, WITHIN_S, cluster
-from tests.process.node_processes import HOST, NodeProcess
+from tests.process.node_processes import HOST, NodeProcess, http
 from tests.tidy.sources import ROOT
 
 SEND = "/ui/api/send?service=Greeter&handler=greet"
@@ -37,7 +37,7 @@ def ask(
 def test_files(node: NodeProcess) -> None:
     """Goal: only the page's files are served, with a policy; only browsers are redirected."""
     status, headers, _ = ask(node, "/ui/")
-    assert (status, headers["content-security-policy"]) == (200, security_policy([]))
+    assert (status, headers["content-security-policy"]) == (200, SECURITY_POLICY)
     assert ask(node, "/ui/", **{"if-none-match": headers["etag"]})[0] == 304
     assert ask(node, "/", accept="text/html")[1]["location"] == "ui/"
     for path in ("/", "/ui/../files.py", "/ui/views", "/ui/%00", "/ui/icon.svg?cluster=other"):
@@ -91,12 +91,12 @@ def test_options(tmp_path: Path) -> None:
 
 
 def test_the_page_is_small_and_packaged() -> None:
-    """Goal: each file is package data, and all of them stay below 221 kB."""
+    """Goal: each file is package data, and all of them stay below 245 kB."""
     data = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     patterns = data["package-data"]["restate_node.roles.admin.ui"]
     files = {path for path in STATIC.rglob("*") if path.is_file()}
     assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
-    assert sum(path.stat().st_size for path in files) < 221_000
+    assert sum(path.stat().st_size for path in files) < 245_000
 
 
 def luminance(colour: list[float]) -> float:
@@ -120,10 +120,19 @@ def test_contrast(scheme: int) -> None:
         assert (lighter + 0.05) / (darker + 0.05) >= 4.5, name
 
 
-def test_a_peer_cannot_change_the_policy() -> None:
-    """Goal: only well-formed origins get into the header."""
-    policy = security_policy(["http://a:9070/x; y", "http://b; script-src *"])
-    assert policy == security_policy([]).replace("img-src 'self'", "img-src 'self' http://a:9070")
+def test_retrying_invocations_are_counted_once() -> None:
+    """Goal: also if their attempts begin or end between the count and the list."""
+
+    def counted(counts: dict[str, int], *statuses: str) -> dict[str, int]:
+        rows = [{"service": "A", "status": status, "count": n} for status, n in counts.items()]
+        retrying = [{"service": "A", "status": status} for status in statuses]
+        return {row["status"]: row["count"] for row in activity.recounted(rows, retrying)}
+
+    assert counted({"running": 3}, "running", "running") == {"running": 1, "backing-off": 2}
+    assert counted({"running": 1, "backing-off": 1}, "running") == {"running": 1, "backing-off": 1}
+    assert counted({"running": 1}, "backing-off") == {"backing-off": 1}
+    assert counted({"ready": 5}, "ready") == {"ready": 4, "backing-off": 1}
+    assert counted({}, "running", "ready") == {}
 
 
 def test_summaries_show_their_bounds() -> None:
@@ -138,7 +147,7 @@ def test_summaries_show_their_bounds() -> None:
     assert (sum(traffic["all"]["completed"]), traffic["all"]["failed"][:2]) == (1000, [1, 0])
     assert activity.traffic(rows[:5], now_ms=1000)["window_ms"] == activity.WINDOW_MS_MIN
     groups = activity.failure_groups([{"message": text} for text in "abb"])
-    assert groups[0] == {"message": "b", "count": 2, "at_least": False}
+    assert groups[0] == {"message": "b", "search": "b", "count": 2, "at_least": False}
     assert activity.failure_groups([{}] * activity.FAILURES_MAX)[0]["at_least"]
 
 
@@ -147,3 +156,20 @@ def test_failures_are_grouped_by_their_headlines() -> None:
     texts = ["no\nat 1", "no\nat 2", "[570] Found.\n- a != b", "[570] Found.\n- c != d", "e" * 300]
     groups = activity.failure_groups([{"message": text} for text in texts])
     assert [each["message"] for each in groups] == ["no", "[570] a != b", "[570] c != d", "e" * 200]
+
+
+@pytest.mark.process
+def test_the_body_of_a_schedule_stays_as_it_is_written(node: NodeProcess) -> None:
+    """Goal: and an equal value in another spelling is the same schedule. How: create it again."""
+
+    def create(body: str, name: str = "exact") -> tuple[int, bytes]:
+        fields = f'"name": "{name}", "target": "Greeter/greet", "every": "9h", "body": {body}'
+        return http(f"{node.admin}/schedules", f"{{{fields}}}".encode())
+
+    status, answer = create('[0.12345678901234567890, 1.50, 1, "\\u00fc"]')
+    assert status == 201 and b'[0.12345678901234567890,1.50,1,"\\u00fc"]' in answer
+    assert create('[0.1234567890123456789, 1.5, 1, "ü"]')[0] == 200
+    assert create('[0.1234567890123456788, 1.5, 1, "ü"]')[0] == 409
+    assert create('[0.1234567890123456789, 1.5, true, "ü"]')[0] == 409
+    for unreadable in ("1e999", '"\\ud800"'):  # Nodes of 0.13.0 could not list it.
+        assert create(unreadable, "other")[0] in (400, 422)

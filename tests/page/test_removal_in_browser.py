@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from urllib.request import Request, urlopen
+import threading
 
 import pytest
+import restate
 
-from tests.page.shop import WITHIN_S, send
+from tests.page.shop import WITHIN_S, cluster, register, send, wait_for_rows
 from tests.page.steps import auth, confirm, press, see
-from tests.process.node_processes import eventually, http
+from tests.process.node_processes import http
+from tests.process.sdk_services import serve_here
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
-
-
-def _pinned(node):
-    query = {"query": "select id from sys_invocation where pinned_deployment_id is not null"}
-    headers = {"content-type": "application/json", "accept": "application/json"}
-    request = Request(f"{node.admin}/query", json.dumps(query).encode(), headers)
-    with urlopen(request, timeout=WITHIN_S) as answer:
-        return json.load(answer)["rows"]
 
 
 def test_a_deployment_that_came_into_use_is_not_removed(page, node):
@@ -28,7 +23,7 @@ def test_a_deployment_that_came_into_use_is_not_removed(page, node):
     press(page, "Remove…")
     see(page, "No unfinished invocation uses it.")
     send(node, "Greeter/linger")
-    eventually(lambda: _pinned(node), WITHIN_S, "the call is pinned", [node])
+    wait_for_rows(node, "pinned_deployment_id is not null")
     press(page.get_by_role("dialog"), "Remove")
     see(page, "Nothing was removed")
     press(page, "Close")
@@ -36,3 +31,30 @@ def test_a_deployment_that_came_into_use_is_not_removed(page, node):
     see(page, "1 unfinished invocation cannot continue without it.")
     confirm(page, "Remove")
     assert json.loads(http(f"{node.admin}/deployments")[1]) == {"deployments": []}
+
+
+def test_calls_that_are_not_pinned_need_a_deployment(page, tmp_path):
+    """Goal: the dialog and `restatectl` agree. How: a delayed call, and a handler without a step
+    that runs on a deployment which is then replaced.
+    """
+    slow, has_begun, may_end = restate.Service("Slow"), threading.Event(), threading.Event()
+
+    @slow.handler()
+    async def work(ctx: restate.Context) -> None:
+        has_begun.set()
+        await asyncio.to_thread(may_end.wait, WITHIN_S)
+
+    with cluster(tmp_path, 1) as [node]:
+        old = register(node, serve_here(slow))
+        send(node, "Slow/work")
+        assert has_begun.wait(WITHIN_S)
+        new = register(node, serve_here(slow))
+        send(node, "Slow/work?delay=1h")
+        auth(page, node, "services")
+        for address, calls in ((old, "1 unfinished invocation"), (new, "2 unfinished invocations")):
+            press(page.get_by_role("row", name=address), "Remove…")
+            see(page, f"{calls} would run on it")
+            press(page, "Close")
+        uses = node.ctl_json("deployments", "list")["deployments"]
+        assert [(use["waiting"], use["removable"]) for use in uses] == [(1, False), (2, False)]
+        may_end.set()

@@ -17,8 +17,11 @@ ports of the host, but not this header."""
 COOKIE_BYTES_MAX: Final = 4000
 COOKIES: Final = (COOKIE, *(f"{COOKIE}_{number}" for number in range(1, 5)))
 """The names of the cookies for a token. Together, they have room for the longest JWT."""
+LOGIN_TIME_COOKIE: Final = f"{COOKIE}_since"
+"""When the browser has logged in. A later logout ends that login: see `logouts`."""
 _NAME: Final = COOKIE.encode()
 _STARTS: Final = tuple(f"{name}=".encode() for name in COOKIES)
+_ALL_STARTS: Final = (*_STARTS, f"{LOGIN_TIME_COOKIE}=".encode())
 
 Fields = Sequence[tuple[bytes, bytes]]
 
@@ -66,6 +69,6 @@ def without_cookie(headers: Fields) -> list[tuple[bytes, bytes]]:
             kept.append((name, value))
             continue
         cookies = map(bytes.strip, value.split(b";"))
-        if others := [cookie for cookie in cookies if not cookie.startswith(_STARTS)]:
+        if others := [cookie for cookie in cookies if not cookie.startswith(_ALL_STARTS)]:
             kept.append((name, b"; ".join(others)))
     return kept

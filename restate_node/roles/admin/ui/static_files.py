@@ -6,8 +6,7 @@ revalidate each file, so they load a new release at once.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -25,41 +24,33 @@ MEDIA_TYPES: Final = {
     ".svg": "image/svg+xml",
     ".md": "text/plain",
 }
-_ORIGIN: Final = re.compile(r"https?://[A-Za-z0-9.-]+(:\d+)?(?=/|$)")
+SECURITY_POLICY: Final = (
+    "default-src 'self'; frame-ancestors 'none'; img-src *; object-src 'none'; "
+    "base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'"
+)
+"""The Content-Security-Policy: only this node's files, and no markup from strings.
+
+When this node is dead, the web UI loads an image from each other node to find a living one. Nodes
+may join after a page has got its policy, so the policy cannot name them.
+"""
 
 
-def file_response(name: str, cached_tag: str | None, peers: Iterable[str] = ()) -> Response:
-    """Respond with the file, with 304 if the browser has cached it, or with 404.
-
-    `peers` are the addresses of the other admin nodes.
-    """
+def file_response(name: str, cached_tag: str | None) -> Response:
+    """Respond with the file, with 304 if the browser has cached it, or with 404."""
     path = _paths().get(name)
     if path is None:
         return Response(status_code=404)
-    content, policy = path.read_bytes(), security_policy(peers)
+    content = path.read_bytes()
     headers = {
-        "etag": f'"{xxh3_64_hexdigest(content + policy.encode())}"',
+        "etag": f'"{xxh3_64_hexdigest(content + SECURITY_POLICY.encode())}"',
         "cache-control": "no-cache",
-        "content-security-policy": policy,
+        "content-security-policy": SECURITY_POLICY,
         "x-content-type-options": "nosniff",
         "referrer-policy": "same-origin",
     }
     if cached_tag == headers["etag"]:
         return Response(status_code=304, headers=headers)
     return Response(content, headers=headers, media_type=MEDIA_TYPES[path.suffix])
-
-
-def security_policy(peers: Iterable[str]) -> str:
-    """The Content-Security-Policy: only this node's files, and no markup from strings.
-
-    Images may also come from `peers`. The web UI loads them to find a living node when this node is
-    dead.
-    """
-    origins = "".join(f" {found[0]}" for peer in peers if (found := _ORIGIN.match(peer)))
-    return (
-        f"default-src 'self'; frame-ancestors 'none'; img-src 'self'{origins}; object-src 'none'; "
-        "base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'"
-    )
 
 
 @cache

@@ -15,6 +15,12 @@ export class NotAllowed extends Error {
   }
 }
 
+/** The node does not have what the path names. */
+export class NotFound extends Error {}
+
+/** Somebody else has changed what the request was to change. */
+export class Conflict extends Error {}
+
 /** The request asks for too much: a narrower one may succeed. */
 export class TooLarge extends Error {}
 
@@ -28,7 +34,12 @@ class RateLimited extends Error {
 
 /** Returns the JSON of the answer. A `body` that is a string or bytes is sent as it is. */
 export async function request(method, path, body, options = {}) {
-  const { headers, reviver, wantsBytes, signal = AbortSignal.timeout(TIMEOUT_MS) } = options;
+  const {
+    headers,
+    parse = JSON.parse,
+    wantsBytes,
+    signal = AbortSignal.timeout(TIMEOUT_MS),
+  } = options;
   const content = body === undefined ? {} : { "content-type": "application/json" };
   const wanted = new Request(`../${path}`, {
     method,
@@ -43,12 +54,14 @@ export async function request(method, path, body, options = {}) {
   if (wantsBytes && response.ok) return new Uint8Array(await blob.arrayBuffer());
   const text = await blob.text();
   const isJson = response.headers.get("content-type")?.includes("json");
-  const answer = isJson && text ? JSON.parse(text, reviver) : null;
+  const answer = isJson && text ? (response.ok ? parse : JSON.parse)(text) : null;
   if (response.ok) return answer;
   if (response.status >= 502 && !isJson) throw new Unreachable("A proxy cannot reach the node.");
   const message = answer?.message ?? `The request failed with status ${response.status}.`;
   const challenge = response.headers.get("www-authenticate");
   if (challenge || response.status === 401) throw new NotAllowed(message, challenge ?? "");
+  if (response.status === 404) throw new NotFound(message);
+  if (response.status === 409) throw new Conflict(message);
   if (response.status === 429) throw new RateLimited(message, response.headers.get("retry-after"));
   throw new (response.headers.has("x-restate-too-large") ? TooLarge : Error)(message);
 }
@@ -59,7 +72,7 @@ async function boundedBody(response) {
   const chunks = [];
   for (let size = 0; size <= ANSWER_BYTES_MAX; size += chunks.at(-1).length) {
     const { done, value } = await reader.read().catch(() => {
-      throw new TooLarge("The answer broke off: it was too large, or a node failed.");
+      throw new Unreachable("The answer broke off.");
     });
     if (done) return new Blob(chunks);
     chunks.push(value);
@@ -67,12 +80,6 @@ async function boundedBody(response) {
   await reader.cancel();
   throw new TooLarge("The answer is too large for this page.");
 }
-
-/** A reviver that keeps the text of numbers, such as large integers, in browsers that can. */
-export const exactly = (_, value, context) =>
-  typeof value === "number" && context && String(value) !== context.source
-    ? JSON.rawJSON(context.source)
-    : value;
 
 let lastQuery = Promise.resolve();
 
@@ -83,17 +90,31 @@ export function inTurn(send) {
 }
 
 /** A view needs several queries in a row, so each waits briefly if the node limits their rate. */
-export async function query(statement, options) {
+function sendQuery(statement, options) {
   const send = () => request("POST", "query", { query: String(statement) }, options);
   const sendAgain = async (error) => {
     if (!(error instanceof RateLimited && error.waitMs <= RATE_WAIT_MS_MAX)) throw error;
     await new Promise((resolve) => setTimeout(resolve, error.waitMs));
     return send();
   };
-  return (await inTurn(() => send().catch(sendAgain))).rows;
+  return inTurn(() => send().catch(sendAgain));
 }
 
-class Sql extends String {}
+/** Rows as objects without their nulls, for the web UI's own queries. */
+export const query = async (statement) => (await sendQuery(statement)).rows;
+
+/** Returns {columns, rows} for a query of the user: see `_table` in `formats.py`. */
+export async function queryTable(statement, signal) {
+  const headers = { accept: "application/vnd.restate-node.table" };
+  const bytes = await sendQuery(statement, { headers, signal, wantsBytes: true });
+  const lines = new TextDecoder().decode(bytes).split("\n").slice(0, -1);
+  const { message, is_too_large } = JSON.parse(lines.at(-1));
+  if (message) throw new (is_too_large ? TooLarge : Error)(message);
+  const [columns, ...rows] = lines.map((line) => JSON.parse(line));
+  return { columns, rows };
+}
+
+export class Sql extends String {}
 
 /** sql`… where id = ${id}` quotes each value, unless the value is SQL itself. */
 export const sql = (parts, ...values) => new Sql(String.raw({ raw: parts }, ...values.map(quoted)));
@@ -110,5 +131,8 @@ export const all = (...conditions) => new Sql(conditions.filter(Boolean).join(" 
 /** The node's SQL for a `Selection`: the filter of Python and `restatectl`. */
 export const conditionOf = async (selection) =>
   new Sql((await request("POST", "ui/api/condition", selection)).sql);
+
+/** A new idempotency key. With it, a request can be repeated after a lost answer. */
+export const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
 export const inScope = (scope) => (scope ? sql`scope = ${scope}` : sql`scope is null`);

@@ -3,7 +3,7 @@
 import { Unreachable } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { refresh } from "./poller.js";
-import { button, failure, loading, task } from "./widgets.js";
+import { button, failure, ignoreSecondClick, loading, task } from "./widgets.js";
 
 let shown = null;
 let opened = 0;
@@ -47,10 +47,16 @@ export function dialog() {
         verb &&
           h(
             isDangerous ? "button.danger" : "button.primary",
-            { disabled: !isReady || acting.isRunning || canAct?.(data) === false },
+            {
+              disabled: !isReady || acting.isRunning || canAct?.(data) === false,
+              onclick: ignoreSecondClick,
+            },
             verb,
           ),
       ),
     ),
   );
 }
+
+/** For a view's `mayLeave`, which needs the answer at once. */
+export const mayDiscard = () => confirm("Discard your unsaved changes?");

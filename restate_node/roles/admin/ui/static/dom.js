@@ -75,6 +75,7 @@ function patchElement(element, { tag, attributes, children }) {
     if (name !== "key" && attributes[name] !== present) assign(element, name, attributes[name]);
   }
   if (tag === "dialog" && !before) element.showModal();
+  if (attributes.autofocus && !before && !element.closest("dialog")) element.focus();
 }
 
 function assign(element, name, value) {

@@ -1,5 +1,7 @@
 // Numbers, durations and payloads as text.
 
+import { jsonError, readable, unescaped } from "./json.js";
+
 export const number = (value) => value.toLocaleString("en", { maximumFractionDigits: 1 });
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
@@ -35,51 +37,25 @@ export function size(bytes) {
 export const fromHex = (hex) => (hex.match(/\w\w/g) ?? []).map((pair) => parseInt(pair, 16));
 export const toHex = (bytes) => bytes.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
+export const utf8 = (text) => new TextEncoder().encode(text);
+
+/** The text in these bytes, or null. A start may end inside a letter. */
+export function textOf(bytes, isStart = false) {
+  const decoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
+  try {
+    return decoder.decode(Uint8Array.from(bytes), { stream: isStart });
+  } catch {
+    return null;
+  }
+}
+
 /** Bytes as JSON if they are JSON, else as text, else in hexadecimal. A start is never JSON. */
 export function decode(bytes, isStart = false) {
-  const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
-  const text = decoder.decode(Uint8Array.from(bytes), { stream: isStart });
-  if (/[\0-\x08\x0e-\x1f\ufffd]/.test(text)) return { kind: "bytes", text: toHex([...bytes]) };
-  if (isStart || jsonError(text)) return { kind: "text", text };
-  return { kind: "JSON", text: indented(text) };
-}
-
-/** The reverse of `decode`. Throws if the text is not of that kind. */
-export function encode({ kind, text }) {
-  if (kind === "bytes") {
-    if (!/^(\s*[0-9a-f]{2})*\s*$/i.test(text)) throw new Error("Write two hex digits per byte.");
-    return fromHex(text);
-  }
-  if (kind === "JSON" && jsonError(text)) throw new Error(jsonError(text));
-  return [...new TextEncoder().encode(kind === "JSON" ? compact(text) : text)];
-}
-
-export function jsonError(text) {
-  try {
-    JSON.parse(text);
-    return null;
-  } catch (error) {
-    return `This is not JSON (a text needs "double quotes"): ${error.message}`;
-  }
-}
-
-// JSON is laid out by its tokens, because JSON.parse would round large integers.
-const tokens = (json) => json.match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:]+/g);
-const INDENT_MAX = 20;
-
-export const compact = (json) => tokens(json).join("");
-
-export function indented(json) {
-  let depth = 0;
-  const line = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`;
-  const place = (token) => {
-    const [opens, closes] = [/^[{[]$/.test(token), /^[}\]]$/.test(token)];
-    depth += opens - closes;
-    if (opens || token === ",") return token + line();
-    if (closes) return line() + token;
-    return token === ":" ? ": " : token;
-  };
-  return tokens(json).map(place).join("");
+  const text = textOf(bytes, isStart);
+  if (text === null || /[\0-\x08\x0e-\x1f]/.test(text))
+    return { kind: "bytes", text: toHex([...bytes]) };
+  if (isStart) return { kind: "text", text: /^["{[]/.test(text) ? unescaped(text) : text };
+  return jsonError(text) ? { kind: "text", text } : { kind: "JSON", text: readable(text) };
 }
 
 export const shellWord = (text) => `'${text.replaceAll("'", "'\\''")}'`;

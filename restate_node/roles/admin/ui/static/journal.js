@@ -1,8 +1,9 @@
 // Reads an invocation, and joins the commands of its journal with their results into steps.
 
 import { inScope, query, sql } from "./api.js";
-import { fromHex } from "./format.js";
+import { fromHex, utf8 } from "./format.js";
 import { deploymentOf, serviceNamed } from "./session.js";
+import { retrying } from "./status.js";
 
 export const ENTRIES_MAX = 500;
 const EVENTS_MAX = 50;
@@ -27,9 +28,9 @@ export async function readHolder({ service, key, scope }) {
     where service_name = ${service} and service_key = ${key}`);
   if (!locks.length) return undefined;
   const ids = locks.map((lock) => lock.invocation_id);
-  return (
-    await query(sql`select * from sys_invocation where id in ${ids} and ${inScope(scope)}`)
-  )[0];
+  const [holder] = await query(sql`select *, ${retrying()} as is_retrying from sys_invocation
+    where id in ${ids} and ${inScope(scope)}`);
+  return holder;
 }
 
 /** The invocations behind the open calls among these steps, by their ids. */
@@ -49,7 +50,8 @@ export const objectOf = (invocation) => ({
 
 /** Returns {invocation, input, steps, events, first}, or null. Reuses `known` if nothing is new. */
 export async function readHistory(id, known, entriesMax = ENTRIES_MAX) {
-  const [invocation] = await query(sql`select * from sys_invocation where id = ${id}`);
+  const [invocation] = await query(sql`select *, ${retrying()} as is_retrying
+    from sys_invocation where id = ${id}`);
   if (!invocation) return null;
   const first = Math.max(0, invocation.journal_size - entriesMax);
   const isSame = JSON.stringify(known?.invocation) === JSON.stringify(invocation);
@@ -175,7 +177,7 @@ export async function readPayloads(step) {
 
 function bytesIn(content) {
   if (content?.constructor !== Object) return undefined;
-  if (content.Failure) return new TextEncoder().encode(content.Failure.message);
+  if (content.Failure) return utf8(content.Failure.message);
   const name = ["payload", "parameter", "value", "Success"].find((one) =>
     Array.isArray(content[one]),
   );

@@ -5,15 +5,24 @@
 //   render()    describes the view from what is loaded
 //   load()      optional: reads from the node, and is repeated while the view is open
 //   hasDraft()  optional: whether leaving would lose what the user has typed
+//   mayLeave()  optional: asks the user before another view replaces this one
 //   close()     optional: the user has left the view
 
-import { current, go, to, toInvocation } from "./address.js";
+import { current, go, remember, to, toInvocation } from "./address.js";
 import { NotAllowed, Unreachable } from "./api.js";
 import { closeDialog, dialog } from "./dialog.js";
 import { h, mount, redraw } from "./dom.js";
 import { moveToPeer, silenceNotice, takeFormerNode } from "./failover.js";
 import { onKey, showKeys } from "./keys.js";
-import { loginCard, userControls } from "./login.js";
+import {
+  deleteCookies,
+  followUser,
+  hasLogoutFailed,
+  hasUserChanged,
+  loginCard,
+  logoutNotice,
+  userControls,
+} from "./login.js";
 import { Poller } from "./poller.js";
 import { health } from "./problems.js";
 import { loadSession, serviceNamed, session } from "./session.js";
@@ -77,12 +86,20 @@ function openView() {
   redraw();
 }
 
+function followAddress({ oldURL }) {
+  if (view?.mayLeave?.() === false) remember(oldURL);
+  else openView();
+}
+
 async function watchNode() {
   try {
     await loadSession();
+    followUser();
     misses = 0;
   } catch (error) {
-    if (error instanceof Unreachable && ++misses >= MISSES_MAX && !view?.hasDraft?.()) moveToPeer();
+    const mustStay = view?.hasDraft?.() || hasLogoutFailed();
+    if (error instanceof Unreachable && ++misses >= MISSES_MAX && !mustStay) moveToPeer();
+    if (error instanceof NotAllowed && !error.hadToken && !isLockedOut()) await deleteCookies();
     throw error;
   }
   if (view) return;
@@ -152,12 +169,14 @@ const isLockedOut = () => nodePoller.error instanceof NotAllowed;
 
 function page() {
   if (isLockedOut()) return [h("main", loginCard(nodePoller.error))];
+  if (hasUserChanged()) return [];
   const isSilent = session.cluster && nodePoller.error instanceof Unreachable;
   return [
     topBar(),
     h(
       "main.stack",
       { tabindex: -1 },
+      logoutNotice(),
       isSilent ? silenceNotice() : failure(nodePoller.error ?? viewPoller?.error),
       [h(".stack", { key: visits }, view ? view.render() : loading())],
     ),
@@ -169,5 +188,5 @@ function page() {
 document.documentElement.dataset.theme = recall("theme") ?? "";
 mount(document.getElementById("page"), page);
 const nodePoller = new Poller(watchNode);
-addEventListener("hashchange", openView);
+addEventListener("hashchange", followAddress);
 addEventListener("keydown", (event) => isLockedOut() || onKey(event, view?.hasDraft?.()));

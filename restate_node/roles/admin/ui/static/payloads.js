@@ -55,7 +55,7 @@ export function payloadBlock(payload, format) {
 
 /** The start of a payload, on one line. */
 export function startOf({ bytes, length }) {
-  const text = decode(bytes, true).text.replace(/\s+/g, " ");
+  const text = decode(bytes, true).text.replace(/\r\n?|\n/g, "↵");
   const isCut = bytes.length < length || text.length > START_CHARACTERS_MAX;
   return text.slice(0, START_CHARACTERS_MAX) + (isCut ? "…" : "");
 }

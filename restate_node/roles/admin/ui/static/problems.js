@@ -3,7 +3,7 @@
 import { toManual } from "./address.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
-import { link, muted, notice } from "./widgets.js";
+import { link, muted, notice, withCode } from "./widgets.js";
 
 const TONES = { error: "bad", warning: "warn", note: "quiet" };
 const NO_RISK = "None.";
@@ -19,16 +19,17 @@ export function health({ diagnosis: { verdict, findings } }) {
 export const findingNotice = ({ code, severity, summary, evidence, remedy }) =>
   notice(
     TONES[severity],
-    h("strong", summary),
-    h("p", `${remedy.action} `, h("code", remedy.command)),
+    h("strong", withCode(summary)),
+    h("p", withCode(remedy.action), " ", h("code", remedy.command)),
     h(
       "details.evidence",
       h("summary", muted(`Evidence for ${code}`)),
       h(
         "ul",
-        evidence.map((line) => h("li", line)),
+        evidence.map((line) => h("li", withCode(line))),
       ),
-      remedy.risk !== NO_RISK && h("p", h("strong", "Risk of the command: "), remedy.risk),
+      remedy.risk !== NO_RISK &&
+        h("p", h("strong", "Risk of the command: "), withCode(remedy.risk)),
       h("p", link(toManual("findings", code), `${code} in the manual`)),
     ),
   );

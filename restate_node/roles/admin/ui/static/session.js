@@ -1,6 +1,7 @@
 // What all views share: the cluster map, the registered services, and the node's clock.
 
 import { request } from "./api.js";
+import { parseExactly } from "./json.js";
 
 const SILENT_AFTER_MS = 5000;
 const CLOCK_TOLERANCE_MS = 1000;
@@ -18,6 +19,9 @@ export const mayCall = (service) =>
 
 export const serviceNamed = (name) => session.services.find((service) => service.name === name);
 export const deploymentOf = (id) => session.deployments.find((known) => known.id === id);
+export const addressOf = (deployment) => deployment.uri ?? deployment.arn;
+/** The address of a deployment, or its id if it has been removed. */
+export const deploymentName = (id) => (deploymentOf(id) ? addressOf(deploymentOf(id)) : id);
 
 /** Reads the services only when they have changed, because there may be thousands. */
 export async function loadSession() {
@@ -27,7 +31,11 @@ export async function loadSession() {
     clockOffsetMs = cluster.now_ms - Date.now();
   }
   if (["schema_version", "fingerprint"].some((name) => cluster[name] !== session.cluster?.[name])) {
-    const answers = ["version", "services", "deployments"].map((path) => request("GET", path));
+    const answers = [
+      request("GET", "version"),
+      request("GET", "services", undefined, { parse: parseExactly }), // for defaults in schemas
+      request("GET", "deployments"),
+    ];
     const [version, { services }, { deployments }] = await Promise.all(answers);
     Object.assign(session, { version, services, deployments });
   }

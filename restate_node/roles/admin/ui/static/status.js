@@ -1,10 +1,11 @@
 // The status of an invocation as a word, and the node's reason for it as a sentence.
 
 import { search, to, toInvocation } from "./address.js";
-import { request } from "./api.js";
+import { inTurn, request, Sql } from "./api.js";
 import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
-import { badge, link, moment, notice } from "./widgets.js";
+import { session } from "./session.js";
+import { badge, due, link, notice } from "./widgets.js";
 
 const RECONCILER = "release keeper";
 const CHECKS = ["replay check", "replay check of a wait"];
@@ -29,9 +30,13 @@ const STATUSES = {
 /** Killed, or cancelled and ended with 409, as in `selections.py`. That is no failure. */
 const isStopped = (row) => row.stop_reason && row.completion_failure?.startsWith("[409]");
 
-/** A call with a scope waits for its retry as `ready`. */
-export const shownStatus = ({ status, next_retry_at, next_attempt_at_ms }) =>
-  status === "ready" && (next_retry_at ?? next_attempt_at_ms) ? "backing-off" : status;
+/** The node's condition for "retrying". Select it as `is_retrying` with each invocation. */
+export const retrying = () => new Sql(`(${session.cluster.retrying_sql})`);
+
+export const shownStatus = ({ status, is_retrying }) => (is_retrying ? "backing-off" : status);
+
+/** The counts of all invocations, or of a service or a handler, as the overview has them. */
+export const readCounts = (selection) => inTurn(() => request("POST", "ui/api/counts", selection));
 
 const stateOf = (row) =>
   isStopped(row)
@@ -58,18 +63,24 @@ export const readReasons = async (id) => ({
 
 /** "This invocation waits for the key a, held by X, which has failed 3 times: …" */
 export function explanation({ chain, is_deadlock }) {
-  chain = chain.map((one) => ({ ...one, status: shownStatus(one) }));
+  // A call with a scope waits for its next attempt as `ready`.
+  chain = chain.map((one) =>
+    one.status === "ready" && one.next_attempt_at_ms ? { ...one, status: "backing-off" } : one,
+  );
   const blockerOf = ({ blocker: id }) => chain.find((one) => one.id === id) ?? { id, target: id };
   const clauses = chain.map((one, at) => [
     at ? ", which " : "This invocation ",
     clause(one, blockerOf(one)),
   ]);
   return notice(
-    is_deadlock ? "bad" : (STATUSES[chain.at(-1).status]?.[0] ?? "quiet"),
+    is_deadlock ? "bad" : toneOf(chain.at(-1)),
     h("p.why", clauses, "."),
     h("p", is_deadlock ? "These invocations wait for each other: cancel one." : advice(chain[0])),
   );
 }
+
+const toneOf = ({ status, failure }) =>
+  status === "running" && failure ? "warn" : (STATUSES[status]?.[0] ?? "quiet");
 
 function advice({ status, failure, is_cancelled, newer_deployment, deployment_scheme, operator }) {
   if (is_cancelled)
@@ -96,7 +107,7 @@ function clause(one, blocker) {
   const error = [step && [" in the step ", h("strong", step)], ": ", quote(failure)];
   switch (one.status) {
     case "scheduled":
-      return ["starts ", moment(Number(one.starts_at_ms))];
+      return ["starts ", due(Number(one.starts_at_ms))];
     case "pending":
     case "ready":
       return one.held_key === undefined
@@ -107,7 +118,7 @@ function clause(one, blocker) {
         `has failed ${times(Number(one.failures_in_step ?? one.attempts))}`,
         error,
         ". The next attempt is due ",
-        moment(Number(one.next_attempt_at_ms)),
+        due(Number(one.next_attempt_at_ms)),
       ];
     case "paused":
       return failure
@@ -122,9 +133,10 @@ function clause(one, blocker) {
     case "cancelled":
       return `was cancelled${byWhom(one, "cancel")}`;
     default:
+      if (one.status === "running" && failure) return ["is running again after a failure", error];
       if (one.waits) return waitClause(one);
       if (one.status === "suspended") return queueClause(one);
-      return ["is running", failure && [" again after a failure", error]];
+      return "is running";
   }
 }
 
@@ -145,7 +157,7 @@ function waitClause({ waits, waits_total, blocker }) {
     return [
       signal ? ["waits for ", nameOf(signal), " or a timer"] : "sleeps",
       ", and wakes ",
-      moment(Number(wait.due_at_ms)),
+      due(Number(wait.due_at_ms)),
     ];
   if (wait.kind === "step") return ["runs ", nameOf(wait)];
   if (wait === signal)

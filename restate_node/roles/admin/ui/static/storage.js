@@ -8,6 +8,7 @@ export function recall(name) {
   }
 }
 
+/** Null removes a value. */
 export function keep(name, value) {
   try {
     localStorage.setItem(`restate-node.${name}`, JSON.stringify(value));

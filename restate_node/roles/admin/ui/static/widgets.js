@@ -64,7 +64,20 @@ export function moment(time) {
   return h("time", { title }, aheadMs > 0 ? `in ${distance}` : `${distance} ago`);
 }
 
+/** "in 3 min", or "now" for a time that has passed since the node named it. */
+export const due = (time) => (time <= now() ? "now" : moment(time));
+
 export const localTime = (time) => h("time", { title: time }, LOCAL_TIME.format(new Date(time)));
+export const weekday = (time) => new Date(time).toLocaleString(undefined, { weekday: "short" });
+export const localZone = () => LOCAL_TIME.resolvedOptions().timeZone;
+
+/** The node puts names and commands between backticks. */
+export const withCode = (text) =>
+  text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", part) : part));
+
+/** For a search that has found nothing. The web UI does not trim it, because keys have spaces. */
+export const spaceHint = (key) =>
+  key && key !== key.trim() && "Your key begins or ends with a space. ";
 
 /** The attributes of a control that edits `form[name]`. */
 export const bound = (form, name) => ({
@@ -87,7 +100,7 @@ export function timeInput(label, form, name) {
   const local = date.toJSON() ? `${year}-${month}-${day}T${hour}:${minute}` : "";
   const oninput = ({ target }) => (form[name] = new Date(target.value).toJSON() ?? "");
   const attributes = { type: "datetime-local", max: "8999-12-31T23:59", value: local, oninput };
-  return field(label, h("input", attributes));
+  return field(`${label} (${localZone()})`, h("input", attributes));
 }
 
 /** An option is [value, text]. */
@@ -134,8 +147,11 @@ export function task(work) {
   return state;
 }
 
+/** The work may be over before the second click of a double click, which must not repeat it. */
+export const ignoreSecondClick = (event) => event.detail > 1 && event.preventDefault();
+
 export const submit = (text, { isRunning }) =>
-  h("button.primary", { "aria-busy": String(isRunning) }, text);
+  h("button.primary", { "aria-busy": String(isRunning), onclick: ignoreSecondClick }, text);
 
 let toastText = "";
 let toastTimer;

@@ -1,13 +1,15 @@
 // Calls a handler, and shows the same call for curl.
 //
 // The form sends the call and then watches the invocation. So a handler that fails shows its
-// error at once, where a waiting request would only hang.
+// error at once, where a waiting request would only hang. Each call gets an idempotency key, so
+// that neither the browser nor the user repeats it after a lost answer.
 
 import { filled, search, toInvocation } from "../address.js";
-import { request } from "../api.js";
+import { newKey, request, Unreachable } from "../api.js";
 import { h } from "../dom.js";
-import { compact, jsonError, shellWord } from "../format.js";
+import { shellWord, utf8 } from "../format.js";
 import { formatOf, readHistory, readPayloads } from "../journal.js";
+import { jsonError } from "../json.js";
 import { example, violations } from "../json_schema.js";
 import { hasPreview, payloadBlock, previewPath, translate } from "../payloads.js";
 import { refresh } from "../poller.js";
@@ -34,18 +36,23 @@ const pretty = (value) => JSON.stringify(value, null, 2);
 
 export function callForm(service, handler) {
   const schema = handler.input_json_schema;
+  const rounded = schema && JSON.parse(pretty(schema)); // Raw numbers cannot be compared.
   const type = contentTypeOf(handler);
   const format = { service: service.name, handler: handler.name, side: "input" };
   const isEncoded = hasPreview(format);
-  const isJson = isEncoded || type?.includes("json");
-  const template = schema ? pretty(example(schema)) : "";
+  const isJson = isEncoded || /json/i.test(handler.input_description);
+  // A handler for raw bytes may name JSON too, as the default of its SDK. It has no real schema.
+  const isTyped = isEncoded || schema instanceof Object;
+  const template = schema && isJson ? pretty(example(schema)) : "";
   const form = { body: template, key: service.ty === "Service" ? undefined : "" };
   let sent = null;
+  /** The call that has no answer yet, with its idempotency key. */
+  let unanswered = null;
 
   function mistakes() {
     if (!isJson || !form.body) return [];
     const error = jsonError(form.body);
-    return error ? [error] : violations(JSON.parse(form.body), schema).slice(0, MISTAKES_MAX);
+    return error ? [error] : violations(JSON.parse(form.body), rounded).slice(0, MISTAKES_MAX);
   }
 
   const call = () => ({
@@ -60,14 +67,20 @@ export function callForm(service, handler) {
       "idempotency-key": form.idempotencyKey,
       "x-restate-limit-key": form.limitKey,
     }),
-    body: isJson && !jsonError(form.body) ? compact(form.body) : form.body || undefined,
+    body: form.body || undefined,
   });
 
   const sending = task(async () => {
     const { target, headers, body } = call();
     sent = null;
+    if (/^\s*\d+\s*$/.test(target.delay)) throw new Error("Give the delay a unit, as in 10s.");
+    const typed = JSON.stringify(call());
+    if (unanswered?.typed !== typed) unanswered = { typed, key: newKey() };
+    if (handler.ty !== "Workflow") headers["idempotency-key"] ??= unanswered.key;
     const content = body && isEncoded ? await translate("encode", format, body) : body;
-    sent = await request("POST", `ui/api/send${search(target)}`, content, { headers });
+    const options = { headers: asBytes(headers) };
+    sent = await request("POST", `ui/api/send${search(target)}`, content, options);
+    unanswered = null;
     refresh();
   });
 
@@ -84,7 +97,7 @@ export function callForm(service, handler) {
 
   function render() {
     const found = mistakes();
-    const isBlocked = found.length > 0 && !form.isUnchecked;
+    const isBlocked = isTyped && found.length > 0 && !form.isUnchecked;
     return card(
       `Call ${handler.name}`,
       null,
@@ -111,7 +124,7 @@ export function callForm(service, handler) {
           notice(
             "warn",
             found.map((text) => h("p", text)),
-            checkbox("Send it anyway", form, "isUnchecked"),
+            isTyped && checkbox("Send it anyway", form, "isUnchecked"),
           ),
         h(
           ".fields",
@@ -129,6 +142,8 @@ export function callForm(service, handler) {
           submit("Call", sending),
         ),
         failure(sending.error),
+        sending.error instanceof Unreachable &&
+          h("p", "The call may have been made. Call again, unchanged: that makes no second one."),
         sent && outcome(sent),
         hasIngressPort() &&
           h(
@@ -144,6 +159,12 @@ export function callForm(service, handler) {
   return { load, render, hasDraft: () => !sent && form.body !== template };
 }
 
+/** A browser sends each character of a header as one byte. The ingress reads UTF-8. */
+const asBytes = (headers) =>
+  Object.fromEntries(
+    Object.entries(headers).map(([name, text]) => [name, String.fromCharCode(...utf8(text))]),
+  );
+
 /** An embedded node has none, unless its program asks for one. */
 const hasIngressPort = () => !/:0\/?$/.test(session.version.ingress_endpoint ?? "");
 
@@ -156,10 +177,10 @@ const outcome = ({ invocationId, status, reasons, output }) =>
   h(
     ".stack",
     status === "PreviouslyAccepted" &&
-      notice("quiet", "This key was used before. You see the earlier invocation."),
+      notice("quiet", "This call was made before. You see that invocation."),
     reasons?.chain.length
       ? explanation(reasons)
-      : muted(reasons ? "It has ended. Use an idempotency key to retain the invocation." : "Sent…"),
+      : muted(reasons ? "It has ended, and is not retained." : "Sent…"),
     output?.[0].bytes && output[0].title !== "Failure" && payloadBlock(...output),
     h("p", link(toInvocation(invocationId), "Open the invocation")),
   );
@@ -182,7 +203,7 @@ function curl({ target: { service, key, handler, scope, delay }, headers, body }
   const token = session.cluster.user ? ' -H "Authorization: Bearer $RESTATE_AUTH_TOKEN"' : "";
   return [
     ...(encoder ? [`curl -fsS ${shellWord(encoder)}${token} ${data} |`] : []),
-    `curl ${shellWord(url)}${token}`,
+    `curl ${/^\.\.?$/.test(key) ? "--path-as-is " : ""}${shellWord(url)}${token}`,
     ...Object.entries(headers).map(([name, value]) => `-H ${shellWord(`${name}: ${value}`)}`),
     encoder ? "--data-binary @-" : data,
   ].join(" \\\n  ");

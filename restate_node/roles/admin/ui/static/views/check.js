@@ -5,7 +5,8 @@ import { toInvocation, toSchedule } from "../address.js";
 import { request } from "../api.js";
 import { h, redraw } from "../dom.js";
 import { count, number, shortId, sum } from "../format.js";
-import { deploymentOf, may } from "../session.js";
+import { placeOf } from "../registration.js";
+import { deploymentName, may } from "../session.js";
 import {
   card,
   checkbox,
@@ -19,8 +20,6 @@ import {
   table,
   task,
 } from "../widgets.js";
-import { placeOf } from "./register.js";
-import { addressOf } from "./services.js";
 
 const GROUPS_MAX = 100;
 const IDS_MAX = 5;
@@ -60,7 +59,10 @@ export function checkView({ from, address = "" }) {
     );
 
   const render = () => [
-    heading("Check new code", `Against the open invocations of ${nameOf(from) ?? "its services"}`),
+    heading(
+      "Check new code",
+      `Against the open invocations of ${deploymentName(from) ?? "its services"}`,
+    ),
     may("admin") ? fields() : notice("quiet", "You may not check code here."),
     report && !checking.error && result(report, "fit", "Checked", "Checking"),
   ];
@@ -89,14 +91,13 @@ export function moveView({ from }) {
     );
 
   const render = () => [
-    heading("Move open invocations", `From ${nameOf(from)}`),
+    heading("Move open invocations", `From ${deploymentName(from)}`),
     may("operate") ? fields() : notice("quiet", "You may not move invocations here."),
     report && result(report, "moved", "Done", moving.error ? "Interrupted" : "Moving"),
   ];
   return { title: "Move open invocations", render };
 }
 
-const nameOf = (id) => (deploymentOf(id) ? addressOf(deploymentOf(id)) : id);
 const emptyReport = () => ({ fit: 0, misfits: new Map(), skipped: new Map(), isComplete: false });
 
 /** Asks for one page after the other, while the user stays. */

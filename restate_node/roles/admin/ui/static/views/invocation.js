@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { shortId } from "../format.js";
 import { formatOf, objectOf } from "../journal.js";
 import { payloadBlock } from "../payloads.js";
-import { deploymentOf } from "../session.js";
+import { deploymentName } from "../session.js";
 import { explanation, failureOf, readReasons, statusBadge } from "../status.js";
 import { card, empty, facts, heading, link, loading, localTime, muted, pre } from "../widgets.js";
 import { Stream } from "./stream.js";
@@ -101,7 +101,7 @@ function details(invocation) {
     "Restart of": former && link(toInvocation(former), shortId(former)),
     "Restarted as": successor && link(toInvocation(successor), shortId(successor)),
     "Idempotency key": invocation.idempotency_key,
-    Deployment: deploymentOf(deployment)?.uri ?? deployment,
+    Deployment: deploymentName(deployment),
     Created: localTime(invocation.created_at),
     Completed: completed_at && localTime(completed_at),
     Operators: operations.length > 0 && operations.map(operation),

@@ -1,13 +1,14 @@
 // The live list of invocations. Its filters are the parameters of its address.
 
-import { bulkButtons, UNFINISHED } from "../actions.js";
+import { UNFINISHED } from "../actions.js";
 import { filled, remember, to } from "../address.js";
 import { all, conditionOf, query, sql } from "../api.js";
+import { bulkButtons } from "../bulk_actions.js";
 import { h } from "../dom.js";
 import { count, duration, number, shortId, sum } from "../format.js";
 import { refresh } from "../poller.js";
 import { may, now, session } from "../session.js";
-import { failureLine, invocationLink, statusBadge } from "../status.js";
+import { failureLine, invocationLink, readCounts, retrying, statusBadge } from "../status.js";
 import {
   button,
   card,
@@ -18,6 +19,7 @@ import {
   loading,
   moment,
   select,
+  spaceHint,
   table,
   tag,
   timeInput,
@@ -27,10 +29,9 @@ import { withAdvice } from "./sql.js";
 const PAGE_ROWS = 50;
 const ROWS_MAX = 1000;
 const HELD_MAX = 100;
-const READY_MAX = 200;
 const COLUMNS = sql`id, target, job_name, status, scope, limit_key, created_at, completed_at,
   completion_result, left(completion_failure, 300) as completion_failure, stop_reason,
-  left(last_failure, 600) as last_failure, next_retry_at`;
+  left(last_failure, 600) as last_failure`;
 
 /** The offered values of the filter `status`, each with the statuses that it counts. */
 export const GROUPS = {
@@ -75,13 +76,13 @@ function timeCondition({ created, from, until }) {
 function selectionOf({ status, service, handler, key, deployment, scope, queue, text, ...times }) {
   const isOwn = OWN_GROUPS.includes(status);
   const where = [
-    isOwn && sql`status in ${GROUPS[status]} and next_retry_at is null`,
+    isOwn && sql`status in ${GROUPS[status]} and not ${retrying()}`,
     times.created && timeCondition(times),
     queue && sql`vqueue_id = ${queue}`,
     scope && sql`scope = ${scope}`,
     text &&
-      sql`strpos(lower(concat_ws(' ', id, target, job_name, scope, idempotency_key,
-      last_failure, completion_failure)), lower(${text})) > 0`,
+      sql`(starts_with(id, ${text}) or strpos(lower(concat_ws(' ', target, job_name, scope,
+      idempotency_key, last_failure, completion_failure)), lower(${text})) > 0)`,
   ].filter(Boolean);
   return { service, handler, key, deployment, status: isOwn ? undefined : status, where };
 }
@@ -92,9 +93,19 @@ const forBatch = (selection, condition) =>
     ? selection
     : { ...selection, status: undefined, where: [condition] };
 
-export function invocationsView(parameters) {
-  const form = { ...parameters };
-  let wanted = { filter: filled(form), limit: PAGE_ROWS };
+/** A filter under the labels of its fields. */
+function wordsOf({ text, created, from, until, ...others }) {
+  const times = created === "between" ? { from, until } : { created: created && `last ${created}` };
+  const entries = Object.entries({ ...others, contains: text, ...times });
+  return Object.fromEntries(entries.map(([name, value]) => [capitalized(name), value]));
+}
+
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
+
+/** `rows` is in the address, so that Back returns to a list of the same length. */
+export function invocationsView({ rows, ...form }) {
+  const limit = /^[1-9]\d*$/.test(rows) ? Math.min(Number(rows), ROWS_MAX) : PAGE_ROWS;
+  let wanted = { filter: filled(form), limit };
   let shown = null;
   let isPointing = false;
 
@@ -110,8 +121,8 @@ export function invocationsView(parameters) {
     const wasHeld = isHeld();
     const byId = wasHeld && shown.rows.length <= HELD_MAX;
     const where = byId ? sql`id in ${shown.rows.map(({ id }) => id)}` : condition;
-    const found = await query(sql`select ${COLUMNS} from sys_invocation where ${where}
-      order by created_at desc, id limit ${asked.limit}`).catch(
+    const found = await query(sql`select ${COLUMNS}, ${retrying()} as is_retrying
+      from sys_invocation where ${where} order by created_at desc, id limit ${asked.limit}`).catch(
       withAdvice("Choose a service, a status or a key."),
     );
     const holds = wasHeld || isHeld();
@@ -124,7 +135,8 @@ export function invocationsView(parameters) {
       holds,
       condition,
       selection: forBatch(selection, condition),
-      counts: await readCounts(asked.filter),
+      filterWords: wordsOf(asked.filter),
+      counts: await countsOf(asked.filter),
     };
   }
 
@@ -136,26 +148,22 @@ export function invocationsView(parameters) {
 
   function showMore() {
     wanted = { ...wanted, limit: Math.min(2 * wanted.limit, ROWS_MAX) };
+    remember(to("invocations", { ...wanted.filter, rows: wanted.limit }));
     refresh();
   }
 
   function statusChoice() {
     function chip(status) {
-      const rows = shown?.counts.filter((row) => GROUPS[status]?.includes(row.status)) ?? [];
-      const amount = sum(rows.map((row) => row.amount));
+      const amount = amountOf(shown?.counts ?? [], status);
       const label = { "": "all", stopped: "killed or cancelled" }[status] ?? status;
       const choose = () => {
         form.status = status;
         apply();
       };
-      return button(
-        [label[0].toUpperCase() + label.slice(1), amount > 0 && h("b", number(amount))],
-        choose,
-        {
-          class: `chip ${(amount && TONES[status]) || ""}`,
-          "aria-pressed": String(status === (form.status ?? "")),
-        },
-      );
+      return button([capitalized(label), amount > 0 && h("b", number(amount))], choose, {
+        class: `chip ${(amount && TONES[status]) || ""}`,
+        "aria-pressed": String(status === (form.status ?? "")),
+      });
     }
     const statuses = [...new Set(["", ...Object.keys(GROUPS), form.status ?? ""])];
     return h(".actions.choice", { role: "group", "aria-label": "Status" }, statuses.map(chip));
@@ -189,13 +197,17 @@ export function invocationsView(parameters) {
     );
   }
 
-  function list({ asked, rows, holds, condition, selection }) {
+  function list({ asked, rows, holds }) {
     const isFiltered = Object.keys(asked.filter).length > 0;
     if (!rows.length) {
       return h(
         ".card",
         isFiltered
-          ? empty("No invocation matches", link(to("invocations"), "Show all invocations"))
+          ? empty(
+              "No invocation matches",
+              spaceHint(asked.filter.key),
+              link(to("invocations"), "Show all invocations"),
+            )
           : empty(
               "No invocations yet",
               "Each call appears here. ",
@@ -211,7 +223,7 @@ export function invocationsView(parameters) {
       note,
       isFiltered &&
         may("operate") &&
-        h(".toolbar.actions.muted", "All that match:", bulkButtons(rows, selection, condition)),
+        h(".toolbar.actions.muted", "All that match:", bulkButtons(shown, asked !== wanted)),
       h(
         "div",
         { onpointermove: () => (isPointing = true), onpointerleave: () => (isPointing = false) },
@@ -237,16 +249,14 @@ export function invocationsView(parameters) {
 }
 
 /** The index counts by service and handler. With another filter, a count would read every row. */
-async function readCounts({ status, service, handler, ...others }) {
-  if (Object.keys(others).length) return [];
-  const open = await conditionOf({ status: "unfinished", service, handler });
-  const counts = await query(sql`select status, count(*) as amount from sys_invocation
-    where ${open} group by status`);
-  // The index cannot tell retries from a backlog.
-  const [{ amount }] = await query(sql`select count(next_retry_at) as amount from (select
-    next_retry_at from sys_invocation where ${open} and status = 'ready'
-    order by modified_at desc limit ${READY_MAX})`);
-  return [...counts, { status: "ready", amount: -amount }, { status: "backing-off", amount }];
+const countsOf = ({ status, service, handler, ...others }) =>
+  Object.keys(others).length ? [] : readCounts({ service, handler });
+
+/** The index does not count the kinds of endings. */
+function amountOf(counts, group) {
+  if (["failed", "stopped", "succeeded"].includes(group)) return 0;
+  const rows = counts.filter(({ status }) => !group || GROUPS[group]?.includes(status));
+  return sum(rows.map((row) => row.count));
 }
 
 const elapsed = (row) => (Date.parse(row.completed_at) || now()) - Date.parse(row.created_at);
@@ -261,6 +271,7 @@ const invocationTable = (rows) =>
           invocationLink(row),
           row.scope && tag(`scope ${row.scope}`),
           row.limit_key && tag(`limit key ${row.limit_key}`),
+          row.stop_reason && !row.completed_at && tag("cancelling"),
           failureLine(row),
         ],
         "half",

@@ -1,9 +1,9 @@
 // Shows a page of the manual that comes with the node. It reads the Markdown that these pages use.
 
 import { to, toManual } from "../address.js";
-import { request } from "../api.js";
+import { NotFound, request } from "../api.js";
 import { h } from "../dom.js";
-import { link, loading, pre, table } from "../widgets.js";
+import { empty, link, loading, pre, table } from "../widgets.js";
 
 const BLOCK = /^ *```.*\n([^]*?)^ *```$|^(#+) (.+)|^((?:.+\n(?! *```))*.+)/gm;
 const INLINE = /`([^`]+)`|\[([^\]]+)\]\(([^)]+)\)|\*\*(.+?)\*\*|\*(\w[^*]*)\*|<(http[^>]+)>/gs;
@@ -55,22 +55,34 @@ function block([, code, level, title, text], page) {
     const columns = titles.map((name, at) => [plain(name), (row) => inline(row[at] ?? "", page)]);
     return h(".card", table(rows, columns));
   }
-  const [lead, ...items] = text.split(ITEM).map((part) => inline(part, page));
+  return withList(text, page);
+}
+
+/** A text, and the list after it. The indented items in an item are a list of their own. */
+function withList(text, page, isItem = false) {
+  const [lead, ...items] = text.split(ITEM);
   const first = text.match(/^(\d+)\. /m)?.[1];
-  const list = items.map((item) => h("li", item));
-  return [h("p", lead), list.length > 0 && h(first ? "ol" : "ul", { start: first }, list)];
+  const list = items.map((item) => h("li", withList(item.replace(/^ {1,3}/gm, ""), page, true)));
+  return [
+    isItem ? inline(lead, page) : h("p", inline(lead, page)),
+    list.length > 0 && h(first ? "ol" : "ul", { start: first }, list),
+  ];
 }
 
 export function manualView(page, { section }) {
   let blocks = null;
+  let isMissing = false;
   return {
     title: "Manual",
     async load() {
-      if (blocks) return;
+      if (blocks || isMissing) return;
       const path = `ui/manual/${encodeURIComponent(page)}.md`;
-      const text = new TextDecoder().decode(
-        await request("GET", path, undefined, { wantsBytes: true }),
-      );
+      const bytes = await request("GET", path, undefined, { wantsBytes: true }).catch((error) => {
+        isMissing = error instanceof NotFound;
+        if (!isMissing) throw error;
+      });
+      if (isMissing) return;
+      const text = new TextDecoder().decode(bytes);
       blocks = [...text.replace(/<a id=.*?<\/a>/g, "").matchAll(BLOCK)];
       requestAnimationFrame(() => document.getElementById(`manual-${section}`)?.scrollIntoView());
     },
@@ -78,7 +90,9 @@ export function manualView(page, { section }) {
       h(
         "article.manual",
         page !== "README" && h("p", link(to("manual"), "All pages")),
-        blocks ? blocks.map((one) => block(one, page)) : loading(),
+        isMissing
+          ? empty(`The manual has no page ${page}`)
+          : (blocks?.map((one) => block(one, page)) ?? loading()),
       ),
   };
 }

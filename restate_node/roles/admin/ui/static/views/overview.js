@@ -118,10 +118,10 @@ function failures() {
   );
 }
 
-function addressOf({ id, count, at_least, service, handler, status, message }) {
+function addressOf({ id, count, at_least, service, handler, status, search }) {
   if (count === 1 && !at_least) return toInvocation(id);
   const filter = { "backing-off": "retrying", completed: "failed" }[status] ?? status;
-  return to("invocations", { service, handler, status: filter, text: message });
+  return to("invocations", { service, handler, status: filter, text: search });
 }
 
 function revisionOf({ service, deployment: id }) {

@@ -4,7 +4,14 @@ import { go, to, toService } from "../address.js";
 import { request } from "../api.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
-import { deploymentOf, loadSession, may, serviceNamed } from "../session.js";
+import {
+  dryRun,
+  formerHandlers,
+  handlerNames,
+  readDeployment,
+  removedHandlers,
+} from "../registration.js";
+import { loadSession, may, serviceNamed } from "../session.js";
 import {
   badge,
   bound,
@@ -31,18 +38,19 @@ export function registerView({ address = "" }) {
 
   const checking = task(async () => {
     checked = registering.error = null;
-    const [typed, body] = [JSON.stringify(form), bodyOf(form)];
-    const dryRun = () => request("POST", "deployments", { ...body, dry_run: true });
-    let found = await dryRun();
-    // For a known address the node repeats what it has, and says what differs.
-    const { differences } = found;
-    body.force = !!deploymentOf(found.id);
-    if (body.force) found = await dryRun();
-    checked = { typed, body, differences, services: found.services };
+    checked = { typed: JSON.stringify(form), ...(await dryRun(form)) };
   });
 
   const registering = task(async () => {
-    const { services } = await request("POST", "deployments", checked.body);
+    const { known, body, kept } = checked;
+    if (known && JSON.stringify(await readDeployment(known.id)) !== JSON.stringify(known))
+      throw new Error("Nothing was changed: the deployment has changed since your check.");
+    const headers = Object.entries(body.additional_headers).filter(
+      ([name]) => kept[name] !== false,
+    );
+    const wanted = { ...body, additional_headers: Object.fromEntries(headers) };
+    const { services, message } = await request("POST", "deployments", wanted);
+    if (message) throw new Error("Nothing was changed: the address is registered by now.");
     const isOneNew = services.length === 1 && services[0].revision === 1;
     await loadSession();
     toast(`Registered ${services.map(({ name }) => name).join(", ")}.`);
@@ -70,7 +78,11 @@ export function registerView({ address = "" }) {
         h(
           ".stack",
           checkbox("The service speaks only HTTP/1.1", form, "use_http_11"),
-          checkbox("Allow breaking changes, such as removed handlers", form, "breaking"),
+          checkbox(
+            "Allow a service to change its kind, such as to a virtual object",
+            form,
+            "breaking",
+          ),
           form.address.startsWith("arn:") && input("Role to assume", form, "role"),
           field(
             "Headers for each request, one per line",
@@ -87,7 +99,7 @@ export function registerView({ address = "" }) {
         ),
     );
 
-  const preview = ({ body, differences, services }) =>
+  const preview = ({ body, differences, services, kept, stranded }) =>
     card(
       `Found ${count(services.length, "service")}`,
       "Nothing has changed yet",
@@ -109,6 +121,8 @@ export function registerView({ address = "" }) {
               "p",
               "New calls go to this deployment. Invocations that have begun stay where they are.",
             ),
+        Object.keys(kept).map((name) => checkbox(`Keep the header ${name}`, kept, name)),
+        stranded.map(strandedNotice),
         failure(registering.error),
         h(
           "p",
@@ -128,34 +142,21 @@ export function registerView({ address = "" }) {
   return { title: "Register", render, hasDraft: () => form.headers !== "" };
 }
 
-/** The fields of a request that say where the code is. */
-export function placeOf({ address, role }) {
-  const text = address.trim();
-  return text.startsWith("arn:")
-    ? { arn: text, assume_role_arn: role || null }
-    : { uri: text.includes("://") ? text : `http://${text}` };
-}
-
-function bodyOf({ headers, use_http_11, breaking, ...form }) {
-  const pairs = headers
-    .split("\n")
-    .filter((line) => line.trim())
-    .map((line) => {
-      const found = line.trim().match(/^([^:\s]+)\s*:\s*(.*)/);
-      if (!found) throw new Error("Write each header as name: value.");
-      return found.slice(1);
-    });
-  const additional_headers = Object.fromEntries(pairs);
-  return { ...placeOf(form), use_http_11, breaking, additional_headers };
-}
+const strandedNotice = ({ target, amount }) =>
+  notice(
+    amount ? "bad" : "warn",
+    `${target} is removed. Its new calls and the runs of its schedules will fail`,
+    amount ? `, and so will ${count(amount, "waiting invocation")}.` : ".",
+  );
 
 function handlerChanges(service) {
-  const names = ({ handlers }) => handlers.map(({ name }) => name);
-  const [before, after] = [names(serviceNamed(service.name) ?? service), names(service)];
+  const before = formerHandlers(service);
   return h(
     ".actions",
-    after.map((name) => (before.includes(name) ? tag(name) : badge("good", `${name}: new`))),
-    before.map((name) => !after.includes(name) && badge("bad", `${name}: removed`)),
+    handlerNames(service).map((name) =>
+      before.includes(name) ? tag(name) : badge("good", `${name}: new`),
+    ),
+    removedHandlers(service).map((name) => badge("bad", `${name}: removed`)),
   );
 }
 

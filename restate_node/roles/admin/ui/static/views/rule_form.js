@@ -1,6 +1,6 @@
 // Creates, changes and deletes a rule. Each request names the version that the user saw.
 
-import { request } from "../api.js";
+import { Conflict, request } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { number } from "../format.js";
@@ -48,7 +48,7 @@ export function editRule(rule) {
       h("p.muted", effectOf(form)),
     ],
     async act() {
-      await request("PUT", "limits/rules", [bodyOf(form, rule)]);
+      await request("PUT", "limits/rules", [bodyOf(form, rule)]).catch(explain(rule));
       toast("Saved.");
     },
   });
@@ -70,8 +70,18 @@ const bodyOf = ({ pattern, description, disabled, concurrency, ...form }, rule) 
       ? { count: Number(form.rate_count), per: form.rate_per, burst: Number(form.rate_burst || 1) }
       : null,
   },
-  precondition: rule ? { type: "matches", version: rule.version } : { type: "does_not_exist" },
+  precondition: rule
+    ? { type: "matches", version: rule.version, description: rule.description ?? null }
+    : { type: "does_not_exist" },
 });
+
+/** The node's errors speak of the request, which the user has not seen. */
+const explain = (isKnown) => (error) => {
+  if (isKnown && error instanceof Conflict)
+    throw new Error("The rule has changed since you began. Close this, and begin again.");
+  error.message = error.message.replace(/^the request body .*?: | - at `\$.*/g, "");
+  throw error;
+};
 
 export const confirmDeletion = ({ pattern, version }) =>
   openDialog({
@@ -81,7 +91,8 @@ export const confirmDeletion = ({ pattern, version }) =>
     render: () =>
       h("p", "The next most specific rule applies instead. Without one, all waiting calls start."),
     async act() {
-      await request("POST", "limits/rules/bulk-delete", [{ pattern, expected_version: version }]);
+      const body = [{ pattern, expected_version: version }];
+      await request("POST", "limits/rules/bulk-delete", body).catch(explain(true));
       toast("Deleted.");
     },
   });

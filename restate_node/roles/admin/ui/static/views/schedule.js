@@ -4,6 +4,7 @@ import { to, toInvocation, toService } from "../address.js";
 import { all, query, request, sql } from "../api.js";
 import { h } from "../dom.js";
 import { duration, number } from "../format.js";
+import { readable } from "../json.js";
 import { may, now, serviceNamed } from "../session.js";
 import { failureLine, statusBadge } from "../status.js";
 import {
@@ -18,6 +19,7 @@ import {
   notice,
   pre,
   table,
+  weekday,
 } from "../widgets.js";
 import {
   CATCH_UPS,
@@ -46,10 +48,14 @@ export function scheduleView(name) {
     if (next)
       upcoming.runs = [next, ...upcoming.runs.filter((at) => Date.parse(at) > Date.parse(next))];
     schedule = found;
-    if (!schedule?.last_run) return;
+    runs = schedule?.last_run ? await readLastRuns() : [];
+  }
+
+  async function readLastRuns() {
     const last = schedule.last_run.invocation_id;
     if (known?.last !== last) known = { last, ids: await findRuns(schedule) };
-    runs = (await readRuns([last, ...known.ids])).slice(0, RUNS_MAX);
+    // Older runs belong to a deleted schedule of the same name.
+    return (await readRuns([last, ...known.ids])).slice(0, Math.min(RUNS_MAX, schedule.started));
   }
 
   function render() {
@@ -98,15 +104,15 @@ export const readNextRuns = (schedule) =>
     JSON.stringify({ ...schedule, target: "/" }, [...TIMING, "target"]),
   );
 
+const nextRun = (time) =>
+  h("li", h("span", `${weekday(time)}, `, localTime(time)), h("small", moment(time)));
+
 export const nextRunsCard = ({ runs, mistake }, none) =>
   card(
     "Next runs",
     runs.length > 0 && "Your local time",
     runs.length
-      ? h(
-          "ul.list.times",
-          runs.slice(0, 5).map((time) => h("li", localTime(time), h("small", moment(time)))),
-        )
+      ? h("ul.list.times", runs.slice(0, 5).map(nextRun))
       : h("p.body.muted", mistake ?? none),
   );
 
@@ -167,6 +173,6 @@ function definition(schedule) {
       Scope: schedule.scope && link(to("flow", { name: schedule.scope }), schedule.scope),
       "Limit key": schedule.limit_key,
     }),
-    body !== undefined && h("div", h("small", "Input"), pre(JSON.stringify(body, null, 2))),
+    body !== undefined && h("div", h("small", "Input"), pre(readable(body))),
   ];
 }

@@ -1,9 +1,10 @@
 // Creates or changes a schedule, and shows its next runs while the user types.
 
 import { filled, go, to, toSchedule } from "../address.js";
-import { exactly, request } from "../api.js";
+import { Conflict, request, Unreachable } from "../api.js";
+import { mayDiscard } from "../dialog.js";
 import { h } from "../dom.js";
-import { jsonError } from "../format.js";
+import { edited, jsonError, objectText, readable } from "../json.js";
 import { example } from "../json_schema.js";
 import { refresh } from "../poller.js";
 import { may, serviceNamed, session } from "../session.js";
@@ -14,6 +15,7 @@ import {
   heading,
   input,
   loading,
+  localZone,
   notice,
   select,
   submit,
@@ -29,11 +31,13 @@ const KINDS = Object.entries({ cron: "Cron expression", every: "Interval" });
 
 /** With a name, it changes that schedule. */
 export function scheduleForm({ name }) {
-  let form, before, upcoming;
+  const back = name ? toSchedule(name) : to("schedules");
+  let stored, form, before, upcoming;
 
   async function load() {
     if (form === undefined) {
-      form = name ? formOf(await readSchedule(name)) : newForm();
+      stored = name && (await readSchedule(name));
+      form = name ? formOf(stored) : newForm();
       before = JSON.stringify(form);
     }
     if (!form) return;
@@ -44,18 +48,15 @@ export function scheduleForm({ name }) {
   const saving = task(async () => {
     const mistake = form.body.trim() && jsonError(form.body);
     if (mistake) throw new Error(`Input: ${mistake}`);
-    const expected = name && (await readSchedule(name));
-    if (name && JSON.stringify(formOf(expected)) !== before)
-      throw new Error("Nothing was saved: the schedule has changed since you began. Reload.");
-    const body = form.body.trim() ? JSON.parse(form.body, exactly) : undefined;
-    const wanted = { ...definitionOf(form), body };
-    const saved = name
-      ? await request("PUT", `internal/${pathOf(name)}`, { expected, wanted })
-      : await request("POST", "schedules", wanted);
-    toast("Saved.");
+    const body = form.body.trim() ? edited(form.body, stored?.body) : undefined;
+    const wanted = scheduleText({ ...definitionOf(form), body });
+    const saved = await (name ? replace(stored, wanted) : request("POST", "schedules", wanted));
+    toast(name || saved.status === "active" ? "Saved." : `It exists already: ${saved.status}.`);
+    forgetDraft();
     go(toSchedule(saved.name));
   });
 
+  const forgetDraft = () => (before = JSON.stringify(form));
   const fields = () =>
     h(
       "form.card.body.stack",
@@ -87,10 +88,11 @@ export function scheduleForm({ name }) {
         ),
       ),
       failure(saving.error),
+      saving.error instanceof Unreachable && h("p", "It may be saved. Saving again does no harm."),
       h(
         ".actions",
         submit(name ? "Save" : "Create", saving),
-        h("a.button", { href: name ? toSchedule(name) : to("schedules") }, "Discard"),
+        h("a.button", { href: back, onclick: forgetDraft }, "Discard"),
       ),
     );
 
@@ -104,12 +106,31 @@ export function scheduleForm({ name }) {
   const title = name ? `Change ${name}` : "New schedule";
   const about = name ? "No run is lost or repeated" : "Each run is an ordinary invocation";
   const hasDraft = () => !!form && JSON.stringify(form) !== before;
-  return { title, load, render: () => [heading(title, about), content()], hasDraft };
+  const mayLeave = () => !hasDraft() || mayDiscard();
+  return { title, load, render: () => [heading(title, about), content()], hasDraft, mayLeave };
+}
+
+/** The JSON of a schedule, whose `body` is JSON text already. */
+const scheduleText = (schedule) =>
+  objectText(
+    Object.entries(schedule)
+      .filter(([, value]) => value !== undefined)
+      .map(([name, value]) => [name, name === "body" ? value : JSON.stringify(value)]),
+  );
+
+/** The node accepts this if the schedule is still the `stored` one, or already the `wanted` one. */
+async function replace(stored, wanted) {
+  const change = objectText(Object.entries({ expected: scheduleText(stored), wanted }));
+  return request("PUT", `internal/${pathOf(stored.name)}`, change).catch(async (error) => {
+    const formText = (schedule) => JSON.stringify(formOf(schedule));
+    if (error instanceof Conflict && formText(await readSchedule(stored.name)) !== formText(stored))
+      throw new Error("Nothing was saved: the schedule has changed since you began. Reload.");
+    throw error;
+  });
 }
 
 function newForm() {
-  const { timeZone } = Intl.DateTimeFormat().resolvedOptions();
-  const form = { kind: "cron", time_zone: timeZone, overlap: "skip", catch_up: "last" };
+  const form = { kind: "cron", time_zone: localZone(), overlap: "skip", catch_up: "last" };
   return { ...form, service: "", handler: "", body: "" };
 }
 
@@ -118,7 +139,7 @@ const formOf = (schedule) =>
     ...Object.fromEntries(FIELDS.map((name) => [name, schedule[name] ?? ""])),
     ...targetOf(schedule),
     kind: schedule.cron ? "cron" : "every",
-    body: JSON.stringify(schedule.body, null, 2) ?? "",
+    body: schedule.body === undefined ? "" : readable(schedule.body),
   };
 
 const isKeyed = ({ service, key }) =>

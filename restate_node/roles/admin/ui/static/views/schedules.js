@@ -1,16 +1,18 @@
 // The list of schedules, and what can be done to one.
 
 import { go, search, to, toInvocation, toSchedule } from "../address.js";
-import { exactly, query, request, sql } from "../api.js";
+import { newKey, query, request, sql } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { count, number } from "../format.js";
+import { parseExcept } from "../json.js";
 import { may } from "../session.js";
-import { failureLine, statusBadge } from "../status.js";
+import { failureLine, retrying, statusBadge } from "../status.js";
 import {
   badge,
   button,
   card,
+  due,
   empty,
   heading,
   link,
@@ -32,9 +34,11 @@ const STATUSES = { active: "good", paused: "warn", ended: "quiet" };
 
 export const pathOf = (name) => `schedules/${encodeURIComponent(name)}`;
 
-/** Returns {schedules, next}. Unlike a request for one name, this does not fail without it. */
+/** Returns {schedules, next}, with each body as JSON text. An unknown name is no error. */
 const readPage = (from) =>
-  request("GET", `schedules${search({ from })}`, undefined, { reviver: exactly });
+  request("GET", `schedules${search({ from })}`, undefined, {
+    parse: (text) => parseExcept("body", text),
+  });
 
 export const readSchedule = async (name) =>
   (await readPage(name)).schedules.find((schedule) => schedule.name === name) ?? null;
@@ -44,7 +48,8 @@ export const readRuns = async (ids) =>
   ids.length
     ? query(sql`select id, status, created_at, completed_at, completion_result, stop_reason,
       left(completion_failure, 300) as completion_failure, left(last_failure, 600) as last_failure,
-      next_retry_at from sys_invocation where id in ${ids} order by created_at desc, id`)
+      ${retrying()} as is_retrying from sys_invocation where id in ${ids}
+      order by created_at desc, id`)
     : [];
 
 export const unknownSchedule = (name) =>
@@ -76,7 +81,7 @@ export function schedulesView({ from }) {
     ["Name", ({ name, target }) => [link(toSchedule(name), name), h("small", target)]],
     ["When", whenOf],
     ["Status", scheduleBadge],
-    ["Next run", (one) => (one.next_run_at ? moment(one.next_run_at) : muted("–"))],
+    ["Next run", (one) => (one.next_run_at ? due(Date.parse(one.next_run_at)) : muted("–"))],
     ["Last run", lastRun, "wide third"],
     [
       "Runs",
@@ -129,7 +134,7 @@ export const runButtons = (schedule, size) => [
 
 function confirmRun({ name, target, running, overlap }) {
   // A second click after a lost answer adds no second run.
-  const headers = { "idempotency-key": crypto.getRandomValues(new Uint32Array(4)).join("-") };
+  const headers = { "idempotency-key": newKey() };
   openDialog({
     title: `Run ${name} now`,
     verb: "Run now",

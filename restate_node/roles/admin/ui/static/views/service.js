@@ -2,7 +2,7 @@
 
 import { to, toService } from "../address.js";
 import { h } from "../dom.js";
-import { deploymentOf, serviceNamed, session } from "../session.js";
+import { deploymentName, deploymentOf, serviceNamed, session } from "../session.js";
 import { card, empty, facts, heading, link, tag } from "../widgets.js";
 import { callForm } from "./call_form.js";
 import { hasWorkers, kindOf } from "./services.js";
@@ -17,7 +17,8 @@ export function serviceView(name, parameters) {
     if (!service)
       return empty(`No service is named ${name}`, link(to("services"), "Show all services"));
     const { handlers, revision, documentation } = service;
-    const chosen = handlers.find((one) => one.name === parameters.handler) ?? handlers[0];
+    const wanted = parameters.handler ?? handlers[0]?.name;
+    const chosen = handlers.find((one) => one.name === wanted);
     form ??= chosen && callForm(service, chosen);
     const item = (handler) =>
       h(
@@ -43,7 +44,7 @@ export function serviceView(name, parameters) {
         card("Handlers", null, h("ul.menu", handlers.map(item))),
         h(
           ".stack",
-          form?.render(),
+          chosen ? form.render() : h(".card", empty(`${name} has no handler ${wanted ?? ""}`)),
           card("Options of the service", null, h(".body", options(service))),
         ),
       ),
@@ -65,7 +66,7 @@ function hooks({ metadata, handlers }) {
 function options(service) {
   const { initial_interval, max_interval, max_attempts, on_max_attempts } = service.retry_policy;
   return facts({
-    Deployment: deploymentOf(service.deployment_id)?.uri ?? service.deployment_id,
+    Deployment: deploymentName(service.deployment_id),
     Access: service.public ? "Public" : "Only other services",
     "Retry interval": `${initial_interval} to ${max_interval}`,
     Attempts: max_attempts ? `${max_attempts}, then ${on_max_attempts.toLowerCase()}` : "Unlimited",

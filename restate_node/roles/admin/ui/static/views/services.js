@@ -1,12 +1,12 @@
 // The registered services, their deployments, and the workers that dial in.
 
-import { UNFINISHED } from "../actions.js";
 import { to, toService } from "../address.js";
-import { query, request, sql } from "../api.js";
+import { request } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { count, number } from "../format.js";
-import { loadSession, may, session } from "../session.js";
+import { count, number, sum } from "../format.js";
+import { addressOf, may, session } from "../session.js";
+import { readCounts } from "../status.js";
 import {
   badge,
   button,
@@ -26,21 +26,23 @@ import { firstSteps } from "./first_steps.js";
 const ROWS_MAX = 100;
 
 export const kindOf = ({ ty }) => (ty === "VirtualObject" ? "Virtual object" : ty);
-export const addressOf = (deployment) => deployment.uri ?? deployment.arn;
 export const hasWorkers = ({ uri }) => /^(connect|embedded):/.test(uri);
 const servedBy = ({ id }) => session.services.filter((service) => service.deployment_id === id);
 
+/** What needs each deployment, by its id, as `restatectl deployments list` shows it. */
+async function readUses() {
+  const { deployments } = await request("GET", "deployments/uses");
+  return new Map(deployments.map((use) => [use.id, use]));
+}
+
 export function servicesView() {
   const form = { text: "" };
-  let [stuck, pinned, workers] = [[], new Map(), null];
+  let [counts, uses, workers] = [[], new Map(), null];
 
   async function load() {
     workers = session.deployments.some(hasWorkers) ? await request("GET", "workers") : null;
-    stuck = await query(sql`select status, count(*) as amount from sys_invocation
-      where status in ('backing-off', 'paused') group by status order by status`);
-    const rows = await query(sql`select pinned_deployment_id, count(*) as amount from sys_invocation
-      where status in ${UNFINISHED} group by pinned_deployment_id`);
-    pinned = new Map(rows.map((row) => [row.pinned_deployment_id, row.amount]));
+    uses = await readUses();
+    counts = await readCounts({});
   }
 
   function listed(title, rows, columns, textOf) {
@@ -67,9 +69,9 @@ export function servicesView() {
 
   function render() {
     const { services, deployments } = session;
-    const withOpen = (one) => ({
+    const withUse = (one) => ({
       ...one,
-      open: pinned.get(one.id) ?? 0,
+      use: uses.get(one.id),
       workers: workers?.versions.find(({ deployment }) => deployment === one.id)?.workers,
     });
     return [
@@ -78,13 +80,16 @@ export function servicesView() {
         `${count(services.length, "service")} in ${count(deployments.length, "deployment")}`,
         may("admin") && h("a.button.primary", { href: to("register") }, "Register a deployment"),
       ),
-      stuck.map(stuckNotice),
+      ["backing-off", "paused"].map((status) => stuckNotice(status, counts)),
       services.length + deployments.length > 20 && input("Name or address contains", form, "text"),
       deployments.length
         ? [
             listed("Services", services, SERVICE_COLUMNS, ({ name }) => name),
-            listed("Deployments", deployments.map(withOpen).toReversed(), DEPLOYMENT_COLUMNS, (one) =>
-              [one.id, addressOf(one), ...one.services.map(({ name }) => name)].join(" "),
+            listed(
+              "Deployments",
+              deployments.map(withUse).toReversed(),
+              DEPLOYMENT_COLUMNS,
+              (one) => [one.id, addressOf(one), ...one.services.map(({ name }) => name)].join(" "),
             ),
             workers && workersCard(),
           ]
@@ -96,7 +101,9 @@ export function servicesView() {
 }
 
 /** Users come here after they register a fix. Stuck invocations may need one more step. */
-function stuckNotice({ status, amount }) {
+function stuckNotice(status, counts) {
+  const amount = sum(counts.filter((row) => row.status === status).map((row) => row.count));
+  if (!amount) return null;
   const [filter, text] =
     status === "paused"
       ? ["paused", "A new deployment resumes nothing: "]
@@ -147,7 +154,7 @@ const DEPLOYMENT_COLUMNS = [
       one.workers === 0 && [" ", badge("warn", "No worker")],
     ],
   ],
-  ["Open", ({ open }) => number(open)],
+  ["Open", ({ use }) => (use ? number(use.pinned + use.waiting) : "–")],
   ["Registered", (one) => moment(one.created_at)],
   [
     "Actions",
@@ -158,7 +165,7 @@ const DEPLOYMENT_COLUMNS = [
         may("admin") &&
           h("a.button.small", { href: to("check", { from: one.id }) }, "Check new code"),
         may("operate") &&
-          one.open > 0 &&
+          one.use?.pinned > 0 &&
           servedBy(one).length < one.services.length &&
           h("a.button.small", { href: to("move", { from: one.id }) }, "Move…"),
         may("admin") && button("Remove…", () => confirmRemoval(one), { class: "small" }),
@@ -167,26 +174,36 @@ const DEPLOYMENT_COLUMNS = [
   ],
 ];
 
+function useNotices({ pinned, waiting, schedules, latest_for: names }) {
+  const calls = (amount) => count(amount, "unfinished invocation");
+  return [
+    pinned > 0 && notice("bad", `${calls(pinned)} cannot continue without it.`),
+    waiting > 0 &&
+      notice("bad", `${calls(waiting)} would run on it, and may fail or begin again without it.`),
+    pinned + waiting === 0 && h("p", "No unfinished invocation uses it."),
+    schedules > 0 && notice("warn", `It takes the runs of ${count(schedules, "schedule")}.`),
+    names.length > 0 && notice("warn", `It takes the new calls of ${names.join(", ")}.`),
+  ];
+}
+
+const hasNewUse = (now, shown) =>
+  ["pinned", "waiting", "schedules"].some((kind) => now[kind] && !shown[kind]) ||
+  now.latest_for.some((name) => !shown.latest_for.includes(name));
+
 function confirmRemoval(deployment) {
-  const namesServed = () => servedBy(deployment).map(({ name }) => name);
-  const names = namesServed();
-  const countPinned = () =>
-    query(sql`select count(*) as pinned from sys_invocation
-      where pinned_deployment_id = ${deployment.id} and status in ${UNFINISHED}`);
+  async function readUse() {
+    const use = (await readUses()).get(deployment.id);
+    if (!use) throw new Error("This deployment has been removed.");
+    return use;
+  }
   openDialog({
     title: `Remove ${addressOf(deployment)}`,
     verb: "Remove",
     isDangerous: true,
-    preview: countPinned,
-    render: ([{ pinned }]) => [
-      pinned
-        ? notice("bad", `${count(pinned, "unfinished invocation")} cannot continue without it.`)
-        : h("p", "No unfinished invocation uses it."),
-      names.length > 0 && notice("warn", `It takes the new calls of ${names.join(", ")}.`),
-    ],
-    async act([shown]) {
-      const [[now]] = await Promise.all([countPinned(), loadSession()]);
-      if ((now.pinned && !shown.pinned) || namesServed().some((name) => !names.includes(name)))
+    preview: readUse,
+    render: useNotices,
+    async act(shown) {
+      if (hasNewUse(await readUse(), shown))
         throw new Error("Nothing was removed: it has come into use.");
       await request("DELETE", `deployments/${deployment.id}?force=true`);
       toast("Removed.");

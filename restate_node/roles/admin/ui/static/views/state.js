@@ -5,7 +5,7 @@ import { all, query, sql } from "../api.js";
 import { h } from "../dom.js";
 import { refresh } from "../poller.js";
 import { session } from "../session.js";
-import { card, empty, heading, input, link, loading, select, tag } from "../widgets.js";
+import { card, empty, heading, input, link, loading, select, spaceHint, tag } from "../widgets.js";
 import { withAdvice } from "./sql.js";
 import { stateEditor } from "./state_editor.js";
 
@@ -28,6 +28,8 @@ export function stateView({ service, key, scope, find }) {
     await editor.load();
   }
 
+  const mayLeave = () => editor?.mayLeave() ?? true;
+
   function item(object) {
     const href = to("state", { ...object, find });
     const isChosen = ["service", "key", "scope"].every(
@@ -36,6 +38,7 @@ export function stateView({ service, key, scope, find }) {
     function onclick(event) {
       if (event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault(); // The list keeps its filter, its focus and its scroll position.
+      if (!mayLeave()) return;
       editor = stateEditor(object);
       remember(href);
       refresh();
@@ -79,6 +82,7 @@ export function stateView({ service, key, scope, find }) {
       ".card",
       empty(
         find ? "No such key has state" : "No state yet",
+        spaceHint(find),
         "A virtual object or a workflow gets state when its handler calls ctx.set. ",
         service && find
           ? link(to("state", { service, key: find }), `Open ${find} anyway`)
@@ -92,7 +96,7 @@ export function stateView({ service, key, scope, find }) {
     filters(),
     content(),
   ];
-  return { title: "State", load, render, hasDraft: () => editor?.hasDraft() };
+  return { title: "State", load, render, mayLeave, hasDraft: () => editor?.hasDraft() };
 }
 
 /** The query has no order, so that it can stop early. So an exact match is read on its own. */

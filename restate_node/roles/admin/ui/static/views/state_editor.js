@@ -2,13 +2,14 @@
 //
 // A change carries the version of the state that the user saw, and the partition drops it if the
 // state has changed since. The node answers 202 in both cases, and a change waits while a handler
-// holds the key. So the editor reads the state back to tell what happened.
+// holds the key. So the editor reads the state back to tell what happened, if it can.
 
 import { to } from "../address.js";
 import { inScope, query, request, sql } from "../api.js";
-import { openDialog } from "../dialog.js";
+import { mayDiscard, openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { count, decode, encode, fromHex, size, sum } from "../format.js";
+import { bytesOf, editable, RETURN_SIGN } from "../editable.js";
+import { count, fromHex, size, sum } from "../format.js";
 import { readHolder } from "../journal.js";
 import { may } from "../session.js";
 import { invocationLink, statusBadge } from "../status.js";
@@ -33,6 +34,7 @@ const STATE_BYTES_MAX = 1024 * 1024;
 const ENTRIES_MAX = 1000;
 const KINDS = ["JSON", "text", "bytes"];
 const STALE = "The state has changed since you began to edit. Discard, and edit it again.";
+const UNKNOWN = "It is unknown whether your change was applied.";
 
 /** Returns {entries, values}. `values` maps names to bytes, and is null for too large a state. */
 async function readState({ service, key, scope }) {
@@ -45,7 +47,7 @@ async function readState({ service, key, scope }) {
     case when value_length <= ${bytesMax} then value end as hex from ${source}`);
   const entries = rows.map(({ key: name, value_length: length, hex }) => {
     const bytes = hex === undefined ? null : fromHex(hex);
-    return { name, length, bytes, ...(bytes && decode(bytes)) };
+    return { name, length, bytes, ...(bytes && editable(bytes)) };
   });
   const isWhole = rows.length <= ENTRIES_MAX && entries.every(({ bytes }) => bytes);
   return {
@@ -64,10 +66,10 @@ const isSame = (a, b) => !!a && changedNames(a, b).length === 0;
 function valuesOf(edits) {
   const values = new Map();
   for (const edit of edits.filter(({ isRemoved }) => !isRemoved)) {
-    const { name, old, text, kind } = edit;
+    const { name, old } = edit;
     if (values.has(name)) throw new Error(`Two entries are named ${name}.`);
     try {
-      values.set(name, old?.text === text && old.kind === kind ? old.bytes : encode(edit));
+      values.set(name, bytesOf(edit, old));
     } catch (error) {
       throw new Error(`${name}: ${error.message}`);
     }
@@ -75,12 +77,16 @@ function valuesOf(edits) {
   return values;
 }
 
-async function save(object, before, after) {
-  if (!isSame((await readState(object)).values, before))
-    throw new Error(`Nothing was saved. ${STALE}`);
+/** `draft.isSent` says that an earlier try may have been applied, although its answer was lost. */
+async function save(object, draft, after) {
+  const [{ before }, { values }] = [draft, await readState(object)];
+  if (isSame(values, after)) return;
+  if (!isSame(values, before))
+    throw new Error(`${draft.isSent ? UNKNOWN : "Nothing was saved."} ${STALE}`);
   const { version } = await request("POST", "ui/api/state-version", {
     state: Object.fromEntries(before),
   });
+  draft.isSent = true;
   await request("POST", `services/${encodeURIComponent(object.service)}/state`, {
     object_key: object.key,
     scope: object.scope,
@@ -118,7 +124,7 @@ export function stateEditor(object) {
           ),
       ],
       async act() {
-        await save(object, before, after);
+        await save(object, draft, after);
         [draft, change] = [null, { before, after }];
       },
     });
@@ -130,6 +136,8 @@ export function stateEditor(object) {
       { onsubmit: reviewing.run },
       !isSame(state.values, draft.before) && notice("warn", STALE),
       draft.edits.map(editRow),
+      draft.edits.some(({ kind, text }) => kind === "text" && text.includes(RETURN_SIGN)) &&
+        muted(`${RETURN_SIGN} stands for a carriage return.`),
       failure(reviewing.error),
       h(
         ".actions",
@@ -164,7 +172,10 @@ export function stateEditor(object) {
     );
   }
 
-  return { object, load, render, hasDraft: () => !!draft };
+  const isTouched = ({ old, text, kind, isRemoved }) =>
+    isRemoved || text !== old?.text || kind !== old.kind;
+  const mayLeave = () => !draft?.edits.some(isTouched) || mayDiscard();
+  return { object, load, render, mayLeave, hasDraft: () => !!draft };
 }
 
 async function readLock(object) {
@@ -193,10 +204,7 @@ const lockNotice = ({ holder, waiting }, object) =>
 function changeNotice({ before, isApplied }, { values }) {
   if (isApplied) return notice("good", "Your change is saved.");
   if (isSame(values, before)) return notice("busy", "Your change is accepted, and waits its turn.");
-  return notice(
-    "warn",
-    "Another writer changed the state. Your change was dropped or overwritten.",
-  );
+  return notice("warn", `Another writer has changed the state. ${UNKNOWN} Check the values.`);
 }
 
 const entryRow = ({ name, kind, length, text }) =>
@@ -245,7 +253,7 @@ const editTools = (edit) =>
 
 function difference(name, before, after) {
   const side = (title, tone, bytes) =>
-    h(".side", { class: tone }, h("small", title), pre(bytes ? decode(bytes).text : "(none)"));
+    h(".side", { class: tone }, h("small", title), pre(bytes ? editable(bytes).text : "(none)"));
   return h(
     "div",
     h("strong", name),

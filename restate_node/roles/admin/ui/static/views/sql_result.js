@@ -1,0 +1,60 @@
+// The result of a query, as a table and as downloads. A cell is a string, or null.
+
+import { h } from "../dom.js";
+import { count, duration } from "../format.js";
+import { jsonError, objectText } from "../json.js";
+import { button, card, empty, muted, table } from "../widgets.js";
+
+const SHOWN_ROWS_MAX = 500;
+const CELL_CHARACTERS_MAX = 500;
+const BYTE_ORDER_MARK = "\ufeff"; // Without it, spreadsheets do not read UTF-8.
+const FORMULA = /^[=+\-@\t\r]/;
+/** Texts that a spreadsheet may take for a formula, a number, a date or a truth value. */
+const CONVERTED =
+  /^[^\p{L}"{[]|^(true|false)$|^(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[ ./-]*\d/iu;
+
+function shown(cell) {
+  if (cell === null) return muted(h("i", "null"));
+  return cell.length > CELL_CHARACTERS_MAX ? `${cell.slice(0, CELL_CHARACTERS_MAX)}…` : cell;
+}
+
+export function resultCard({ columns, rows, tookMs }) {
+  const titled = columns.map(({ name }, at) => [name, (row) => shown(row[at]), "wide"]);
+  const offer = (label, content) =>
+    button(label, () => download(`query.${label.toLowerCase()}`, content(columns, rows)), {
+      class: "small",
+    });
+  return card(
+    `${count(rows.length, "row")} in ${duration(tookMs)}`,
+    ["Download", offer("CSV", csv), offer("JSON", json)],
+    h(".result", { tabindex: 0 }, table(rows.slice(0, SHOWN_ROWS_MAX), titled)),
+    !rows.length && empty("No row matches"),
+    rows.length > SHOWN_ROWS_MAX &&
+      h("footer.muted", `You see ${SHOWN_ROWS_MAX} rows. The downloads have all.`),
+  );
+}
+
+/** An apostrophe tells a spreadsheet that the cell is a text. */
+function csv(columns, rows) {
+  const quoted = (text, isMarked) => `"${isMarked ? "'" : ""}${text.replaceAll('"', '""')}"`;
+  const field = (cell, at) =>
+    cell === null ? "" : quoted(cell, columns[at].kind === "text" && CONVERTED.test(cell));
+  const titles = columns.map(({ name }) => quoted(name, FORMULA.test(name)));
+  const lines = [titles, ...rows.map((row) => row.map(field))];
+  return BYTE_ORDER_MARK + lines.map((fields) => `${fields}\r\n`).join("");
+}
+
+/** NaN and the infinities become strings. */
+function json(columns, rows) {
+  const member = (cell, at) => {
+    const { key, kind } = columns[at];
+    return [key, kind === "json" && !jsonError(cell) ? cell : JSON.stringify(cell)];
+  };
+  return `[${rows.map((row) => `\n  ${objectText(row.map(member))}`)}\n]\n`;
+}
+
+function download(name, content) {
+  const href = URL.createObjectURL(new Blob([content]));
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}
