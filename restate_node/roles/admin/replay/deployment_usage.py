@@ -16,12 +16,14 @@ async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
     """The services, invocations and schedules that use each deployment. Raises LeaderTimeout."""
     schema = checks.schema.value
     pinned, waiting, scheduled = Counter[str](), Counter[str](), Counter[str]()
+    # Read first: an attempt that is pinned between the two reads must be in one of them.
+    attempts = await checks.stored.count_unpinned_attempts()
     for (service, handler, deployment), count in (await checks.stored.count_open()).items():
         if deployment is not None:
             pinned[deployment] += count
         elif home := schema.home_of(service, handler):
             waiting[home.id] += count
-    for (service, handler, id), count in (await checks.stored.count_unpinned_attempts()).items():
+    for (service, handler, id), count in attempts.items():
         # It needs both deployments: this one now, and its home if the attempt fails.
         if (home := schema.home_of(service, handler)) is None or home.id != id:
             waiting[id] += count
