@@ -105,9 +105,9 @@ def test_login_and_logout_without_the_metadata_store(page: Page, nodes: list[Nod
 def test_a_logout_beside_a_former_release(page: Page, nodes: list[NodeProcess], tmp_path: Path):
     """Goal: the page names the node that does not know of logouts."""
     main, side = nodes
-    side.release = unpack_release(tmp_path / "release", "0.12.0")
+    side.release = unpack_release(tmp_path / "release")
     side.start().wait_ready()
     log_in(page, main)
-    see(page, "0.12.0")
+    see(page, "0.13.0")
     press(page, "Log out")
-    see(page, "because side runs the release 0.12.0")
+    see(page, "because side runs the release 0.13.0")
