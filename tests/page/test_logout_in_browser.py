@@ -72,6 +72,7 @@ def test_a_logout_holds_at_a_node_that_was_down(page: Page, nodes: list[NodeProc
     log_in(page)
 
 
+@pytest.mark.slow
 def test_a_logout_at_a_dead_node_fails(page: Page, nodes: list[NodeProcess]) -> None:
     """Goal: the page says so, and stays. Before that, it finds a node that has joined later."""
     main, side = nodes

@@ -30,7 +30,7 @@ def test_at_the_limit_the_web_ui_names_it_and_restatectl_works(page: Page, tmp_p
         register(node)
         query = json.dumps({"query": "select 1"}).encode()
         assert [http(f"{node.admin}/query", query)[0] for _ in range(2)] == [200, 429]
-        for view in ("invocations", "services", "sql"):
+        for view in ("invocations", "state", "sql"):
             auth(page, node, view)
             see(page, LIMIT)
         for command in (["doctor"], ["invocations", "list"], ["sql", "select * from nodes"]):

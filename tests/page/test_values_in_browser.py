@@ -189,7 +189,7 @@ def odd_json(rng: random.Random) -> str:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12))]
 )
 def test_odd_values_come_back_unchanged(page: Page, node: NodeProcess, seed: int) -> None:
     """Goal: each way in and out keeps the bytes. How: seeded texts and numbers."""
