@@ -191,12 +191,14 @@ READING_ROUTES = ("/deployments/check", "/subscriptions", "/kafka-clusters", "/i
 """Prefixes of routes that need the role of a writer, but store nothing."""
 
 PAGE_ACTIONS = {
-    "actions.js": "batches, and the routes of single invocations",
+    "actions.js": "the routes of single invocations",
+    "bulk_actions.js": "batches",
+    "registration.js": "it sends only dry runs",
     "views/call_form.js": "it sends a call",
     "views/check.js": "the routes of `deployments check` and `deployments move`",
     "views/flow.js": "pausing a queue reads nothing",
-    "views/register.js": "it forces only an address that its dry run has shown as registered",
-    "views/rule_form.js": "it sends the version of the rule that it has shown",
+    "views/register.js": "it forces only a deployment that is as its dry run has shown it",
+    "views/rule_form.js": "it sends the version and the description that it has shown",
     "views/schedule_form.js": "it sends the definition that it has shown",
     "views/schedules.js": "the routes of schedules",
     "views/services.js": "before a removal, it reads again what uses the deployment",
