@@ -135,6 +135,7 @@ def test_the_next_user_sees_nothing_of_the_last(page: Page, node: NodeProcess) -
     check_clean(LONG)
     box = page.locator("header.top").bounding_box()
     assert box is not None and box["height"] < 70, "the header has one line"
+    assert page.evaluate(IS_NAME_WHOLE)
     page.set_viewport_size(PHONE)
     assert page.evaluate(IS_NAME_WHOLE)
     leave_traces()

@@ -103,7 +103,11 @@ def test_a_cancellation_that_cannot_arrive(page: Page, node: NodeProcess) -> Non
         raise ValueError("no configuration")
 
     register(node, serve_here(broken))
-    send(node, "Broken/run")
+    auth(page, node, f"invocations/{send(node, 'Broken/run')}")
+    see(page, "no configuration")
+    expect(page.locator("h1")).to_contain_text("Retrying")
+    press(page, "Cancel…")
+    see(page, "it is still retried: kill it")
     auth(page, node, "invocations?service=Broken&status=retrying")
     press(page, "Cancel…")
     see(page, "One that keeps failing before that is still retried: kill it")
@@ -204,3 +208,22 @@ def test_links_to_what_is_gone(page: Page, node: NodeProcess) -> None:
     page.route("**/manual/lists.md", lambda route: route.fulfill(body="- a\n  - b\n  - c\n- d\n"))
     auth(page, node, "manual/lists")
     expect(page.locator(".manual li li")).to_have_text(["b", "c"])
+
+
+@pytest.mark.slow
+def test_a_long_list(page: Page, node: NodeProcess) -> None:
+    """Goal: it has a total, keeps its length after Back, and a search finds only starts of ids."""
+    sent = [send(node, "Cart/long/count", 0) for _ in range(60)]
+    wait_for_rows(node, "target_handler_name = 'count' and status = 'completed'", 60)
+    auth(page, node, "invocations?service=Cart&handler=count")
+    expect(page.get_by_role("button", name="Completed 60")).to_be_visible()
+    press(page, "Show more")
+    expect(page.locator("tbody tr")).to_have_count(60)
+    page.locator("tbody a").last.click()
+    see(page, "Timeline")
+    page.go_back()
+    expect(page.locator("tbody tr")).to_have_count(60)
+    page.get_by_label("Contains").fill(sent[0][-6:])
+    see(page, "No invocation matches")
+    page.get_by_label("Contains").fill(sent[0][:-1])
+    expect(page.locator("tbody tr")).to_have_count(1)

@@ -129,7 +129,7 @@ export function callForm(service, handler) {
         h(
           ".fields",
           handler.ty !== "Workflow" &&
-            input("Idempotency key", form, "idempotencyKey", { placeholder: "None" }),
+            input("Idempotency key", form, "idempotencyKey", { placeholder: "A random one" }),
           input("Delay", form, "delay", { placeholder: "None, or 10s, 5m" }),
           input("Scope", form, "scope", { placeholder: "None" }),
           (form.scope || form.limitKey) &&
