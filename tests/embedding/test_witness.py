@@ -32,9 +32,12 @@ for number in (signal.SIGINT, signal.SIGTERM) * 50:
 """
 
 
-async def test_the_witness_is_never_late() -> None:
+@pytest.mark.parametrize(
+    "patch", ["", "from gevent import monkey; monkey.patch_all()"], ids=["plain", "gevent"]
+)
+async def test_the_witness_is_never_late(patch: str) -> None:
     """Goal: it knows a signal to the group, and no other. How: ask right after each signal."""
-    assert await output_of("-c", ASKING) == (0, "")
+    assert await output_of("-c", patch + ASKING) == (0, "")
 
 
 STEPS = """
@@ -67,7 +70,7 @@ app = restate.app([jobs])
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("ways", [("subprocess", "system", "no child"), ("own thread",)], ids=len)
+@pytest.mark.parametrize("ways", [("no child", "subprocess", "system"), ("own thread",)], ids=len)
 async def test_a_terminal_error_after_a_signal(directory: Path, ways: tuple[str, ...]) -> None:
     """Goal: it interrupts a step with a subprocess, and fails any other. How: signal the group."""
     home, ids = directory.parent, {}
