@@ -37,6 +37,8 @@ FIRST_SEEDS: Final = {
     "queued-run-forgotten": 9,
     "reference-without-value": 57,
     "release-before-reports": 7,
+    "missed-timer-holds": 7,
+    "loser-fails-call": 7,
     "release-out-of-order": 2,
     "restart-loses-promises": 4,
     "restart-loses-state": 4,
