@@ -63,12 +63,13 @@ class Shop:
 
         @shop.handler()
         async def steps(ctx: restate.ObjectContext) -> None:
-            async def step() -> None:
+            async def step(number: int) -> None:
                 self.note("step")
+                self.note(f"step {number}")
 
             try:
-                for _ in range(3):
-                    await ctx.run_typed("step", step)
+                for number in range(3):
+                    await ctx.run_typed("step", step, number=number)
                 await ctx.sleep(timedelta(days=1))
             except restate.TerminalError:
                 self.note("undone")
@@ -452,11 +453,11 @@ async def test_a_nodes_stop_repeats_no_finished_step_of_a_service(shop):
     assert len(shop.times["step"]) == 1 and ACTIONS in await shop.why(invocation)
     shop.world.nodes["node-1"].tasks.request_shutdown("the test stops it")
     await until(lambda: "node-1" in shop.world.causes, 2)
-    finished = len(shop.times["step"])
+    assert len(shop.times["step"]) == 1, "a stopping node begins no new step"
     shop.world.kill("node-1")
     await shop.world.restart("node-1")
     await asyncio.sleep(10)
-    assert len(shop.times["step"]) == finished == 3
+    assert len(shop.times["step 0"]) == len(shop.times["step 1"]) == 1
 
 
 @in_shop
