@@ -102,6 +102,8 @@ class PartitionConsumer:
         offset = message.offset()
         if offset < self._next_offset:
             raise OffsetsChanged(f"{self._partition} went back to offset {offset}")
+        if self._is_overtaken(offset):
+            raise OffsetsChanged(f"Kafka has deleted records of {self._partition} before {offset}")
         if self._series != self._wanted and offset >= self._wanted.first_offset:
             await self.drained()
             self._task.cancel()
@@ -123,6 +125,14 @@ class PartitionConsumer:
         if self.pending_bytes > PENDING_BYTES_MAX and not self._is_paused:
             self._is_paused = True
             self._context.consumer.pause([TopicPartition(*self._partition)])
+
+    def _is_overtaken(self, offset: int) -> bool:
+        """Whether retention has caused the gap before `offset`. librdkafka skips such records."""
+        if not 0 < self._next_offset < offset:
+            return False
+        asked = TopicPartition(*self._partition)
+        oldest, _ = self._context.consumer.get_watermark_offsets(asked, cached=True)
+        return self._next_offset < oldest
 
     def _begin(self, series: ProducerEpoch) -> None:
         context, partition = self._context, self._partition

@@ -105,9 +105,8 @@ class ResumePointResolver:
         delivered = await self._delivered(partitions)
         found = await self._brokers.records_from({p: last.offset for p, last in delivered.items()})
         # After the records, so that the oldest offset explains what retention removed meanwhile.
-        asked = partitions if self._reset is OffsetReset.LATEST else delivered
-        offsets = await self._brokers.offsets(asked)
-        points = {p: _first_start(offsets.get(p)) for p in partitions if p not in delivered}
+        offsets = await self._brokers.offsets(partitions)
+        points = {p: self._first_start(offsets[p]) for p in partitions if p not in delivered}
         verdicts = {
             p: await self._verdict(p, last, topics[p.topic], found[p], offsets[p])
             for p, last in delivered.items()
@@ -126,7 +125,40 @@ class ResumePointResolver:
                 points[partition] = point
         if undecided := {p: verdict for p, verdict in verdicts.items() if p not in points}:
             raise FatalIngestError(await self._advice(undecided, delivered, offsets))
+        unread = {p: self._first_unread(last, offsets[p]) for p, last in same.items()}
+        if self._reset is OffsetReset.EARLIEST:
+            groups = ((p, offsets[p].group) for p in partitions if p not in delivered)
+            unread |= {p: group for p, group in groups if group is not None}
+        self._check_not_deleted(unread, offsets)
         return points
+
+    def _first_start(self, offsets: Offsets) -> ResumePoint:
+        """The resume point of a partition that has never delivered a record."""
+        skips = self._reset is OffsetReset.LATEST and not offsets.is_group_valid
+        return ResumePoint(ProducerEpoch(), offsets.end if skips else None, is_new=True)
+
+    def _first_unread(self, last: LastDelivered, offsets: Offsets) -> int:
+        """The offset after those that need no delivery. A single one is a transaction's marker."""
+        following, group = last.offset + 1, offsets.group or 0
+        is_passed = group == following + 1 or (self._skips_bad_records and group > following)
+        return group if is_passed else following
+
+    def _check_not_deleted(
+        self, unread: Mapping[Partition, int], offsets: Mapping[Partition, Offsets]
+    ) -> None:
+        """Raise FatalIngestError if Kafka has deleted unread records, unless that is accepted."""
+        deleted = {p: first for p, first in sorted(unread.items()) if first < offsets[p].oldest}
+        ranges = {p: f"{first} to {offsets[p].oldest - 1}" for p, first in deleted.items()}
+        # An option that is left over from an earlier loss lies below the unread records.
+        if stopped := [p for p, first in deleted.items() if self._new_from.get(p, 0) <= first]:
+            options = " ".join(f"--new-from {p}={offsets[p].oldest}" for p in stopped)
+            raise FatalIngestError(
+                f"Kafka has deleted unread records of {stopped[0]}, offsets {ranges[stopped[0]]}. "
+                f"To continue without them, start once with {options}"
+            )
+        for partition, text in ranges.items():
+            name = str(partition)
+            logger.warning("Kafka has deleted unread records", partition=name, offsets=text)
 
     async def _verdict(
         self,
@@ -174,7 +206,6 @@ class ResumePointResolver:
             start = min(max(offsets.oldest, start), offsets.end)
         elif not last.knows_first_offset and start < last.offset:
             logger.warning("repeating from the group's offset", partition=name, offset=start)
-        _report_removed(partition, last.offset + 1, offsets)
         if group is None or start < group:
             logger.warning("resuming at the bookmark", partition=name, offset=start, group=group)
         series = last.series if last.knows_first_offset else ProducerEpoch(0, start)
@@ -255,26 +286,4 @@ class ResumePointResolver:
         return (
             f"{last}, but Kafka has lost that record and uses its offset again. "
             f"To deliver from the {which} on, start once with {options}"
-        )
-
-
-def _first_start(offsets: Offsets | None) -> ResumePoint:
-    """The resume point of a partition that has never delivered a record.
-
-    `offsets` is needed only if the reset policy is `latest`.
-    """
-    seek_to = None if offsets is None or offsets.is_group_valid else offsets.end
-    return ResumePoint(ProducerEpoch(), seek_to, is_new=True)
-
-
-def _report_removed(partition: Partition, next_offset: int, offsets: Offsets) -> None:
-    """Log if Kafka has removed records that the cluster lacks.
-
-    A gap of a single offset is only a transaction's marker.
-    """
-    first = next_offset + 1 if offsets.group == next_offset + 1 else next_offset
-    if first < offsets.oldest:
-        removed = f"{first} to {offsets.oldest - 1}"
-        logger.warning(
-            "Kafka has deleted unread records", partition=str(partition), offsets=removed
         )

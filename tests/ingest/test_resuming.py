@@ -28,6 +28,13 @@ def deliver(topic: Topic, end: int, *arguments: str, release: Path | None = None
     topic.stop(program)
 
 
+def proposal(outcome) -> list[str]:
+    """The options in the last line of a program that has stopped at deleted records."""
+    line = outcome.err.splitlines()[-1]
+    assert outcome.code == 1 and "has deleted unread records" in line
+    return line.partition("start once with ")[2].split()
+
+
 def test_latest_applies_only_at_first(topic: Topic) -> None:
     """Goal: it skips no record that Kafka has. How: the offsets expire, then retention passes
     them, and then `error` meets the same.
@@ -43,13 +50,13 @@ def test_latest_applies_only_at_first(topic: Topic) -> None:
     topic.remove_below(30)
     outcome = run(topic.command("-X", "auto.offset.reset=error"))
     assert outcome.code == 1 and "no valid offset" in outcome.err.splitlines()[-1]
-    deliver(topic, 80, *LATEST)
+    deliver(topic, 80, *LATEST, *proposal(run(topic.command(*LATEST))))
     topic.check_once_and_in_order([n for n in range(10, 80) if n not in range(50, 60, 2)])
     assert "25 to 29" in topic.log.read_text()
 
 
 def test_retention_overtakes_a_running_program(topic: Topic) -> None:
-    """Goal: `latest` skips nothing then. How: the program is frozen while Kafka deletes records.
+    """Goal: it stops, even with `latest`. How: the program is frozen while Kafka deletes records.
     The first write answers the fetches that were under way.
     """
     topic.commit(0, 0)
@@ -61,6 +68,8 @@ def test_retention_overtakes_a_running_program(topic: Topic) -> None:
     topic.produce(range(20, 40))
     topic.remove_below(15)
     program.send_signal(signal.SIGCONT)
+    assert program.wait(WITHIN_S) == 1
+    topic.ingest(*LATEST, *proposal(run(topic.command(*LATEST))))
     topic.wait(lambda: all(n in topic.numbers(n % 10) for n in range(30, 40)), "the rest has run")
 
 
@@ -116,8 +125,17 @@ def test_a_restore_to_the_middle_of_a_round(topic: Topic) -> None:
     topic.wait(lambda: any(n in topic.numbers(n) for n in range(0, 8, 2)), "the round is complete")
 
 
+def test_records_are_deleted_before_the_first_delivery(topic: Topic) -> None:
+    """Goal: it stops, as later. How: another consumer has left the group's offset."""
+    topic.produce(range(0, 20, 2))
+    topic.commit(2)
+    topic.remove_below(5)
+    deliver(topic, 10, *proposal(run(topic.command())))
+    topic.check_once_and_in_order(range(10, 20, 2))
+
+
 def test_passed_records_are_deleted(topic: Topic) -> None:
-    """Goal: the log names them, but not a deleted marker. How: retention reaches the group."""
+    """Goal: it stops for them, but not for a marker. How: retention reaches the group."""
     topic.transact(range(0, 10, 2))
     deliver(topic, 6)
     topic.remove_below(6)
@@ -127,7 +145,8 @@ def test_passed_records_are_deleted(topic: Topic) -> None:
     topic.produce(range(12, 30, 2))
     topic.commit(15)
     topic.remove_below(15)
-    deliver(topic, 16)
+    left_over = run(topic.command("--new-from", f"{topic.name}/0=6"))
+    deliver(topic, 16, *proposal(left_over))
     assert "7 to 14" in topic.log.read_text()
 
 
