@@ -64,6 +64,7 @@ REASON_CHARACTERS_MAX: Final = 800
 CLIENT_VARIABLES: Final = ("ALLOW_HTTP", "PROXY_URL", "PROXY_CA_CERTIFICATE", "PROXY_EXCLUDES")
 
 _NO_BUCKET: Final = re.compile(r"NoSuchBucket|ContainerNotFound")
+_NO_OBJECT: Final = re.compile(r"NoSuchKey|NoSuchUpload|BlobNotFound")
 _ARCHIVED: Final = re.compile(r"BlobArchived|BlobBeingRehydrated")
 _CLIENT_ERROR: Final = re.compile(r"status code: 4(?!08|29)\d\d")
 _MARKUP: Final = re.compile(r"<[^<>]*>")
@@ -235,8 +236,10 @@ class CloudObjectStore:
         if _ARCHIVED.search(str(error)):
             return ObjectArchived(f"{text}; retrieve it from the archive")
         match error:
-            case FileNotFoundError():
+            case FileNotFoundError() if _NO_OBJECT.search(str(error)):
                 return ObjectMissing(text)
+            case FileNotFoundError():  # A proxy without a route also answers 404.
+                return ObjectStoreUnavailable(f"{text}; the store has not answered: check the way")
             case exceptions.AlreadyExistsError() | exceptions.PreconditionError():
                 if has_condition:
                     return PreconditionFailed(text)

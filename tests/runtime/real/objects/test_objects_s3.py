@@ -39,7 +39,7 @@ def answer(status: int, code: str) -> ClientError:
 
 ERRORS: list[tuple[Exception, type[Exception], str]] = [
     (answer(404, "NoSuchKey"), ObjectMissing, "NoSuchKey"),
-    (answer(404, "404"), ObjectMissing, "404"),
+    (answer(404, "404"), ObjectStoreUnavailable, "no answer of S3"),
     (answer(404, "NoSuchBucket"), ObjectStoreDenied, "create the bucket"),
     (answer(403, "AccessDenied"), ObjectStoreDenied, "let these credentials"),
     (answer(403, "InvalidAccessKeyId"), ObjectStoreDenied, "aws-access-key-id"),
