@@ -39,6 +39,7 @@ ENV PATH=/opt/restate-node/bin:$PATH
 # The default of base-dir, restate-data, is below the directory in which a node starts.
 WORKDIR /
 USER 1000:1000
+VOLUME /restate-data
 # clients, admin, nodes and restatectl
 EXPOSE 8080 9070 5122
 # The socket takes plaintext also when the port requires TLS. Containers may share a volume, so this

@@ -6,7 +6,7 @@ x-node: &node
     # Only the containers reach this port. Beyond loopback it requires a token.
     RESTATE_WORKERS__BIND_PORT: "9072"
     RESTATE_AUTH__TOKENS_FILE: "/restate-data/tokens.toml"
-    # The other ports stay as they are: open.
+    # The other ports stay as they are: open to the project's network.
     RESTATE_AUTH__MODE: "off"
 
 services:

@@ -18,6 +18,7 @@ compose_file=${1:-$here/compose.yml}
 project=restate-try
 image=localhost/restate-node:latest
 stand_in=localhost/s3-stand-in:latest
+private=10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
 wait_max=${WAIT_MAX:-120}
 
 say() { printf '\n== %s\n' "$*"; }
@@ -71,8 +72,13 @@ prepare() {
         echo "warning: $engine does not know host-gateway, so extra_hosts is left out" >&2
         sed -i "/extra_hosts:/d; /host-gateway/d" "$scratch/compose.yml"
     fi
+    if ! grep -q 'RESTATE_TRUSTED_NETWORKS\|RESTATE_CLUSTER_SECRET' "$scratch/compose.yml"; then
+        echo "warning: the file sets no RESTATE_TRUSTED_NETWORKS, so private ones are trusted" >&2
+        sed -i -e "s|^\( *\)RESTATE_CLUSTER_NAME:.*|&\n\1RESTATE_TRUSTED_NETWORKS: $private|" \
+            -e 's|^\( *- "\)\([0-9]*:[0-9]*"\)|\1127.0.0.1:\2|' "$scratch/compose.yml"
+    fi
     if [ "${PUBLISH:-yes}" = no ]; then
-        sed -i '/^ *ports:/d; /^ *- "[0-9]*:[0-9]*"/d' "$scratch/compose.yml"
+        sed -i '/^ *ports:/d; /^ *- "[0-9.:]*:[0-9]*"/d' "$scratch/compose.yml"
     fi
 }
 

@@ -9,7 +9,6 @@ data:
     base-dir = "/restate-data"
     log-format = "json"
     default-replication = 2
-    # Otherwise a node with a new volume could found a second cluster.
     auto-provision = false
 
     [metadata-client]

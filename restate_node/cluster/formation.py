@@ -25,13 +25,16 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.addresses import is_provisional
 from restate_node.protocol.formation import (
     ABSENT_AFTER_S,
+    LISTEN_S,
     BootstrapCluster,
     ClaimBootstrap,
     JoinCluster,
     KnownProcess,
     PollResult,
+    ProbedAddress,
     Wait,
     WrongCluster,
+    called_by,
     contact_of,
     decide,
 )
@@ -110,6 +113,8 @@ class ClusterFormation:
         """Whether this node has decided to provision the cluster. Once set, it stays set."""
         self.contact: str | None = None
         """Where another process of the cluster has answered in the last round."""
+        self.caller: str | None = None
+        """The address of a node that has called this one, if only that has shown the cluster."""
         self._starter = starter
         self._round = PeerDiscovery(starter.configured, fabric, clock)
         self._fabric = fabric
@@ -122,6 +127,7 @@ class ClusterFormation:
         self._known: dict[str, KnownProcess] = {}
         """Other processes, by node name."""
         self._looking_since = clock.monotonic()
+        self._listens_until: float | None = None
         self._pauses = 0
         self._reason = "no other node has been asked yet"
         self._news = asyncio.Event()
@@ -132,24 +138,27 @@ class ClusterFormation:
         """How many nodes are known to exist, including this one."""
         return 1 + len(self._known)
 
-    @property
-    def node_with_cluster(self) -> PeerInfo | None:
-        """Another node that had a cluster when it was last heard of.
-
-        If there is such a node, this node does not provision a cluster.
-        """
-        others = (other.who for other in self._known.values())
-        return next((who for who in others if who.standing >= FormationState.FOUNDING), None)
+    def living_cluster(self) -> str | None:
+        """Why another node's cluster keeps this node from provisioning one, or None."""
+        for other in self._known.values():
+            if (who := other.who).standing >= FormationState.FOUNDING:
+                # New nodes tell each other of it, so restarts one after another do not forget it.
+                return (
+                    f"node '{who.name}' at {who.address} belongs to a cluster: if that is the "
+                    "former cluster, stop its nodes, and then restart the new nodes, all at the "
+                    "same time"
+                )
+        return next(map(called_by, self._fabric.callers()), None)
 
     async def poll(self) -> JoinCluster | BootstrapCluster | Wait | WrongCluster:
         """Ask all addresses, and decide.
 
         After `BootstrapCluster` the node MUST provision the cluster.
         """
+        self._listens_until = self._listens_until or self._clock.monotonic() + LISTEN_S
         while True:
             me, started = self._introduction(), self._clock.monotonic()
-            addresses = [other.who.address for other in self._known.values()]
-            asked = await self._round.ask(me, addresses, self._on_met)
+            asked = await self._ask(me)
             now = self._clock.monotonic()
             if now - started > ROUND_S_MAX:
                 continue
@@ -157,7 +166,8 @@ class ClusterFormation:
             known = tuple(self._known.values())
             self._note_addresses(me)
             since, defers = self._looking_since, self._starter.defers
-            step = decide(PollResult(me, self._goal(), asked, known, since, started, now, defers))
+            goal, callers = self._goal(), self._fabric.callers()
+            step = decide(PollResult(me, goal, asked, known, since, started, now, defers, callers))
             if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
                 step = Wait(objection, step.standing)
             if isinstance(step, Wait):
@@ -169,8 +179,23 @@ class ClusterFormation:
                 self.is_founding = True
             if not isinstance(step, ClaimBootstrap):
                 return step
+            if not me.address.startswith("unix:"):  # Else only this machine could call.
+                await asyncio.sleep(self._listens_until - now)
 
-    async def why_not_at(self, address: str, process: int) -> str | None:
+    async def _ask(self, me: PeerInfo) -> list[ProbedAddress]:
+        """Ask the configured and the known nodes. If they show no cluster, also ask the callers."""
+        known = [other.who.address for other in self._known.values()]
+        asked = await self._round.ask(me, known, self._on_met)
+        if me.standing is FormationState.JOINED or contact_of(me, asked):
+            return asked
+        callers = {one.address for one in self._fabric.callers()} - {"", *known}
+        if callers:
+            asked = await self._round.ask(me, [*known, *sorted(callers)], self._on_met)
+            contact = contact_of(me, asked)
+            self.caller = contact if contact in callers else self.caller
+        return asked
+
+    async def why_not_at(self, address: str, process: int, *, is_retry: bool = False) -> str | None:
         """Check that `process` answers at the address. Returns the problem, or None."""
         question = DiscoverPeer(self._introduction())
         try:
@@ -178,6 +203,9 @@ class ClusterFormation:
                 address, question, DiscoverPeerReply, timeout_s=MEET_TIMEOUT_S
             )
         except RpcFailure as failure:
+            # A node closes its connections when it joins, as all nodes of a new cluster do now.
+            if failure.code is RpcCode.CONNECTION_LOST and not is_retry:
+                return await self.why_not_at(address, process, is_retry=True)
             return failure.message
         return None if met.me.process == process else f"node '{met.me.name}' answers there"
 

@@ -12,7 +12,7 @@ from restate_node.types.partitions import PARTITIONS_MAX
 
 LSN_MAX = (1 << 63) - 1
 _IDS = "Ids such as 0, 1-4 or 0-3,7."
-_NODES = "Nodes such as 1, N1 or N1,N2."
+_NODES = "Ids or names of nodes, such as N1 or node-1,node-2."
 _UNSAFE = "Dangerous: skip the safety checks. Records may be lost, and logs may stop."
 
 Ranges = Annotated[list[str], Argument(metavar="RANGES", help=_IDS)]

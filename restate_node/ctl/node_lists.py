@@ -1,4 +1,4 @@
-"""Lists of nodes on the command line: `1`, `N1`, `1,2`, `N1,N2`."""
+"""Lists of nodes on the command line: `1`, `N1`, `N1,N2`, `node-1,node-2`."""
 
 from __future__ import annotations
 
@@ -10,25 +10,30 @@ from restate_node.types.ids import PlainNodeId, parse_plain_node_id, plain_text
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 
 
-def parse_nodes(texts: Iterable[str]) -> tuple[PlainNodeId, ...]:
+def parse_node_id(text: str) -> PlainNodeId:
+    """Parse an id, where no cluster can resolve a name. Raises UsageError."""
+    with parsing("invalid node"):
+        return parse_plain_node_id(text)
+
+
+def parse_node_ids(texts: Iterable[str]) -> tuple[PlainNodeId, ...]:
     """Parse node ids in their order, and drop duplicates. Raises UsageError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
-    with parsing("invalid node"):
-        return tuple(dict.fromkeys(parse_plain_node_id(part) for part in parts))
-
-
-def parse_node(text: str) -> PlainNodeId:
-    """Exactly one node. Raises UsageError."""
-    nodes = parse_nodes([text])
-    if len(nodes) != 1:
-        raise UsageError(f"invalid node '{text}': name one node, such as N1")
-    return nodes[0]
+    return tuple(dict.fromkeys(map(parse_node_id, parts)))
 
 
 def resolve_nodes(texts: Iterable[str], nodes: NodesConfiguration) -> tuple[PlainNodeId, ...]:
     """Resolve comma-separated node ids or names to ids, without duplicates. Raises UsageError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
     return tuple(dict.fromkeys(_resolve(part, nodes) for part in parts))
+
+
+def resolve_node(text: str, nodes: NodesConfiguration) -> PlainNodeId:
+    """Exactly one node. Raises UsageError."""
+    found = resolve_nodes([text], nodes)
+    if len(found) != 1:
+        raise UsageError(f"invalid node '{text}': name one node, such as N1")
+    return found[0]
 
 
 def _resolve(text: str, nodes: NodesConfiguration) -> PlainNodeId:

@@ -59,8 +59,6 @@ def node_setup(directory: LockedDirectory, config: str | None, loopback: str) ->
         raise DevError('dev needs TCP ports: remove listen-mode = "unix" from the configuration')
     defaults = DEFAULTS | {"bind-ip": loopback} | dict(_ports(asked, loopback))
     variables = {_variable(key): value for key, value in defaults.items() if key not in asked.given}
-    if asked.options.worker.invoker.http_proxy:
-        variables["NO_PROXY"] = ",".join((*asked.options.worker.invoker.no_proxy, loopback))
     options = _load(flags, variables).options
     command = (sys.executable, "-P", "-m", "restate_node.node", *flags)
     return NodeSetup(

@@ -284,7 +284,7 @@ class LanePool:
         result = _result_of(task)
         is_wanted = not (self._closed or link.is_abandoned or task.cancelled())
         if isinstance(result, RpcFailure):
-            self._back_off(link, result)
+            self._back_off(lane, link, result)
             if is_wanted and result.code is RpcCode.UNREACHABLE:
                 self._share(destination, lane, link, result)
             result = link.usable or result
@@ -412,8 +412,12 @@ class LanePool:
         except RpcFailure as failure:
             raise Unreachable(f"no relay through {_text(through)}: {failure.message}") from None
 
-    def _back_off(self, link: _PooledLane, failure: RpcFailure) -> None:
-        link.blocked_until = self._loop.time() + BACKOFF.pause_s(link.failures, self._rng)
+    def _back_off(self, lane: Swimlane, link: _PooledLane, failure: RpcFailure) -> None:
+        # A closed port costs little, and gossip must arrive as soon as it opens: a new node there
+        # listens only briefly before it provisions a cluster of its own.
+        is_urgent = lane is Swimlane.GOSSIP and isinstance(failure, NodeDown)
+        pause_s = BACKOFF.pause_s(0 if is_urgent else link.failures, self._rng)
+        link.blocked_until = self._loop.time() + pause_s
         link.failures += 1
         link.last_failure = failure
 

@@ -6,6 +6,7 @@ BackupError.
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, asynccontextmanager
@@ -28,6 +29,7 @@ from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.host.cpu_limit import usable_cores
 from restate_node.runtime.real.objects.store import open_url
+from restate_node.runtime.service_addresses import exempt_loopback
 from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.messages.backups import BackupListing, DrillResult, VerificationReport
 from restate_node.types.options.backup import BackupOptions
@@ -65,6 +67,7 @@ async def _workspace(progress: Progress) -> AsyncGenerator[Workspace]:
 @asynccontextmanager
 async def _opened(url: str) -> AsyncGenerator[Archive]:
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The output is the report.
+    exempt_loopback(os.environ)
     try:
         async with aclosing(
             Archive(partial(open_url, BackupOptions(), Random(url)), url)

@@ -28,6 +28,8 @@ from hmac import compare_digest
 from random import Random
 from typing import Final
 
+from msgspec.structs import replace
+
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.messages.fabric import (
     PROTOCOL_VERSION,
@@ -70,14 +72,7 @@ class AuthInitiator:
             return greeting
         if self._secret.is_required:
             return Hello(PROTOCOL_VERSION, "", 0, None, greeting.lane, self._nonce)
-        return Hello(
-            greeting.protocol_version,
-            greeting.cluster_name,
-            greeting.fingerprint,
-            greeting.node,
-            greeting.lane,
-            self._nonce,
-        )
+        return replace(greeting, nonce=self._nonce)
 
     def answer(self, theirs: ChallengeResponse) -> tuple[ChallengeResponse, Hello] | None:
         """Verify the peer's proof of the secret, and return this node's proof and its Hello.

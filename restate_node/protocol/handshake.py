@@ -39,7 +39,7 @@ class Identity(msgspec.Struct, frozen=True):
     node: GenerationalNodeId | None
 
 
-def hello(me: Identity, lane: int) -> Hello:
+def hello(me: Identity, lane: int, address: str = "") -> Hello:
     """The first message of a connecting node."""
     return Hello(
         PROTOCOL_VERSION_MIN,
@@ -48,6 +48,7 @@ def hello(me: Identity, lane: int) -> Hello:
         me.node,
         lane,
         newest_protocol_version=PROTOCOL_VERSION,
+        address=address,
     )
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final
@@ -134,9 +134,27 @@ def _ipv4_inside(number: IPv6Address) -> Iterator[IPv4Address]:
         )
 
 
-def is_listed(host: str, entries: Iterable[str]) -> bool:
-    """Whether a list such as NO_PROXY matches the host: by address, network, domain or `*`."""
-    found = [entry.strip().strip("[]").lower() for entry in entries]
+LOOPBACK: Final = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
+"""As entries of NO_PROXY. Some libraries match only names, and no networks."""
+
+
+def exempt_loopback(environ: MutableMapping[str, str]) -> None:
+    """Keep the libraries of this process from sending requests for loopback to a proxy.
+
+    There, the address would mean the proxy's machine, which would get the request's credentials.
+    """
+    given = environ.get("no_proxy") or environ.get("NO_PROXY") or ""
+    if given != "*":
+        entries = dict.fromkeys(filter(None, (*given.split(","), *LOOPBACK)))
+        environ["no_proxy"] = environ["NO_PROXY"] = ",".join(entries)
+
+
+def needs_no_proxy(host: str, entries: Iterable[str]) -> bool:
+    """Whether a host needs no proxy: it is loopback, or a list such as NO_PROXY matches it.
+
+    An entry is an address, a network, a domain or `*`.
+    """
+    found = [entry.strip().strip("[]").lower() for entry in (*entries, *LOOPBACK)]
     try:
         number = ip_address(host)
     except ValueError:

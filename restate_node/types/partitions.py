@@ -75,6 +75,8 @@ class PartitionTable:
     replication: ReplicationProperty | None = field(default=ReplicationProperty.of_nodes(1))
     origin: bytes | None = field(default=None, repr=False, compare=False)
     """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
+    has_default_replication: bool = False
+    """Whether nobody has chosen the replication, so that the cluster may raise it."""
     _by_start: tuple[Partition, ...] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

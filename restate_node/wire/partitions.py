@@ -46,6 +46,7 @@ class _PartitionTable(msgspec.Struct):
     num_partitions: int
     partitions: list[tuple[U16, _Partition]]
     replication: Literal["everywhere"] | _Limit = "everywhere"
+    has_default_replication: bool | UnsetType = UNSET
 
 
 class _ReplicaSet(msgspec.Struct):
@@ -103,6 +104,7 @@ def encode_partition_table(table: PartitionTable) -> bytes:
             num_partitions=len(ordered),
             partitions=[(partition.id, _partition_shape(partition)) for partition in ordered],
             replication=_replication_shape(table.replication),
+            has_default_replication=table.has_default_replication or UNSET,
         ),
         table.origin,
     )
@@ -147,7 +149,8 @@ def _build_table(shape: _PartitionTable, origin: bytes) -> PartitionTable:
         for number, partition in shape.partitions
     }
     replication = _build_replication(shape.replication)
-    return PartitionTable(Version(shape.version), partitions, replication, origin)
+    is_default = shape.has_default_replication is True
+    return PartitionTable(Version(shape.version), partitions, replication, origin, is_default)
 
 
 def _build_partition(number: PartitionId, shape: _Partition) -> Partition:

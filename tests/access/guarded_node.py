@@ -14,7 +14,7 @@ import restate
 from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import EndpointAddress, HttpVersion, RequestHead, fetch
 from restate_node.types.cluster.access import AccessRole, TokenEntry, hash_of, tokens_text
-from tests.process.node_processes import NodeProcess, end, eventually
+from tests.process.node_processes import WITH_SECRET, NodeProcess, end, eventually
 from tests.waiting import whole_lines
 
 WITHIN_S = 60.0
@@ -60,9 +60,10 @@ def write_tokens(directory: Path, entries: Sequence[TokenEntry] = ENTRIES) -> st
 
 
 @contextmanager
-def running(directory: Path, *lines: str) -> Iterator[NodeProcess]:
+def running(directory: Path, *lines: str, secret=WITH_SECRET) -> Iterator[NodeProcess]:
     """`lines` are in `tables`, which tests may change."""
     node = NodeProcess(directory, "n1", ["default-num-partitions = 1"], tables=list(lines))
+    node.variables = secret
     try:
         yield node.start().wait_ready()
     finally:

@@ -57,7 +57,8 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
         command = ["restatectl", "--yes", "--address", node.address, *words]
         return run(command, variables={"RESTATE_CLUSTER_SECRET": secret, "LOGNAME": "zoë"})
 
-    with running(tmp_path, write_tokens(tmp_path), f'cluster-secret = "{SECRET}"') as node:
+    secret = {"RESTATE_CLUSTER_SECRET": SECRET}
+    with running(tmp_path, write_tokens(tmp_path), 'auth.mode = "off"', secret=secret) as node:
         async with Client() as client:
             uri = serve_here(mirror, other)
             wanted = {"uri": with_secrets(uri), "additional_headers": {"x-key": "private"}}
@@ -75,7 +76,7 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
                 f"{start}pause_invocation target={call} result=ok via=admin-api status=200",
                 f"{start}purge_invocation target={call} result=failed via=admin-api status=409",
             ]
-            node.tables = [*node.tables, 'auth.mode = "require"']
+            node.tables = [node.tables[0], 'auth.mode = "require"']
             node.write_config()
             node.running.send_signal(signal.SIGHUP)
             wait_for_line(node, "configuration reloaded")

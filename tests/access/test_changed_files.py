@@ -24,8 +24,14 @@ from tests.access.guarded_node import (
     write_tokens,
 )
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
-from tests.diagnosis.doctor_calls import diagnose
-from tests.process.node_processes import HOST, NodeProcess, eventually, run, with_members
+from tests.process.node_processes import (
+    HOST,
+    WITH_SECRET,
+    NodeProcess,
+    eventually,
+    run,
+    with_members,
+)
 from tests.process.sdk_services import serve_here
 from tests.process.test_members import kill_member, samples
 from tests.runtime.authority import Authority
@@ -68,7 +74,7 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
     async def is_named() -> bool:
         return "x-restate-caller" in (await client.ask(node.ingress, CALL, "invoke")).json
 
-    with running(tmp_path, *base) as node:
+    with running(tmp_path, *base, 'auth.mode = "off"') as node:
         async with Client(HttpVersion.HTTP_2) as client:
             await register(client, node)
             assert "rst_" in (await client.ask(node.ingress, CALL, "invoke")).json["authorization"]
@@ -87,9 +93,6 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
             wait_for_line(node, "would be refused", "who=read", "the role invoke")
             await change(node, *base, 'auth.mode = "require"')
             await until(lambda: gets(401))
-            wait_for_line(node, "port for nodes is open")
-            assert len(logged(node, "port for nodes is open")) == 1
-            assert "nodes-port-open" in [one["code"] for one in diagnose(node)["findings"]]
             lines = len(logged(node))
             assert all([await gets(401, f"wrong-{number}") for number in range(200)])
             assert len(logged(node)) <= lines + 2
@@ -99,10 +102,11 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
 
             (tmp_path / "tokens.toml").write_text("[[tokens]\n")
             await until(lambda: logged(node, "its last good version stays in use", "tokens.toml"))
-            mistake = await change(node, *base, 'auht.mode = "require"', event="not reloaded file=")
-            assert "auht.mode" in mistake and await gets(401) and await gets(200, "admin")
+            slip = base[-1].replace("auth.", "auht.")
+            mistake = await change(node, *base[:-1], slip, event="not reloaded file=")
+            assert "auht.tokens-file" in mistake and await gets(401) and await gets(200, "admin")
             (tmp_path / "tokens.toml").write_text("")
-            cut = await change(node, *base, event="not reloaded file=")
+            cut = await change(node, *base[:-1], event="not reloaded file=")
             assert "names no mode" in cut and await gets(401)
             await until(lambda: logged(node, "its last good version stays in use", "it is empty"))
             assert await gets(200, "admin")
@@ -266,5 +270,5 @@ def test_a_node_does_not_start_without_its_tokens(tmp_path: Path, lines: str, sa
     """Goal: one line, and nothing is written. How: name a missing file, and a wrong one."""
     start = f'bind-ip = "{HOST}"\nuse-random-ports = true\n[auth]\nmode = "require"\n'
     (tmp_path / "node.toml").write_text(start + lines)
-    assert said in run(["restate-node", "--config", "node.toml"], tmp_path).refused()
+    assert said in run(["restate-node", "--config", "node.toml"], tmp_path, WITH_SECRET).refused()
     assert not (tmp_path / "restate-data").exists()

@@ -20,7 +20,7 @@ from tests.access.guarded_node import (
 )
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
 from tests.diagnosis.doctor_calls import diagnose
-from tests.process.node_processes import PROGRAMS, NodeProcess, end, run
+from tests.process.node_processes import PROGRAMS, WITH_SECRET, NodeProcess, end, run
 from tests.runtime.authority import Authority
 from tests.waiting import until
 
@@ -54,7 +54,7 @@ async def test_a_file_that_is_mounted_by_itself(tmp_path: Path) -> None:
     script = f'mount --bind {outside} "{inside}" && exec {PROGRAMS}/restate-node "$@"'
     keys = ["default-num-partitions = 1", 'auth.mode = "require"', f'auth.tokens-file = "{inside}"']
     program = ("/usr/bin/env", "unshare", "-rm", "sh", "-c", script, "sh")
-    node = NodeProcess(tmp_path, "n1", keys, program=program)
+    node = NodeProcess(tmp_path, "n1", keys, program=program, variables=WITH_SECRET)
 
     def severities() -> list[str]:
         findings = diagnose(node)["findings"]

@@ -23,6 +23,7 @@ from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 from tests.access.guarded_node import Client, running, wait_for_line
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
+from tests.runtime.slow_names import slow_names
 
 SIGNER = Signer("key")
 KEYS = key_set(SIGNER)
@@ -100,7 +101,7 @@ def test_redirects() -> None:
 
 
 async def test_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the usual variables work, and errors hide the password. How: a proxy that answers."""
+    """Goal: the variables work, except for loopback, and errors hide the password."""
     seen: list[str] = []
 
     def proxy(head: str) -> bytes:
@@ -110,12 +111,16 @@ async def test_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
     async with server(lambda _: answer()) as url, server(proxy) as proxy_url:
         monkeypatch.setenv("HTTP_PROXY", proxy_url.replace("//", "//ada:secret@"))
         monkeypatch.setenv("https_proxy", proxy_url.removeprefix("http://"))
-        assert await download_key_set(f"{url}/keys") == b"by proxy"
-        assert seen[0].startswith(f"get {url}/keys ") and "proxy-authorization: basic" in seen[0]
-        with pytest.raises(ValueError, match=r"^the proxy has answered with the status 403$"):
-            await download_key_set(url.replace("http", "https"))
-        monkeypatch.setenv("NO_PROXY", "example.test, 127.0.0.0/8")
         assert await download_key_set(f"{url}/keys") == KEYS
+        named = url.replace("127.0.0.1", "keys.test")
+        assert await download_key_set(f"{named}/keys") == b"by proxy"
+        assert seen[0].startswith(f"get {named}/keys ") and "proxy-authorization: basic" in seen[0]
+        with pytest.raises(ValueError, match=r"^the proxy has answered with the status 403$"):
+            await download_key_set(named.replace("http", "https"))
+        monkeypatch.setenv("NO_PROXY", "example.test, keys.test")
+        with slow_names() as names:
+            names.answer.set()
+            assert await download_key_set(f"{named}/keys") == KEYS
 
 
 async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.principals import Principal, Unauthenticated
 from restate_node.runtime.real.jwt_verifier import JwtVerifier
 from tests.access.provider import Signer, key_set
+from tests.process.node_processes import WITH_SECRET
 from tests.tidy.sources import ROOT
 
 SIGNER = Signer("key", "RS256")
@@ -80,7 +81,7 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
 def test_example(provider: str, claims: dict[str, Any], name: str) -> None:
     """Goal: a name and the role read, but not for another audience. How: load the example."""
     assert EXAMPLES.keys() == {case[0] for case in CASES}
-    loaded = load_config(["-c", "f"], {}, lambda _: EXAMPLES[provider])
+    loaded = load_config(["-c", "f"], WITH_SECRET, lambda _: EXAMPLES[provider])
     assert loaded.warnings == ()
     auth = loaded.options.auth
     keyring = Keyring(auth, (), JwtVerifier(auth.jwt, key_set(SIGNER)).claims)

@@ -9,6 +9,7 @@ from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_set
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
 from tests.access.guarded_node import write_tokens
+from tests.process.node_processes import WITH_SECRET
 
 
 async def test_each_file_counts_until_it_is_corrected(tmp_path: Path) -> None:
@@ -19,7 +20,7 @@ async def test_each_file_counts_until_it_is_corrected(tmp_path: Path) -> None:
     config, tokens = tmp_path / "node.toml", tmp_path / "tokens.toml"
     text, good_tokens = f'auth.mode = "require"\nauth.tokens-file = "{tokens}"', tokens.read_text()
     config.write_text(text)
-    file = ConfigFile(str(config), text, ["--config", str(config)], {})
+    file = ConfigFile(str(config), text, ["--config", str(config)], WITH_SECRET)
     options = file.load(text).options
     live = LiveSettings(options, RealClock(), Meters())
     live.apply(first_settings(options))

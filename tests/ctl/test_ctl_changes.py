@@ -121,7 +121,9 @@ def test_config_set_checks_its_options(
         ended = ctl("-s", fake.address, "config", "set", *arguments, "--yes")
     assert ended.code == code
     assert said in ended.stdout + ended.stderr
-    assert fake.asked == []
+    # A replication is sent although it is unchanged, so that it counts as chosen.
+    is_choice = arguments == ("--log-replication", "1")
+    assert [one.configuration == one.expected for one in fake.asked] == [True] * is_choice
 
 
 # ---------------------------------------------------------------- states of nodes

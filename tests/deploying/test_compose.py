@@ -106,4 +106,6 @@ def test_each_container_has_its_own_check_and_ingress_address() -> None:
     for node in nodes:
         assert "/$$RESTATE_NODE_NAME/fabric.sock" in node["healthcheck"]["test"]
         assert "hostname -I" in node["entrypoint"][2]
-        assert f"{node['environment']['PUBLISHED_PORT']}:8080" in node["ports"]
+        assert f"127.0.0.1:{node['environment']['PUBLISHED_PORT']}:8080" in node["ports"]
+    published = [port for one in services("compose.yml").values() for port in one["ports"]]
+    assert all(port.startswith("127.0.0.1:") for port in published)

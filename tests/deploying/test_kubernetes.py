@@ -18,7 +18,6 @@ import yaml
 from cryptography.hazmat.primitives import serialization
 
 from restate_node.node.config.loading import load_config
-from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 from tests.access.guarded_node import WITHIN_S, token, write_tokens
@@ -84,7 +83,7 @@ def sound_options(listed: Sequence[Any], text: str) -> NodeOptions:
     loaded = load_config(["--config", "file"], variables(listed, NAMES[0]), lambda _: text)
     options = loaded.options
     assert loaded.warnings == loaded.notices == ()
-    assert options.auth.mode is AuthMode.REQUIRE and not is_side_door_open(options)
+    assert options.auth.mode is AuthMode.REQUIRE and options.authenticates_nodes
     assert options.default_replication.copies == 2 and not options.auto_provision
     assert options.advertised_ip == HOST
     assert options.ingress.advertised_address == "http://restate.restate:8080/"
@@ -142,8 +141,13 @@ def test_pods_get_machines_of_their_own() -> None:
         assert rule["topologyKey"] == "kubernetes.io/hostname"
         assert rule["labelSelector"]["matchLabels"] == SET["template"]["metadata"]["labels"]
     spread = values["topologySpreadConstraints"]
-    assert [*spread.values()] == ["kubernetes.io/hostname", 1, "DoNotSchedule"]
-    assert "two pods share a machine" in (FOLDER / "helm/values.yaml").read_text()
+    rendered = "".join(f"{' ' * 8}{key}: {value}\n" for key, value in spread.items())
+    assert yaml.safe_load(rendered) == {
+        "topologyKey": "kubernetes.io/hostname",
+        "maxSkew": 1,
+        "whenUnsatisfiable": "DoNotSchedule",
+        "minDomains": values["replicaCount"],
+    }
 
 
 def test_the_operator_lets_clients_in_and_nodes_out() -> None:

@@ -12,6 +12,7 @@ import pytest
 from tests.ingest.apache_kafka import Broker
 from tests.ingest.topics import WITHIN_S, Topic, lists
 from tests.process.node_processes import (
+    WITH_SECRET,
     NodeProcess,
     end,
     eventually,
@@ -29,7 +30,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     lines = ["default-num-partitions = 4", 'ingress.request-size-limit = "512KiB"']
-    node = NodeProcess(tmp_path_factory.mktemp("node"), "n1", lines)
+    node = NodeProcess(tmp_path_factory.mktemp("node"), "n1", lines, variables=WITH_SECRET)
     try:
         node.start().wait_ready()
         deployment = json.dumps({"uri": serve_here(lists)}).encode()

@@ -283,7 +283,7 @@ def test_a_token(topic: Topic, tmp_path: Path) -> None:
     """
     topic.produce(range(20))
     (tmp_path / "token").write_text(f"{token('invoke')}\r\n")
-    topic.reload(write_tokens(tmp_path), 'ingress.auth-mode = "require"')
+    topic.reload(write_tokens(tmp_path), 'admin.auth-mode = "off"')
     try:
         for name, said in (("wrong", "RESTATE_AUTH_TOKEN"), ("limited", "role invoke for List")):
             outcome = run(topic.command(), variables={"RESTATE_AUTH_TOKEN": token(name)})
@@ -308,7 +308,7 @@ def test_renewed_credentials(topic: Topic, tmp_path: Path) -> None:
     topic.produce(range(20))
     topic.wait(lambda: topic.committed() == 20, "the first are delivered")
     token_file.write_text(token("invoke"))
-    topic.reload(write_tokens(tmp_path), 'ingress.auth-mode = "require"')
+    topic.reload(write_tokens(tmp_path), 'admin.auth-mode = "off"')
     try:
         topic.produce(range(20, 40))
         topic.wait(lambda: topic.committed() == 40, "the new token is used")

@@ -72,6 +72,8 @@ def some_options(rng: Random) -> NodeOptions:
 
     def drawn(key: str, entry: OptionField, default: Any) -> Any:
         assert isinstance(entry.about, Setting)
+        if key == "trusted-networks":
+            return ("10.0.0.0/8", "::1")[: rng.randint(0, 2)]
         if key.endswith("routing-headers"):
             return ("x-version", "x-b")[: rng.randint(0, 2)]
         if entry.optional and entry.about.kind is not ValueKind.RATE and rng.random() < 0.3:
@@ -97,6 +99,7 @@ def some_options(rng: Random) -> NodeOptions:
         advertised_ip="fd00::7",
         members=options.members or None,  # 0 is read as 1
         auth=replace(options.auth, jwt=jwt, networks=NetworkOptions(read=("10.0.0.0/8", "::1"))),
+        require_cluster_secret=True,
         cluster_secret='"a secret" of some length',
         previous_cluster_secret="the secret before that one",
     )

@@ -73,7 +73,7 @@ def test_a_table_from_several_variables() -> None:
 
 
 SECRET = f'cluster-secret = "{"5e" * 16}"'
-TOKENS = 'auth.tokens-file = "tokens.toml"'
+TOKENS = f'{SECRET}\nauth.tokens-file = "tokens.toml"'
 JWT = 'auth.jwt = {issuer = "https://id", audience = "a", jwks-file = "keys.json"}'
 TLS = 'tls.cert-file = "c"\ntls.key-file = "k"'
 
@@ -92,7 +92,8 @@ def with_empty(file: str, key: str, *flags: str, text: str = ""):
         (f"{TOKENS}\nworkers.bind-port = 9072", "auth.tokens-file"),
         (f'{TOKENS}\n{JWT}\nauth.mode = "require"', "auth.tokens-file"),
         (f"{JWT}\nworkers.bind-port = 9072", "auth.jwt.jwks-file"),
-        (f'{TOKENS}\nadmin.auth-mode = "require"', "admin.auth-mode"),
+        (TOKENS, "auth.tokens-file"),
+        (f'{TOKENS}\nauth.mode = "off"\nadmin.auth-mode = "require"', "admin.auth-mode"),
         (f'{TOKENS}\nauth.mode = "log"\ningress.auth-mode = "require"', "ingress.auth-mode"),
         (f'{TLS}\ningress.tls-mode = "require"', "ingress.tls-mode"),
         (f'{TLS}\nworkers.tls-mode = "require"', "workers.tls-mode"),

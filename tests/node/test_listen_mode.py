@@ -63,7 +63,7 @@ def test_the_summary_names_the_sockets_of_the_stored_name() -> None:
 )
 def test_what_needs_tcp_is_refused(text: str, cause: str) -> None:
     """Goal: one line with the cause. How: each set-up starts with TCP, and not without."""
-    load(text)
+    load(f'cluster-secret = "{"5e" * 16}"\n{text}')
     with pytest.raises(ConfigError) as caught:
         load(UNIX + text)
     (line,) = caught.value.lines

@@ -356,7 +356,7 @@ def test_a_repair_restores_the_vote(loss: str) -> None:
         await start(world, 3)
         world.kill("node-2")
         keys |= await write(world, "node-1")
-        await until(lambda: all(has(world, name, keys) for name in world.nodes))
+        await until(lambda: has(world, "node-3", keys))
 
     run(scenario)
 

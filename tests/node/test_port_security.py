@@ -8,6 +8,7 @@ import pytest
 
 from restate_node.node.config.loading import ConfigError, load_config
 from restate_node.node.serving.port_security import PortSecurity
+from restate_node.protocol.access.trust import Trust
 from restate_node.runtime.real.control_plane.application import RequestSender
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.types.cluster.cluster_secret import ClusterSecret
@@ -43,15 +44,17 @@ def section(directory: Path, *lines: str) -> str:
         ("", "require", []),
         ('ingress.tls-mode = "off"\n', "require", ["[::]:8080 (ingress)"]),
         (WITH_SECRET, "off", ["[::]:8080 (ingress)"]),
-        ('auth = {mode = "require", tokens-file = "t"}\n', "off", OPEN[:1]),
+        (f'auth.tokens-file = "t"\n{WITH_SECRET}', "off", []),
         ('auth = {mode = "log", tokens-file = "t"}\n', "off", OPEN),
         (f"require-cluster-secret = false\n{WITH_SECRET}", "off", OPEN),
     ],
 )
 def test_ports_that_are_open(tmp_path: Path, before: str, mode: str, found: list[str]) -> None:
     """Goal: an operator learns which ports are open to all. How: three locations, some secured."""
-    options = load(before + section(tmp_path, f'mode = "{mode}"'))
+    text = before + section(tmp_path, f'mode = "{mode}"')
+    options = load(f'trusted-networks = ["0.0.0.0/0"]\n{text}')
     assert PortSecurity(options).open_ports(PORTS, options) == found
+    assert PortSecurity(options).open_ports(PORTS, load(text)) == []
 
 
 @pytest.mark.parametrize(
@@ -93,11 +96,17 @@ def caller(authorization: str = "", path: str = "/a/B", **more: bool) -> Request
     )
 
 
+def admission_of(text: str, client: str = "127.0.0.1"):
+    options = load(text)
+    security, trust = PortSecurity(options), Trust(options, "fabric")
+    scope = {"client": (client, 1), "server": ("10.0.0.1", 5122), "headers": []}
+    return lambda sender: security.objection(trust, 1000.0, sender, scope) is None
+
+
 def test_who_may_call_the_control_plane(tmp_path: Path) -> None:
     """Goal: operators and monitoring get in, strangers do not. How: each way in, and near it."""
     secret = ClusterSecret(SECRET)
-    admission = PortSecurity(load(WITH_SECRET)).admission(lambda: 1000.0)
-    assert admission is not None
+    admission = admission_of(WITH_SECRET)
     token = f"Bearer {secret.code('monitoring').hex()}"
     assert admission(caller(is_local=True))
     assert admission(caller(secret.call_header("/a/B", 1000)))
@@ -106,16 +115,15 @@ def test_who_may_call_the_control_plane(tmp_path: Path) -> None:
     assert not admission(caller(has_tls=True))
     assert not admission(caller())
     text = section(tmp_path, 'mode = "allow"', "require-client-auth = true")
-    with_certificates = PortSecurity(load(WITH_SECRET + text)).admission(lambda: 1000.0)
-    assert with_certificates is not None
+    with_certificates = admission_of(WITH_SECRET + text)
     assert with_certificates(caller(has_tls=True))
     assert not with_certificates(caller())
 
 
-def test_without_a_required_secret_everybody_may() -> None:
-    """Goal: nothing changes until it is required. How: no secret, and one that is on its way."""
+def test_without_a_required_secret_only_trusted_callers_may() -> None:
+    """Goal: a secret counts once it is required. How: no secret, and one that is on its way."""
     for text in ("", f"require-cluster-secret = false\n{WITH_SECRET}"):
-        assert PortSecurity(load(text)).admission(lambda: 0.0) is None
+        assert admission_of(text)(caller()) and not admission_of(text, "10.0.0.2")(caller())
 
 
 def test_a_short_secret_is_refused_and_not_shown() -> None:

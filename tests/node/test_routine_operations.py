@@ -87,7 +87,7 @@ def test_a_cluster_that_lacks_a_node_becomes_ready() -> None:
     """Goal: no node waits for one that is down. How: a lone founder, and two of three."""
 
     async def scenario(world: NodeWorld) -> None:
-        await start(world, "node-1")
+        await start(world, "node-1", metadata_client=MetadataClientOptions())
         await all_ready(world)
         await start(world, "node-2", "node-3")
         await all_ready(world)

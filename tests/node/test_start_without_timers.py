@@ -15,6 +15,7 @@ import restate
 
 from restate_node.node.node import Node
 from restate_node.node.serving.ingress_api import ingress_api
+from restate_node.protocol.formation import LISTEN_S
 from restate_node.roles.admin.discovery import DeploymentAddress
 from restate_node.roles.admin.registry import Registration, SchemaRegistry
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS, store_path
@@ -85,7 +86,7 @@ async def first_call(node: Node, path: str) -> None:
 )
 def test_no_time_passes_until_the_first_result(seed: int, partitions: int, path: str) -> None:
     """Goal: no election timeout, poll or backoff delays a start. How: the first start, one after
-    a stop, and one after a kill.
+    a stop, and one after a kill. Only a new node waits, for the call of a cluster.
     """
 
     async def scenario(loop: SimLoop) -> None:
@@ -103,7 +104,7 @@ def test_no_time_passes_until_the_first_result(seed: int, partitions: int, path:
         waited_s["after a stop"] = await start_s()
         world.kill(NAME)
         waited_s["after a kill"] = await start_s()
-        assert waited_s == dict.fromkeys(waited_s, 0)
+        assert waited_s == pytest.approx(dict.fromkeys(waited_s, 0) | {"first": LISTEN_S})
 
     simulate(seed, scenario, LoopOptions(executor_seconds_max=0))
 

@@ -23,12 +23,14 @@ PARTITIONS = 5
 """One more than a node downloads at a time."""
 
 
-def after_lost_stores(case: Callable[[Site], Awaitable[None]], hosts: tuple[str, ...]) -> None:
+def after_lost_stores(
+    case: Callable[[Site], Awaitable[None]], hosts: tuple[str, ...], every: int = 3
+) -> None:
     """The logs are trimmed, and the last host is down and has lost its partition stores."""
 
     class Run(HarnessRun):
         async def play(self) -> None:
-            scenario = Scenario(SnapshotPolicy(every_records=3), replacement_delay_ms=None)
+            scenario = Scenario(SnapshotPolicy(every_records=every), replacement_delay_ms=None)
             site = self.site(SiteOptions(hosts, PARTITIONS, BackupOptions(), scenario))
             await until(lambda: site.has_replicas(min(2, len(hosts))), "the cluster starts")
             life = site.world.lives[0]
@@ -87,7 +89,8 @@ def test_a_slow_repository_serves_if_it_is_the_only_source(monkeypatch: pytest.M
         await asyncio.sleep(60)
         await until(lambda: site.has_replicas(1), "the replicas are back")
 
-    after_lost_stores(case, ("n1",))
+    # A lone node trims up to its own store, so the snapshot must not lag behind that.
+    after_lost_stores(case, ("n1",), every=1)
 
 
 def test_a_restarted_uploader_knows_that_it_has_not_read_the_backup() -> None:

@@ -48,5 +48,5 @@ def test_contradictions_stop_a_node(text: str, words: str) -> None:
 
 
 def test_a_section_may_wait_for_its_day() -> None:
-    """Goal: certificates can be configured before TLS is switched on. How: no mode."""
-    assert load(f"[tls]\n{FILES}").tls.mode is TlsMode.OFF
+    """Goal: certificates can be configured before TLS is switched on. How: `off`."""
+    assert load(f'[tls]\nmode = "off"\n{FILES}').tls.mode is TlsMode.OFF

@@ -32,7 +32,7 @@ KNOWN = (*ENTRIES, entry(LONG, "read", "invoke", services=("Payment",)))
 
 def reload(node: NodeProcess, *entries: TokenEntry) -> None:
     count = len(logged(node, "configuration reloaded"))
-    node.tables = [write_tokens(node.directory, entries), 'admin.auth-mode = "require"']
+    node.tables = [write_tokens(node.directory, entries), 'ingress.auth-mode = "off"']
     node.write_config()
     node.running.send_signal(signal.SIGHUP)
     wait_for_line(node, "configuration reloaded", count=count + 1)

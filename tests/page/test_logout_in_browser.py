@@ -12,7 +12,7 @@ from playwright.sync_api import Page, expect
 
 from tests.access.guarded_node import token, write_tokens
 from tests.page.steps import press, see
-from tests.process.node_processes import NodeProcess, clean_environment, end
+from tests.process.node_processes import WITH_SECRET, NodeProcess, clean_environment, end
 from tests.process.released import unpack_release
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
@@ -33,9 +33,10 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
             f"auto-provision = {json.dumps(node is both[0])}",
             f'metadata-client.addresses = ["{both[0].address}"]',
             f'admin.advertised-address = "{site(node)}"',
-            'admin.auth-mode = "require"',
+            'ingress.auth-mode = "off"',
             write_tokens(tmp_path),
         ]
+        node.variables = WITH_SECRET
     try:
         both[0].start().wait_ready()
         yield both

@@ -37,6 +37,8 @@ READY_WITHIN_S: Final = 60.0
 """Seconds on an idle machine of two cores; tests also run on busy ones."""
 NO_SHUTDOWN_TIMEOUT: Final = 'shutdown-timeout = "1h"'
 """A node with this key ends only if all its tasks stop by themselves."""
+WITH_SECRET: Final = {"RESTATE_CLUSTER_SECRET": "the secret of a test's cluster"}
+"""The variables of a node that requires tokens, and so must close its port for nodes."""
 COMMAND_WITHIN_S: Final = 60
 COMMAND_PAUSE_S: Final = 0.3
 """As long as a start of restatectl takes: a loop of commands leaves the processor to the nodes."""
@@ -193,7 +195,8 @@ class NodeProcess:
 
     def ctl(self, *arguments: str) -> Outcome:
         """Our restatectl against this node."""
-        return ctl(["--yes", "--address", self.address, *arguments])
+        secret = {name: self.variables[name] for name in WITH_SECRET if name in self.variables}
+        return ctl(["--yes", "--address", self.address, *arguments], secret)
 
     def ctl_json(self, *arguments: str) -> Any:
         """Run a command with `--json` and parse its output. The command must succeed."""

@@ -6,11 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.ctl.client.address import parse_address
-from restate_node.ctl.client.admin_api import call_admin_api
-from restate_node.ctl.client.connection import ClusterClient
-from restate_node.ctl.errors import CtlError
-from tests.access.guarded_node import running, write_tokens
 from tests.page import shop
 from tests.page.shop import WITHIN_S, call
 from tests.process.node_processes import eventually, guarded
@@ -36,13 +31,3 @@ def test_a_batch_outlives_its_admin_node(tmp_path: Path) -> None:
             report = json.loads(cancelling.communicate()[0])
         assert (report["matched"], report["done"], report["errors"]) == (60, 60, [])
         assert nodes[1].ctl_json(*dry_run)["matched"] == 0
-
-
-async def test_a_relayed_request_needs_the_role_of_its_route(tmp_path: Path) -> None:
-    """Goal: without the cluster secret, the port for nodes does not give the role admin."""
-    with running(tmp_path, write_tokens(tmp_path), 'auth.mode = "require"') as node:
-        async with ClusterClient([parse_address(node.address)]) as cluster:
-            found = await call_admin_api(cluster, "GET /deployments", None, dict, 10_000)
-            assert found == {"deployments": []}
-            with pytest.raises(CtlError, match="needs the role admin"):
-                await call_admin_api(cluster, "POST /deployments", {}, dict, 10_000)

@@ -13,16 +13,19 @@ from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
+import httpx
 import pytest
 import restate
 from prometheus_client.parser import text_string_to_metric_families
 
 from restate_node.node.members.setup import PORT_STEP
 from restate_node.runtime.trust_store import client_context
+from restate_node.types.cluster.cluster_secret import ClusterSecret
 from tests.diagnosis.doctor_calls import be_healthy, first_finding, follow
 from tests.process.counting_load import CountingLoad
 from tests.process.node_processes import (
     HOST,
+    WITH_SECRET,
     NodeProcess,
     end,
     eventually,
@@ -79,7 +82,10 @@ def names(node: NodeProcess) -> list[str]:
 
 def samples(node: NodeProcess, name: str, **labels: str) -> dict[str, float]:
     """The sums of a metric by node, from one scrape of the first member."""
-    families = list(text_string_to_metric_families(http(f"{node.address}metrics")[1].decode()))
+    token = ClusterSecret(*WITH_SECRET.values()).code("monitoring").hex()
+    headers = {"authorization": f"Bearer {token}"}
+    page = httpx.get(f"{node.address}metrics", headers=headers, timeout=60, trust_env=False).text
+    families = list(text_string_to_metric_families(page))
     assert len({family.name for family in families}) == len(families)
     found: dict[str, float] = {}
     for sample in (one for family in families for one in family.samples if one.name == name):
@@ -100,6 +106,7 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: both serve the port with the same services and tokens, one scrape has both, a dead one
     returns, and lowering keeps the data. How: one node through all of that, under load.
     """
+    node.variables = WITH_SECRET
     node.start().wait_ready()
     (load := CountingLoad([node], 4)).start()
     load.wait_for_calls(20)

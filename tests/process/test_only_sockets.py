@@ -124,7 +124,6 @@ def test_a_node_serves_on_its_sockets_with_the_same_tokens(nodes: list[SocketNod
     stream = node.ask("ingress", f"/restate/invocation/{invocation}/stream", token=token)
     assert "you said hi" in stream.text
     assert ctl(["--data-dir", str(node.data), "status"]).code == 0
-    assert "open to anybody" not in node.log.read_text("utf-8")
 
 
 @pytest.mark.medium

@@ -121,8 +121,9 @@ def test_the_cluster_can_be_queried(node: NodeProcess) -> None:
     assert rows == [{"name": "alone", "partition_id": p} for p in range(PARTITIONS)]
     outcome = node.ctl("sql", "select * from nope")
     assert outcome.code == 1 and "table 'restate.public.nope' not found" in outcome.err
-    outcome = node.ctl("sql", "select * from sys_invocation")
-    assert outcome.code == 1 and "`restate sql`" in outcome.err and "internal" not in outcome.err
+    assert node.ctl_json("sql", "select count(*) as n from sys_invocation") == [{"n": 0}]
+    outcome = node.ctl("sql", "select * from nodes, sys_invocation")
+    assert outcome.code == 1 and "reads either" in outcome.err and "internal" not in outcome.err
 
 
 def test_health_and_metrics_are_on_the_fabric_port(node: NodeProcess) -> None:

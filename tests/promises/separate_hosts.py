@@ -26,6 +26,7 @@ from tests.workers.walled_machines import NETWORK, Machine, build_bridge
 NAMESPACES = ("unshare", "-rnpf", "--kill-child", "--mount-proc")
 INSIDE = "TEST_IS_ISOLATED"
 OPERATOR = f"{NETWORK}.1"
+TRUST = f'trusted-networks = ["{NETWORK}.0/24"]'
 """The machine of the test, its services and the DNS server."""
 IPV4_QUESTION = b"\0\1"
 
@@ -107,7 +108,7 @@ class HostedNode(NodeProcess):
     def start(self) -> HostedNode:
         """Each start begins a new log."""
         self.directory.mkdir(exist_ok=True)
-        self.config.write_text("\n".join([*self.keys, *self.tables]))
+        self.config.write_text("\n".join([TRUST, *self.keys, *self.tables]))
         self.starts = 1
         named = ("unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', self.name)
         command = [*self.machine.inside, *named, PROGRAMS / "restate-node", "-c", self.config]

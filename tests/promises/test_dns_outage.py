@@ -73,7 +73,7 @@ def start(
     (directory / "haproxy.cfg").write_text(HAPROXY + "".join(servers))
     spawn(stack, "haproxy", "-db", "-f", directory / "haproxy.cfg")
     port = serve_application(restate.app([counter]), OPERATOR).rstrip("/").rpartition(":")[2]
-    body = json.dumps({"uri": f"http://service.test:{port}"}).encode()
+    body = json.dumps({"uri": f"http://{OPERATOR}:{port}"}).encode()
     eventually(lambda: http(f"{nodes[0].admin}/deployments", body)[0] < 300, 60, "registered")
     assert nodes[0].ctl("doctor", "--wait", "50s").code == 0
     assert {add(f"before-{key}") for key in range(30)} == {(200, b"1")}

@@ -18,6 +18,8 @@ from restate_node.protocol.formation import (
     WrongCluster,
     decide,
 )
+from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.formation import FormationState, PeerInfo
 
 LOOKING, CANDIDATE, ORDERED = (
@@ -76,6 +78,10 @@ def deferring(goal: FormationState, looking_s: float, *others: PeerInfo) -> Poll
     return replace(poll(goal, goal, at(2, 0), known=known, looking_s=looking_s), defers=True)
 
 
+def called(goal: FormationState) -> PollResult:
+    return replace(poll(goal, goal, at(2, 0)), callers=[Peer(GenerationalNodeId(3, 1), "")])
+
+
 OBJECTING = PeerInfo(3, "n3", "http://n3:5122/", LOOKING, awaits_operator=True)
 TABLE: list[tuple[str, PollResult, Verdict | str]] = [
     # One node.
@@ -101,14 +107,15 @@ TABLE: list[tuple[str, PollResult, Verdict | str]] = [
         poll(AUTO, LOOKING, down(1, 0, 99), at(2, 1)),
         "may have the cluster's metadata",
     ),
-    ("a candidate steps back", poll(AUTO, CANDIDATE, down(1, 0), at(2, 1)), "start it"),
-    # Own address first: the node waits for those behind it, but not without limit.
+    ("a candidate steps back", poll(AUTO, CANDIDATE, down(1, 0), at(2, 1)), "Start them"),
     (
-        "a later one is down",
-        poll(AUTO, LOOKING, at(2, 0), down(1, 1)),
-        "provisioned without it",
+        "later ones stay down",
+        poll(AUTO, LOOKING, at(2, 0), down(1, 1, 999), down(3, 2)),
+        "n1:5122/ (refused), http://n3:5122/ (refused). Start them, or run `restatectl provision`",
     ),
-    ("it stays down", poll(AUTO, LOOKING, at(2, 0), down(1, 1, 11)), ClaimBootstrap(CANDIDATE)),
+    # A cluster calls this node, and has not answered its question.
+    ("called", called(AUTO), "node N3:1 of a living cluster"),
+    ("called, ordered", called(ORDERED), "node N3:1 of a living cluster"),
     # All have auto-provision: one has precedence.
     (
         "n1 first",

@@ -7,7 +7,7 @@ import pytest
 from restate_node.runtime.service_addresses import (
     ServiceUri,
     is_forbidden,
-    is_listed,
+    needs_no_proxy,
     parse_service_uri,
 )
 from restate_node.runtime.services import EndpointAddress, FailureCause, ServiceError
@@ -77,18 +77,19 @@ def test_guard(address: str, forbidden: bool) -> None:
         ("a.b.example", ["*.b.example"], True),
         ("ab.example", ["b.example"], False),
         ("example", ["a.example", "", "."], False),
-        ("127.0.0.1", ["127.0.0.0/8"], True),
-        ("127.0.0.1", ["127.0.0.1"], True),
-        ("127.0.0.1", ["0.0.1", "::/0", "localhost"], False),
+        ("10.0.0.1", ["10.0.0.0/8"], True),
+        ("10.0.0.1", ["10.0.0.1"], True),
+        ("10.0.0.1", ["0.0.1", "::/0", "localhost"], False),
+        *((host, [], True) for host in ("127.0.0.1", "::1", "localhost")),
         ("::1", ["::1"], True),
         ("::1", ["[::1]"], True),
-        ("127.0.0.1", ["*"], True),
+        ("10.0.0.1", ["*"], True),
         ("a", ["*"], True),
     ],
 )
 def test_hosts_that_need_no_proxy(host: str, entries: list[str], listed: bool) -> None:
     """Goal: NO_PROXY means what it means to other programs. How: a table."""
-    assert is_listed(host, entries) is listed
+    assert needs_no_proxy(host, entries) is listed
 
 
 @pytest.mark.parametrize(

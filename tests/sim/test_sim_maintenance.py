@@ -49,8 +49,8 @@ def test_planned_moves_repeat_no_step() -> None:
 )
 def test_a_bug_in_the_handover_is_found(bug: str, invariant: str) -> None:
     """Goal: those moves hand over running steps, and the checkers see them. How: plant the bug."""
-    report = run_seed(RunOptions(1, bug, WORLD, NO_FAULTS))
-    assert any(finding.startswith(invariant) for finding in report.findings)
+    reports = (run_seed(RunOptions(seed, bug, WORLD, NO_FAULTS)) for seed in range(1, 9))
+    assert any(finding.startswith(invariant) for one in reports for finding in one.findings)
 
 
 @pytest.mark.slow

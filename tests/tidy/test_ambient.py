@@ -79,6 +79,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/client/host/reaper.py": "a program of its own, which has no loop",
     "restate_node/client/host/witness.py": "a program of its own, which has no loop",
     "restate_node/client/steps/step.py": "it compares its start with the clock of the witness",
+    "restate_node/node/embedded/options.py": "a secret that nobody may guess",
     "restate_node/client/connection/cluster_sockets.py": "`Retry-After` may be a date",
     "restate_node/client/api/node.py": "it draws the number of a batch",
     "restate_node/client/streams/destination.py": "it names a block",

@@ -22,6 +22,8 @@ NO_READERS = (
 )
 RESOLUTION = "restate_node/node/config/resolution.py"
 """It derives other options, such as addresses, from those that it reads."""
+ONLY_CHECKED = "aws-allow-http"
+"""Its whole effect is that the validation accepts an endpoint."""
 LIVE_READERS = {
     # They get the options from `LiveSettings.follow` or `part`.
     "node/serving/ingress_api.py": ("ingress.", "worker.invoker.concurrent-invocations-limit"),
@@ -35,6 +37,9 @@ LIVE_READERS = {
     "types/execution/handler_caps.py": ("max-", "default-retry-policy."),
     "types/execution/schema.py": ("default-", "worker.invoker.inactivity", "worker.invoker.abort"),
     # They read the live value at each use, and their waits end when it changes, or within seconds.
+    "node/serving/port_security.py": ("trusted-networks",),
+    "node/__main__.py": ("log-filter",),  # Only `--check-config` does.
+    "node/serving/admin_api.py": ("admin.allowed-hosts",),
     "node/core.py": ("workers.overflow",),
     "node/worker_gateway/apis.py": ("ingress.concurrent-api-requests-limit",),
     "node/admin_services/releases.py": ("workers.move-after",),
@@ -53,7 +58,7 @@ LIVE_READERS = {
     "testing/machines.py": ("worker.replica-replacement-delay",),  # It only sets a default.
     # Each reload runs them, or builds them again.
     "node/reloading/": ("",),
-    "protocol/access/": ("auth.",),
+    "protocol/access/": ("auth.", "trusted-networks", "ingress.allowed", "admin.allowed"),
     "runtime/real/jwt_verifier.py": ("auth.jwt.",),
     "types/options/": ("",),
 }
@@ -91,7 +96,7 @@ def unread(options: Any) -> list[str]:
     followed = {about.follows for _, about, _ in walk(options)}  # other options get these values
     places = [(key, place) for key, place in fields_of(options) if key not in followed]
     read = set[tuple[str, str]]().union(*reads().values())
-    return [key for key, place in places if place not in read]
+    return [key for key, place in places if place not in read and not key.endswith(ONLY_CHECKED)]
 
 
 def test_every_option_is_read() -> None:

@@ -15,7 +15,7 @@ import pytest
 from restate_node.ctl.client import address
 from restate_node.ctl.edits.json_patch import PatchError, apply_patch, parse_patch
 from restate_node.ctl.errors import UsageError
-from restate_node.ctl.node_lists import parse_nodes
+from restate_node.ctl.node_lists import parse_node_ids
 from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
 from restate_node.protocol.schedules.definition import next_runs
@@ -150,7 +150,7 @@ PARSERS: dict[str, tuple[Callable[[str], object], tuple[type[Exception], ...], l
     "import targets": (parse_target, (AppImportError,), ["shop.main:app"]),
     "addresses": (data_plane.parse_address, (ValueError,), ["https://[::1]:5122/", "unix:/a"]),
     "addresses of ctl": (address.parse_address, (ValueError,), ["http://[::1]:1/", "a:5122"]),
-    "node lists": (lambda text: parse_nodes([text]), (UsageError,), ["N1,2,N3:4"]),
+    "node lists": (lambda text: parse_node_ids([text]), (UsageError,), ["N1,2,N3:4"]),
     "patches": (
         lambda text: apply_patch({"a": [1, 2]}, parse_patch(text)),
         (PatchError,),

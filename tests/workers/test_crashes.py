@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 import restate
 from structlog.testing import capture_logs
 
+from restate_node.client.host.witness_client import WITNESS
 from restate_node.client.steps import admission
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
@@ -161,8 +163,8 @@ async def test_reboots_end_only_the_single_attempts_that_have_begun(lab, monkeyp
 
 @pytest.mark.parametrize("error", [OSError("killed"), restate.TerminalError("refused")], ids=repr)
 @in_lab
-async def test_a_step_that_fails_during_a_stop_uses_no_attempt(lab, error):
-    """Goal: unless its failure is terminal. How: its only attempt fails as the worker leaves."""
+async def test_a_step_that_fails_during_a_stop_uses_no_attempt(lab, monkeypatch, error):
+    """Goal: unless its failure is terminal. How: its only attempt fails after the signal."""
 
     async def work() -> None:
         lab.starts["work"] += 1
@@ -177,6 +179,8 @@ async def test_a_step_that_fails_during_a_stop_uses_no_attempt(lab, error):
     (worker,) = lab.workers.values()
     call = asyncio.gather(lab.call(), return_exceptions=True)
     await lab.begun()
+    signal_s = time.monotonic()
+    monkeypatch.setattr(WITNESS, "last_signal_s", lambda: signal_s)
     await worker.stop()
     await lab.add_worker()
     is_retried = isinstance(error, OSError)

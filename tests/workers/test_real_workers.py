@@ -59,6 +59,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     Authority(directory).sign("n1")
     lines = [
         write_tokens(directory, (*ENTRIES, SHOP, RENEWED)),
+        'auth.mode = "off"',
         f"workers.bind-port = {port}",
         'workers.tls-mode = "require"',
         f"tls.cert-file = {json.dumps(str(directory / 'n1.pem'))}",

@@ -82,6 +82,7 @@ def tunnel_site(directory: Path, *, signs: bool = True) -> Iterator[TunnelSite]:
     file.write_bytes(signing.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     lines = [
         write_tokens(directory, [entry("shop", "serve", application="shop")]),
+        'auth.mode = "off"',
         f"workers.bind-port = {port}",
         'workers.tls-mode = "require"',
         f"tls.cert-file = {json.dumps(certificate)}",

@@ -27,6 +27,7 @@ import restate_node
 from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import EmbeddingError
 from tests.access.guarded_node import entry, token, write_tokens
+from tests.process.node_processes import WITH_SECRET
 from tests.workers.walled_machines import Machine, build_bridge
 
 PORT = 9072
@@ -44,7 +45,6 @@ default-replication = 2
 metadata-client.addresses = {peers}
 workers.bind-port = {port}
 workers.move-after = "4s"
-auth.mode = "require"
 {tokens}
 """
 TOKENS = entry("shop", "serve", application="shop"), entry("operator", "admin")
@@ -88,7 +88,7 @@ class Site:
     # ------------------------------------------------------------ processes
 
     def start_node(self, machine: Machine) -> None:
-        machine.start(["restate-node", "--config", f"{machine.name}.toml"], {})
+        machine.start(["restate-node", "--config", f"{machine.name}.toml"], WITH_SECRET)
 
     def start_worker(self, machine: Machine, release: str) -> None:
         flags = ["--connect", ",".join(self.addresses), "--version", release, "--concurrency", "4"]
@@ -126,7 +126,9 @@ class Site:
         async def answers() -> bool:
             wait = ["--address", f"http://{self.nodes[0].address}:5122/", "status"]
             ctl = str(Path(sys.executable).with_name("restatectl"))
-            asked = await asyncio.create_subprocess_exec(ctl, *wait, stdout=-1, stderr=-1)
+            asked = await asyncio.create_subprocess_exec(
+                ctl, *wait, env=WITH_SECRET, stdout=-1, stderr=-1
+            )
             return (await asked.communicate())[0].count(b"Member") == len(self.nodes)
 
         await self.until("all nodes take part", answers, True)

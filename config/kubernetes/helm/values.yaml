@@ -40,12 +40,12 @@ extraVolumeMounts:
   - {name: tokens, mountPath: /secrets, readOnly: true}
 podSecurityContext:
   seccompProfile: {type: RuntimeDefault}
-# The chart has one constraint, and no affinity. This one gives each pod a machine of its own if three
-# machines can run them. With fewer, two pods share a machine, and its loss can take the majority.
+# Each pod gets a machine of its own, and waits if there is none. The chart has neither an affinity
+# nor a value for minDomains, so that key follows the last value, at the chart's indentation.
 topologySpreadConstraints:
   topologyKey: kubernetes.io/hostname
   maxSkew: 1
-  whenUnsatisfiable: DoNotSchedule
+  whenUnsatisfiable: "DoNotSchedule\n        minDomains: 3"
 podDisruptionBudget:
   maxUnavailable: 1
 resources:

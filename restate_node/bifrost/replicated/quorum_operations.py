@@ -130,7 +130,7 @@ class QuorumOperations:
                 case TailPending():
                     raise LogletUnavailable(
                         f"too few log servers of loglet {self._name} answered to find its tail; "
-                        "start more of them, or lower the log replication of the cluster"
+                        "start more of them"
                     )
                 case _:
                     assert_never(decision)

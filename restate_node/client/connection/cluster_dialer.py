@@ -36,7 +36,7 @@ from restate_node.client.host.log_forwarding import logger
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
-from restate_node.runtime.real.resolver import AddressInfo, close_if_outdated, getaddrinfo, ips_of
+from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
 from restate_node.types.backoff import Backoff
 from restate_node.types.workers.link import JOIN, LEASE_S, PING_S, REDIAL_S, TOKEN, JoinRequest
 from restate_node.version import __version__
@@ -117,7 +117,7 @@ class ClusterDialer:
                     problems.append(resolved)
                     continue
                 for target in self._shuffled(resolved):
-                    yield partial(self._join_directly, address, resolved, target, owner)
+                    yield partial(self._join_at, address, direct_route(target), owner)
         finally:
             for lookup in lookups:
                 lookup.cancel()
@@ -164,18 +164,6 @@ class ClusterDialer:
         async with asyncio.timeout(TICK_S):
             if (await ask(link, "POST", TOKEN, [("authorization", token)])).status == 200:
                 self._sent = token
-
-    async def _join_directly(
-        self,
-        address: NodeAddress,
-        resolved: list[AddressInfo],
-        target: AddressInfo,
-        owner: DialerCallbacks,
-    ) -> LinkConnection:
-        link = await self._join_at(address, direct_route(target), owner)
-        if not address.has_tls:  # A node of another cluster may accept the same token.
-            close_if_outdated(resolved, ips_of([target]), link, LinkConnection.close)
-        return link
 
     async def _join_at(
         self,
@@ -224,7 +212,9 @@ def _explained(error: BaseException, address: NodeAddress) -> BaseException:
 async def _resolve(address: NodeAddress) -> list[AddressInfo] | TransientConnectError:
     try:
         async with asyncio.timeout(RESOLVE_S_MAX):
-            return await getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+            return await getaddrinfo(
+                address.host, address.port, type=socket.SOCK_STREAM, verifies_peer=address.has_tls
+            )
     except TimeoutError:
         return TransientConnectError(
             f"the DNS lookup for {address} has timed out: check the name server"

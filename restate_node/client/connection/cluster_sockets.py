@@ -28,6 +28,7 @@ from restate_node.client.errors import ConfigurationError, TransientConnectError
 from restate_node.installation import Extra
 from restate_node.runtime.link.connection import FRAME_HEAD, HEAD_BYTES
 from restate_node.runtime.link.stream import FrameKind
+from restate_node.runtime.service_addresses import needs_no_proxy
 from restate_node.runtime.terminal import visible
 from restate_node.types.workers.link import MAGIC
 from restate_node.version import __version__
@@ -70,7 +71,9 @@ def direct_route(target: tuple[Any, ...]) -> Route:
 def proxy_route(address: NodeAddress) -> Route | None:
     """The route that `HTTPS_PROXY` and `NO_PROXY` name, if any."""
     proxy = getproxies_environment().get("https")
-    if not address.has_tls or not proxy or proxy_bypass(address.authority):
+    if not address.has_tls or not proxy:
+        return None
+    if needs_no_proxy(address.host, ()) or proxy_bypass(address.authority):
         return None
     return partial(_tunnel, proxy if "://" in proxy else f"http://{proxy}", address)
 

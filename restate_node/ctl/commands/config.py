@@ -41,6 +41,7 @@ from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import (
     PlanConfigurationRequest,
     PlanConfigurationResponse,
+    SetConfigurationRequest,
 )
 
 app = noun("The configuration of the cluster: partitions, replication, log provider.")
@@ -117,6 +118,10 @@ async def _change(
     after = edited(before, wanted)
     lines = difference(before, after)
     if not lines:
+        if not dry_run and (wanted.log_replication or wanted.partition_replication):
+            # The cluster raises a replication only as long as nobody has chosen it.
+            choice = SetConfigurationRequest(configuration=after, expected=before)
+            await session.cluster.try_if_supported(OperatorSvc.SetConfiguration, choice, Role.ADMIN)
         text = "Nothing to change: the configuration is so already."
         return outcome_report("unchanged", after, None, (*configuration_lines(after), "", text))
     request = PlanConfigurationRequest(configuration=after)

@@ -36,7 +36,7 @@ async def doctor(
     session: Session,
     wait: Annotated[
         str | None,
-        typer.Option(metavar="DURATION", help="Wait at most so long until it is healthy, as 5m."),
+        typer.Option(metavar="DURATION", help="Wait at most so long until a node may stop, as 5m."),
     ] = None,
     bundle: Annotated[
         Path | None,
@@ -55,7 +55,8 @@ async def doctor(
 
     Each finding is a cause, and the worst comes first. The command needs one node that answers,
     and no leader. It exits with 0 if the cluster is healthy (notes are allowed), 1 for a warning, 2
-    for an error, and 3 if it cannot tell.
+    for an error, and 3 if it cannot tell. With --wait, findings about services and their calls are
+    only notes.
 
     Examples:
       restatectl doctor
@@ -78,7 +79,7 @@ async def doctor(
     except CtlError as error:
         sys.stderr.write(f"Error: {one_line(str(error))}\n")
         raise typer.Exit(EXIT_CODES[HealthStatus.UNKNOWN]) from None
-    diagnosis = for_directory(judge(facts), session.settings.data_dir)
+    diagnosis = for_directory(judge(facts, before_stop=wait is not None), session.settings.data_dir)
     lines = [*diagnosis_lines(diagnosis, facts), *([f"\nWrote {bundle}"] if bundle else [])]
     document = msgspec.to_builtins(diagnosis)
     return Report(document, tuple(lines), exit_code=EXIT_CODES[diagnosis.verdict])
@@ -93,7 +94,7 @@ async def settled_facts(cluster: ClusterClient, wait_s: float = 0) -> ClusterFac
     began_s, shown = loop.time(), None
     while True:
         facts = await collect_facts(cluster)
-        diagnosis, waited_s = judge(facts), loop.time() - began_s
+        diagnosis, waited_s = judge(facts, before_stop=wait_s > 0), loop.time() - began_s
         codes = [one.code for one in diagnosis.findings if one.severity is not Severity.NOTE]
         timeout_s = max(wait_s, SETTLE_S if PASSING.issuperset(codes[:1]) else 0)
         if diagnosis.verdict is HealthStatus.HEALTHY or waited_s >= timeout_s:

@@ -12,6 +12,8 @@ from typing import Annotated, Final
 import typer
 
 from restate_node.ctl.command import Session, command, single
+from restate_node.ctl.commands.invocations import selection
+from restate_node.ctl.commands.invocations.selection import Row
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.render import Block, Report
 from restate_node.installation import Extra
@@ -35,25 +37,26 @@ async def sql(
     """Run a query over nodes, logs, logs_tail_segments, partitions, partition_state,
     partition_replica_set, config, loglet_workers, bifrost_read_streams and workers.
 
-    Each node contributes rows to the last four. The command reports nodes that do not answer.
+    Each node contributes rows to the last four. The command reports nodes that do not answer. A
+    query may read the tables of the admin API instead, such as sys_invocation and state.
 
     Examples:
       restatectl sql "select name, state from nodes"
       restatectl sql "describe partition_state"
+      restatectl sql "select target, status from sys_invocation limit 10"
       restatectl sql --json "select * from logs where sequencer = 'N1:1'"
 
     JSON:
       [{column: value, …}]: an object per row, without columns that are null
     """
-    try:
-        from restate_node.ctl.output.sql_rows import (
-            read_answer,  # pyarrow: no other command needs it
-        )
+    try:  # No other command needs pyarrow.
+        from restate_node.ctl.output.sql_rows import ResultSet, read_answer
     except ModuleNotFoundError:
         raise CtlError(
             f"the answer cannot be read without pyarrow: run {Extra.SQL.command}"
         ) from None
 
+    warnings: tuple[str, ...] = ()
     try:
         responses = await session.cluster.collect_from_any(
             ClusterCtrlSvc.Query, QueryRequest(query=query), Role.ADMIN
@@ -61,13 +64,16 @@ async def sql(
     except CtlError as error:
         if (missing := _MISSING_TABLE.search(str(error))) is None:
             raise
-        raise CtlError(f"{missing[0]}: {_where_to_find(missing[1])}") from None
-    answer = read_answer(response.encoded for response in responses)
-    warnings = tuple(
-        f"rows of {warning.node_id} are missing: {warning.message}"
-        for response in responses
-        for warning in response.warnings
-    )
+        if all(known.name != missing[1] for known in USER_TABLES):
+            raise CtlError(f"{missing[0]}: `restatectl sql --help` lists the tables") from None
+        answer = ResultSet.of(await _of_admin_api(session, query))
+    else:
+        answer = read_answer(response.encoded for response in responses)
+        warnings = tuple(
+            f"rows of {warning.node_id} are missing: {warning.message}"
+            for response in responses
+            for warning in response.warnings
+        )
     objects = answer.objects()
     blocks: tuple[Block, ...] = (
         answer.table(),
@@ -78,10 +84,11 @@ async def sql(
     return Report(objects, blocks, warnings)
 
 
-def _where_to_find(table: str) -> str:
-    if any(known.name == table for known in USER_TABLES):
-        return (
-            "this command has only the tables of the cluster: use `restate sql`, "
-            "the page SQL of the web UI, or POST /query at the admin API"
-        )
-    return "`restatectl sql --help` lists the tables"
+async def _of_admin_api(session: Session, query: str) -> list[Row]:
+    try:
+        return await selection.query(session, query, "the query has failed")
+    except CtlError as error:
+        if (missing := _MISSING_TABLE.search(str(error))) is None:
+            raise
+        advice = "a query reads either the cluster's tables or those of the admin API"
+        raise CtlError(f"{missing[0]}: {advice}") from None

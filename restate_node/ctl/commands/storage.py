@@ -10,7 +10,7 @@ import typer
 
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.node_lists import known_nodes, parse_nodes
+from restate_node.ctl.node_lists import known_nodes, resolve_nodes
 from restate_node.ctl.output.render import Cell, CellLike, Json, Report, Style, Table
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.wire.pb.methods import NodeCtlSvc
@@ -58,7 +58,8 @@ async def compact(
       {"results": [{"node", "database", "success", "column_families", "error"}]}
     """
     configuration = await session.cluster.nodes_configuration()
-    nodes = known_nodes(parse_nodes(node), configuration) if node else configuration.all_nodes()
+    named = known_nodes(resolve_nodes(node or (), configuration), configuration)
+    nodes = named or configuration.all_nodes()
     request = TriggerCompactionRequest(databases=[f"DK_{kind.name}" for kind in database or ()])
     session.show(f"Triggering compaction on {len(nodes)} node(s)...")
 

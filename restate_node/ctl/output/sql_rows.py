@@ -7,7 +7,7 @@ pyarrow is loaded here and nowhere else in this tool, by the one command that ne
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast
@@ -27,6 +27,18 @@ class ResultSet:
 
     columns: tuple[str, ...]
     rows: tuple[tuple[Json, ...], ...]
+
+    @staticmethod
+    def of(objects: Sequence[Mapping[str, Json]]) -> ResultSet:
+        """The result from JSON objects, which lack their nulls, but keep the columns' order."""
+        columns: list[str] = []
+        for names in dict.fromkeys(map(tuple, objects)):
+            position = 0
+            for name in names:
+                if name not in columns:
+                    columns.insert(position, name)
+                position = columns.index(name) + 1
+        return ResultSet(tuple(columns), tuple(tuple(map(row.get, columns)) for row in objects))
 
     def table(self) -> Table:
         """The result as a table, with upper-case titles and empty cells for nulls."""

@@ -72,6 +72,7 @@ class Flags:
     """Default values for the keys that no source sets."""
     migrates_metadata: bool = False
     config_path: str | None = None
+    checks: bool = False
     dump: bool = False
     shows_secrets: bool = False
     output: str | None = None
@@ -105,6 +106,7 @@ def parse_flags(argv: Sequence[str]) -> Flags:
         defaults=defaults,
         migrates_metadata=found["metadata_migration_mode"],
         config_path=found["config_file"],
+        checks=found["check_config"],
         dump=found["dump_config"],
         shows_secrets=found["show_secrets"],
         output=_output(parser, found),
@@ -129,6 +131,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     add = parser.add_argument_group("Options").add_argument
     add("-c", "--config-file", "--config", metavar="FILE", help="TOML file [env: RESTATE_CONFIG]")
+    add("--check-config", action="store_true", help="Check the options and their files, and exit.")
     add("--dump-config", action="store_true", help="Print the effective configuration and exit.")
     add("--show-secrets", action="store_true", help="Let --dump-config print keys and tokens.")
     add("-h", "--help", action="store_true", help="Print this and exit.")

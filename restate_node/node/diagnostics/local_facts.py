@@ -55,6 +55,7 @@ class ProcessProbes:
     security: Callable[[], SecurityFacts] = SecurityFacts
     mounted: Callable[[], Mapping[str, bool]] = dict
     rejected: Callable[[], tuple[str, ...]] = tuple
+    awaiting_restart: Callable[[], tuple[str, ...]] = tuple
     provider: Callable[[], JwksFacts | None] = lambda: None
     details: Callable[[], Awaitable[BundleDetails]] | None = None
     """Reads the details for a support bundle."""
@@ -84,6 +85,7 @@ class LocalFactCollector:
             load=replace(probes.load(), paused=round(probes.paused_share(), 2)),
             security=self._security(),
             options=self._shared_options(),
+            awaiting_restart=probes.awaiting_restart(),
             details=await probes.details() if request.with_details and probes.details else None,
             restore=self._restore(),
             provider=probes.provider(),
@@ -103,7 +105,11 @@ class LocalFactCollector:
         facts = replace(facts, disk=disk, peers=peers, log_store=log_store)
         if running.admin is not None:
             awaited = running.admin.controller.awaited().items()
-            facts = replace(facts, replacements_in_ms={n: round(s * 1000) for n, s in awaited})
+            facts = replace(
+                facts,
+                replacements_in_ms={n: round(s * 1000) for n, s in awaited},
+                frozen_leaders=running.admin.controller.frozen_leaders(),
+            )
         if running.worker is None:
             return facts
         worker, backup = running.worker.partitions.facts, running.worker.backup
@@ -151,7 +157,7 @@ class LocalFactCollector:
                 for key, text in option_texts(options).items()
                 if (shared := shared_option(key)) and shared.role in (None, *options.roles)
             }
-            self._shared = options, values
+            self._shared = options, values | {"auth.mode": options.auth.effective_mode.value}
         return self._shared[1]
 
 

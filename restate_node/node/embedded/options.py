@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import secrets
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -84,6 +85,8 @@ def load_embedded(home: Path, sockets: Path, given: EmbeddedOptions) -> Embedded
         f"RESTATE_{name.upper()}__BIND_ADDRESS": f"{LOOPBACK}:{port or 0}"
         for name, port in ports.items()
     } | {f"RESTATE_{name.upper()}__LISTEN_MODE": "all" for name in ports}
+    # Tokens need a closed port for nodes. This node has no such port, so nobody needs the secret.
+    variables["RESTATE_CLUSTER_SECRET"] = secrets.token_hex()
     argv, text = [f"--{key}={value}" for key, value in fixed.items()], ""
 
     def read(_: str) -> str:

@@ -62,8 +62,7 @@ def build_node(
     meters = Meters()
     # Workers call services, and admins discover them.
     calls_services = Role.WORKER in options.roles or Role.ADMIN in options.roles
-    signs = calls_services or options.workers.bind_port is not None
-    signer = request_signer(options, RealClock()) if signs else NullSigner()
+    signer = request_signer(options, RealClock()) if options.signs_requests else NullSigner()
     services = open_services(options, signer, meters) if calls_services else None
     ports = Ports(
         clock=RealClock(),
@@ -118,5 +117,5 @@ def _backups(options: NodeOptions, rng: random.Random) -> OpenObjects:
     destination = access.destination and parse_destination(access.destination)
     if isinstance(destination, DirectoryDestination):
         with suppress(OSError):  # The first request reports it.
-            Path(destination.directory).mkdir(mode=0o750)
+            Path(destination.directory).mkdir(mode=0o700)
     return partial(open_url, access, rng)

@@ -41,6 +41,7 @@ def keep_diagnosing(
             probes,
             mounted=lambda: reloading.files.mounted,
             rejected=lambda: reloading.files.rejected,
+            awaiting_restart=lambda: reloading.files.awaiting_restart,
             provider=reloading.oidc_keys.facts,
         )
     node.doctor.attach(probes)

@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
+from restate_node.node.config.checks import start_problems
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
 from restate_node.node.members.launcher import (
     member_processes,
@@ -30,12 +31,11 @@ from restate_node.node.process.errors import CANNOT_BUILD, StartError, exit_code
 from restate_node.node.process.serve import ProcessHooks, host_node
 from restate_node.node.process.setup import open_data_plane, prepare_process
 from restate_node.node.reloading.reloader import ConfigFile, first_settings
-from restate_node.node.serving.listeners import tcp_addresses, why_no_socket
+from restate_node.node.serving.listeners import tcp_addresses
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.member_plan import MemberPlan
 from restate_node.runtime.real.host.group_access import keep_group_access
 from restate_node.runtime.telemetry import name_node
-from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 
 
@@ -53,6 +53,8 @@ async def run_process(
     members = plan_host(options)
     options = replace(options, members=members.wanted)
     prepare_process(members.first_bytes)
+    if problems := start_problems(options):
+        raise StartError("; ".join(problems))
     _check_ports(options, members)
     with ExitStack() as resources:
         node, process = _build(options, members, inferred, resources)
@@ -62,12 +64,9 @@ async def run_process(
 
 
 def _check_ports(options: NodeOptions, members: MemberPlan) -> None:
-    """Raise StartError unless each port and unix socket of this host can be opened."""
+    """Raise StartError unless each port of this host can be opened."""
     for name, address in tcp_addresses(options).items():
         check_free(name, address)
-    for name, mode in options.listen_modes.items():
-        if mode is ListenMode.UNIX and (obstacle := why_no_socket(options, name)):
-            raise StartError(obstacle)
     if obstacle := why_not_started(options, members):
         raise StartError(obstacle)
 
@@ -77,7 +76,6 @@ def _build(
 ) -> tuple[Node, ProcessHooks]:
     """Create the node with its real disk and network. Nothing runs yet. Raises StartError."""
     try:
-        # These two read tokens and certificates, so a bad file fails before the first write.
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         children = member_processes(options, data_plane, members)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 from functools import partial
 from itertools import count
@@ -23,6 +24,7 @@ from restate_node.runtime.real.host.open_files import raise_open_files
 from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
 from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
 from restate_node.runtime.real.source_snapshot import keep_sources
+from restate_node.runtime.service_addresses import exempt_loopback
 from restate_node.runtime.summary import WINDOW_S
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.telemetry import log_queue
@@ -41,11 +43,12 @@ FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
 
 
 def prepare_process(memory_bytes: int) -> None:
-    """Set up the heap, the limit of open files and late imports, before any thread starts."""
+    """Set up the heap, limits, late imports and proxies, before any thread starts."""
     share_heaps()
     reuse_large_blocks(MemoryQuotas.of(memory_bytes).free_heap)
     raise_open_files()
     keep_sources("restate_node")
+    exempt_loopback(os.environ)
 
 
 def open_data_plane(options: NodeOptions, security: PortSecurity) -> DataPlane:

@@ -168,6 +168,7 @@ class NodeCtl:
         self._statuses = statuses
         self._addresses = addresses
         self._provision = provision
+        self._previewed: ClusterConfiguration | None = None
         self.compactor = compactor or Compactor(dict)
         self._compacting = asyncio.Lock()
 
@@ -254,8 +255,11 @@ class NodeCtl:
         A dry run only returns the configuration, even if a cluster exists.
         """
         wanted = self._wanted(request)
-        if not request.dry_run:
-            await self._found(wanted)
+        if request.dry_run:
+            self._previewed = wanted
+        else:  # Tools send back each value of their dry run, also those that nobody has chosen.
+            previewed = self._previewed
+            await self._found(previewed if previewed and previewed == wanted else wanted)
         return messages.ProvisionClusterResponse(
             dry_run=request.dry_run,
             cluster_configuration=configuration_message(wanted),
@@ -322,7 +326,10 @@ class NodeCtl:
         replication = default.partition_replication
         if request.HasField("partition_replication"):
             replication = read_replication(request.partition_replication)
-        return ClusterConfiguration(count, replication, _wanted_provider(request, default.provider))
+        provider = _wanted_provider(request, default.provider)
+        is_chosen = request.HasField("partition_replication") or request.HasField("log_replication")
+        is_default = default.has_default_replication and not is_chosen
+        return ClusterConfiguration(count, replication, provider, is_default)
 
     # ------------------------------------------------------------ inside
 

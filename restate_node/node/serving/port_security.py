@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.access.audit import DenialLog
-from restate_node.node.reloading.live_settings import LiveSettings
-from restate_node.protocol.access.exposure import is_side_door_open
-from restate_node.protocol.access.principals import ANONYMOUS, Denial
+from restate_node.protocol.access.principals import ANONYMOUS
+from restate_node.protocol.access.trust import Trust
 from restate_node.protocol.peer_verification import are_allowed
 from restate_node.runtime.real.control_plane.application import PROBES
 from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
@@ -24,13 +22,17 @@ from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 
 if TYPE_CHECKING:  # A node loads the libraries of the control plane after its start.
-    from restate_node.runtime.real.control_plane.application import IsAdmitted, RequestSender
+    from restate_node.runtime.asgi import Scope
+    from restate_node.runtime.real.control_plane.application import RequestSender
 
 logger = structlog.get_logger(__name__)
 
 ANY_HOST: Final = ("0.0.0.0", "::", "")
 MONITORED: Final = (*PROBES, "/metrics")
-NO_SECRET: Final = Denial(401, "it lacks the cluster secret")
+NO_SECRET: Final = (
+    "this port requires the cluster secret: set RESTATE_CLUSTER_SECRET for restatectl, or use the "
+    "socket fabric.sock in the data directory"
+)
 
 
 class PortSecurity:
@@ -80,6 +82,8 @@ class PortSecurity:
 
     def open_ports(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> list[str]:
         """The ports that serve any client in plaintext, on all addresses of the machine."""
+        if not any(network.endswith("/0") for network in options.trusted_networks):
+            return []
         modes = dict[str, AuthMode](zip(("admin", "ingress"), options.auth_modes, strict=True))
         return [
             f"{address} ({name})"
@@ -88,25 +92,8 @@ class PortSecurity:
             and name != "workers"  # Beyond loopback, it always requires tokens.
             and self._modes[name] is not TlsMode.REQUIRE
             and modes.get(name) is not AuthMode.REQUIRE
-            and not (name == "fabric" and self._secret is not None and self._secret.is_required)
+            and not (name == "fabric" and options.requires_secret)
         ]
-
-    def warn_if_open(self, live: LiveSettings) -> None:
-        """Warn, now and after each reload, if the port for nodes lets callers bypass the tokens."""
-        was_open = False
-
-        def poll(options: NodeOptions) -> None:
-            nonlocal was_open
-            if is_side_door_open(options) and not was_open:
-                logger.warning(
-                    "the port for nodes is open to anybody, although the others require tokens",
-                    address=options.bind_address,
-                    remedy="set cluster-secret or tls.require-client-auth",
-                )
-            was_open = is_side_door_open(options)
-
-        poll(live.options)
-        live.follow(poll)
 
     def facts(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> SecurityFacts:
         """The state of certificates and of unprotected ports, for a diagnosis."""
@@ -115,37 +102,32 @@ class PortSecurity:
         return SecurityFacts(
             expiries,
             tuple(self.open_ports(addresses, options)),
-            is_side_door_open(options),
             rejected_files=(rejection,) if rejection else (),
         )
 
-    def admission(
-        self, now_s: Callable[[], float], refusals: DenialLog | None = None
-    ) -> IsAdmitted | None:
-        """Build the check of who may use the control plane. None admits all that TLS accepts."""
+    def objection(
+        self, trust: Trust, now_s: float, caller: RequestSender, scope: Scope
+    ) -> str | None:
+        """Why a caller may not use the control plane, or None."""
         secret = self._secret
-        if secret is None or not secret.is_required:
+        if caller.is_local or self.has_certificate(has_tls=caller.has_tls):
             return None
+        if secret is None or not secret.is_required:
+            return trust.objection(scope)
+        is_known = secret.is_operator(caller.authorization, caller.path, int(now_s)) or (
+            caller.path in MONITORED and secret.is_monitoring(caller.authorization)
+        )
+        return None if is_known else NO_SECRET
 
-        def is_admitted(caller: RequestSender) -> bool:
-            has_certificate = caller.has_tls and self._tls.require_client_auth
-            is_known = (
-                caller.is_local
-                or has_certificate
-                or secret.is_operator(caller.authorization, caller.path, int(now_s()))
-                or (caller.path in MONITORED and secret.is_monitoring(caller.authorization))
-            )
-            if not is_known and refusals is not None and caller.path not in PROBES:
-                refusals.report(ANONYMOUS, caller.address, caller.path, NO_SECRET)
-            return is_known
-
-        return is_admitted
+    def has_certificate(self, *, has_tls: bool) -> bool:
+        """Whether a caller of the port for nodes has shown a certificate to get its connection."""
+        return has_tls and self._tls.require_client_auth
 
     def name_of(self, caller: RequestSender) -> str:
         """The authenticated identity of a caller of the control plane, for the audit trail."""
         if caller.is_local:
             return "socket"
-        if caller.has_tls and self._tls.require_client_auth:
+        if self.has_certificate(has_tls=caller.has_tls):
             return "certificate"
         return "cluster-secret" if self._secret and self._secret.is_required else ANONYMOUS
 

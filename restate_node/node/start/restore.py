@@ -30,6 +30,7 @@ from restate_node.protocol.backup.initial_metadata import (
     first_logs_after,
     replication_for,
 )
+from restate_node.protocol.controller.default_replication import ONE_COPY
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES, Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.restore import RestoreResult, bases_for, restore
@@ -171,18 +172,8 @@ class Restorer:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
     def _obstacle(self) -> str | None:
-        """The error if a known peer already belongs to a cluster, otherwise None.
-
-        Such a peer keeps this node from provisioning a cluster. New nodes tell each other about the
-        peer, so they do not forget it when they are restarted one after another.
-        """
-        node = self._node
-        if (peer := node.forming.node_with_cluster) is None or node.belongs_to_cluster():
-            return None
-        return (
-            f"node '{peer.name}' at {peer.address} belongs to a cluster: if that is the former "
-            "cluster, stop its nodes, and then restart the new nodes, all at the same time"
-        )
+        """The error if another node already belongs to a cluster, otherwise None."""
+        return None if self._node.belongs_to_cluster() else self._node.forming.living_cluster()
 
     async def _restore(self, order: RestoreSpec, workspace: Workspace) -> RestoreSummary:
         node, clock = self._node, self._node.ports.clock
@@ -196,7 +187,8 @@ class Restorer:
         if obstacle:
             restored.warnings.append(obstacle)
         nodes = node.forming.nodes_known
-        replication = wanted or replication_for(node.options.default_replication, copies, nodes)
+        configured = node.options.default_replication or ONE_COPY
+        replication = wanted or replication_for(configured, copies, nodes)
         if replication.copies < copies:
             restored.warnings.append(f"the former cluster had {copies} copies of its data")
         summary = RestoreSummary(
@@ -232,7 +224,7 @@ class Restorer:
         except ValueError as error:
             raise BackupError(str(error)) from None
         listed = len(set(node.options.metadata_client.addresses))
-        needed = wanted or node.options.default_replication
+        needed = wanted or node.options.default_replication or ONE_COPY
         expected = max(needed.copies, min(copies, listed) if wanted is None else 0)
         for _ in range(NODES_POLLS_MAX):
             if node.forming.nodes_known >= expected:
@@ -251,7 +243,12 @@ class Restorer:
     ) -> None:
         node, configured = self._node, default_configuration(self._node.options)
         provider = replace(configured.provider, replication=replication)
-        wanted = ClusterConfiguration(len(restored.stores), replication, provider)
+        is_default = (
+            configured.has_default_replication
+            and summary.order.replication is None
+            and replication == ONE_COPY
+        )
+        wanted = ClusterConfiguration(len(restored.stores), replication, provider, is_default)
         fingerprint = node.ports.rng.getrandbits(63) | 1
         stores = {store.partition.id: store.path for store in restored.stores}
         plan = PendingRestore(fingerprint, stores, self._objects(restored, wanted, summary))
@@ -270,7 +267,12 @@ class Restorer:
         now_ms, founder = summary.held_since_ms, PlainNodeId(self._node.options.force_node_id or 1)
         partitions = {store.partition.id: store.partition for store in restored.stores}
         applied = {store.partition.log_id: store.applied for store in restored.stores}
-        table = PartitionTable(FIRST_VERSION, partitions, wanted.partition_replication)
+        table = PartitionTable(
+            FIRST_VERSION,
+            partitions,
+            wanted.partition_replication,
+            has_default_replication=wanted.has_default_replication,
+        )
         epoch = first_epoch(founder, now_ms)
         objects = {
             metadata_keys.RESTORE_KEY: encode_shape(RestoreRecord(FIRST_VERSION, summary)),

@@ -146,11 +146,15 @@ class Unauthenticated(msgspec.Struct, frozen=True):
     has_token: bool = True
     is_retryable: bool = False
     """The token may be valid, but this node cannot verify it now."""
+    is_untrusted: bool = False
+    """The port would serve this request without a token, if it came from a trusted place."""
 
     def denial(self, role: AccessRole, service: str | None = None) -> Denial:
         del role, service
         if self.is_retryable:
             return Denial(503, self.reason)
+        if self.is_untrusted:
+            return Denial(403, self.reason)
         return Denial(401, self.reason, "invalid_token" if self.has_token else None)
 
 

@@ -137,7 +137,8 @@ def _without(
         return Remediation(f"{action} {then}", command, RETIREMENT_RISK)
     if voting and 2 * len(voting) <= len(cluster.voters):
         risk = "It only shows what may be lost. With `--accept-loss` that cannot be undone."
-        gone = f"{action} If {by_number(nodes, 'it is', 'they are')} gone for good, run"
+        who = by_number(nodes, "it is", "they are")
+        gone = f"{action} If {who} gone for good, restore a backup, or run"
         return Remediation(gone, f"restatectl metadata-server recover --from N{min(voting)}", risk)
     return Remediation(f"{action} Then run", WAIT)
 

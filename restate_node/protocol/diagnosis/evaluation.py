@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from restate_node.protocol.diagnosis import (
     availability,
     backups,
@@ -17,7 +19,7 @@ from restate_node.protocol.diagnosis import (
     stores,
     workload,
 )
-from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.catalog import OF_APPLICATIONS, WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
 from restate_node.protocol.diagnosis.formatting import by_number, listed, span
 from restate_node.types.diagnosis.facts import ClusterFacts
@@ -39,10 +41,11 @@ _RANKS: Final = {code.text: rank for rank, code in enumerate(FindingCode)}
 _VERDICTS: Final = {Severity.ERROR: HealthStatus.ERROR, Severity.WARNING: HealthStatus.WARNING}
 
 
-def judge(facts: ClusterFacts) -> Diagnosis:
+def judge(facts: ClusterFacts, *, before_stop: bool = False) -> Diagnosis:
     """Diagnose a cluster: apply all rules to the facts, and sort the findings worst first.
 
-    The worst finding determines the verdict.
+    The worst finding determines the verdict. `before_stop` asks whether a node may be stopped, so
+    findings about applications are only notes.
     """
     if facts.layout is None or not facts.layout.partitions:
         return Diagnosis(
@@ -50,6 +53,11 @@ def judge(facts: ClusterFacts) -> Diagnosis:
         )
     cluster = ClusterAnalysis(facts, facts.layout)
     findings = [finding for rule in RULES for finding in rule(cluster)]
+    if before_stop:
+        findings = [
+            replace(one, severity=Severity.NOTE) if one.code in OF_APPLICATIONS else one
+            for one in findings
+        ]
     findings.sort(key=lambda finding: (_SEVERITIES.index(finding.severity), _RANKS[finding.code]))
     worst = findings[0].severity if findings else Severity.NOTE
     return Diagnosis(_VERDICTS.get(worst, HealthStatus.HEALTHY), tuple(findings))

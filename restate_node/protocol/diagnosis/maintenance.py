@@ -19,7 +19,11 @@ from restate_node.protocol.diagnosis.formatting import (
 )
 from restate_node.protocol.diagnosis.shared_options import shared_option
 from restate_node.types.data_format import release_of
-from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL, CertificateFacts
+from restate_node.types.diagnosis.facts import (
+    NO_SNAPSHOT_INTERVAL,
+    UNSHARED_SNAPSHOTS,
+    CertificateFacts,
+)
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
@@ -59,6 +63,9 @@ def untrimmed(cluster: ClusterAnalysis) -> Iterator[Finding]:
     copies = ReplicationProperty.parse(cluster.layout.log_replication).copies
     if NO_SNAPSHOT_INTERVAL in reasons.values():
         action = 'Set worker.snapshots.snapshot-interval on all workers, such as "1h". Then run'
+        remedy = Remediation(action, WAIT)
+    elif UNSHARED_SNAPSHOTS in reasons.values():
+        action = "Give all hosts one worker.snapshots.destination that they share. Then run"
         remedy = Remediation(action, WAIT)
     elif cluster.layout.replicas < copies:
         command = f"restatectl config set --partition-replication {copies}"
@@ -200,6 +207,18 @@ def options(cluster: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
+def pending_restarts(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    keys = {n: a.awaiting_restart for n, a in sorted(cluster.answers.items()) if a.awaiting_restart}
+    if keys:
+        yield FindingCode.RESTART_PENDING.finding(
+            Severity.NOTE,
+            node_ids(keys),
+            f"Changed options of {cluster.named(keys)} take effect only at a restart.",
+            (f"N{node}: {', '.join(changed)}" for node, changed in keys.items()),
+            Remediation("Restart one node after the other. After each, run", WAIT),
+        )
+
+
 def releases(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """Report mixed releases. It is only a note, so `doctor --wait` can pace a rolling upgrade."""
     known = cluster.nodes.items()
@@ -215,18 +234,6 @@ def releases(cluster: ClusterAnalysis) -> Iterator[Finding]:
                 for release, nodes in sorted(by_release.items())
             ),
             Remediation("Upgrade one node after the other. After each, run", WAIT),
-        )
-
-
-def side_doors(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    if nodes := [n for n, answer in cluster.answers.items() if answer.security.has_side_door]:
-        yield FindingCode.NODES_PORT_OPEN.finding(
-            Severity.WARNING,
-            node_ids(nodes),
-            f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
-            "can do everything without a token.",
-            (f"N{node} is at {cluster.nodes[node].address}" for node in sorted(nodes)),
-            Remediation("Set cluster-secret on all nodes, restart them, and then run", WAIT),
         )
 
 
@@ -259,8 +266,8 @@ def open_ports(cluster: ClusterAnalysis) -> Iterator[Finding]:
             "them.",
             (f"N{node} listens on {', '.join(ports[node])}" for node in nodes),
             Remediation(
-                "Set bind-ip and restart the node, or protect the ports as "
-                "`restatectl docs security` says. Then run",
+                "Narrow trusted-networks, or protect the ports as `restatectl docs security` says. "
+                "Then run",
                 WAIT,
             ),
         )
@@ -298,8 +305,8 @@ RULES: Final = (
     traces,
     clocks,
     options,
+    pending_restarts,
     releases,
-    side_doors,
     mounted_files,
     open_ports,
     idle_cores,

@@ -146,6 +146,26 @@ def differing(cluster: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
+def frozen_leaders(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    frozen = {n: node for a in cluster.present.values() for n, node in a.frozen_leaders.items()}
+    stopped = {n: node for n, node in frozen.items() if node in cluster.absent}
+    if not (shown := stopped or (frozen if cluster.layout.replicas > 1 else {})):
+        return
+    leaders = set(shown.values()) & cluster.nodes.keys()
+    effect = cluster.despite_calls("no other replica would take over")
+    yield FindingCode.LEADER_FROZEN.finding(
+        Severity.ERROR if stopped else Severity.WARNING,
+        (*numbered("partition", shown), *node_ids(leaders)),
+        f"The leadership of {some('partition', shown)} is frozen on {cluster.named(leaders)}"
+        + (f", which cannot lead: {cluster.effect_of(shown)}." if stopped else f": {effect}."),
+        (f"partition {number} is frozen on N{node}" for number, node in sorted(shown.items())),
+        Remediation(
+            "To let another replica lead, run",
+            f"restatectl partitions leadership unfreeze {' '.join(map(str, sorted(shown)))}",
+        ),
+    )
+
+
 def no_leader(cluster: ClusterAnalysis) -> Iterator[Finding]:
     outage = cluster.outage
     partitions = {n for n in outage.partitions - outage.logs if not cluster.is_blocked(n)}
@@ -174,6 +194,12 @@ def too_few_replicas(cluster: ClusterAnalysis) -> Iterator[Finding]:
     if 0 < workers < wanted:
         command = f"restatectl config set --partition-replication {workers}"
         remedy = Remediation("Add a worker, or accept fewer replicas with", command)
+        if drained := [m.id for m in nodes if m.has_role(Role.WORKER) and m.id not in active]:
+            remedy = Remediation(
+                "Add a worker, or activate a drained one again with",
+                f"restatectl nodes set-worker-state --node {','.join(node_ids(drained))} "
+                "--worker-state active",
+            )
     yield FindingCode.TOO_FEW_REPLICAS.finding(
         Severity.WARNING,
         numbered("partition", partitions),
@@ -197,4 +223,12 @@ def _replicas_text(cluster: ClusterAnalysis, partition: int) -> str:
     )
 
 
-RULES: Final = (obstacles, stalled, transfers, differing, no_leader, too_few_replicas)
+RULES: Final = (
+    obstacles,
+    stalled,
+    transfers,
+    differing,
+    frozen_leaders,
+    no_leader,
+    too_few_replicas,
+)

@@ -21,13 +21,19 @@ def data_lost(cluster: ClusterAnalysis) -> Iterator[Finding]:
         return
     named, states = cluster.named(nodes), [f"N{n} has the storage state data-loss" for n in nodes]
     if logs := _logs_at_risk(cluster):
+        remedy = _repair(cluster, min(nodes), " --dry-run")
+        states.append("if the repair finds no copy: `restatectl docs repair`, Two lost disks")
+        if tails := _tails(cluster, logs & cluster.outage.logs):
+            seals = ", ".join(f"log {log} at {lsn}" for log, lsn in tails.items())
+            states.append(f"a forced seal keeps what the replicas have applied: {seals}")
+            remedy = _restore_or_seal(*min(tails.items()))
         yield FindingCode.RECORDS_LOST.finding(
             Severity.ERROR,
             (*node_ids(nodes), *numbered("log", logs)),
             f"{named} lost their data, and may have had the only copies of records of "
             f"{some('log', logs)}: {cluster.effect}.",
             (*states, *cluster.symptoms()),
-            _repair(cluster, min(nodes), " --dry-run"),
+            remedy,
         )
         return
     yield FindingCode.LOG_DATA_LOST.finding(
@@ -48,6 +54,24 @@ def _logs_at_risk(cluster: ClusterAnalysis) -> set[int]:
         >= ReplicationProperty.parse(segment.replication).copies
         for log in segment.logs
     }
+
+
+def _tails(cluster: ClusterAnalysis, logs: set[int]) -> dict[int, int]:
+    """For each log that has a replica left, the LSN after the last record that one has applied."""
+    return {
+        log: max(one.progress.applied_lsn for one in cluster.replicas[log].values()) + 1
+        for log in sorted(logs)
+        if cluster.replicas[log]
+    }
+
+
+def _restore_or_seal(log: int, tail: int) -> Remediation:
+    return Remediation(
+        "Bring a disk back, or restore a backup to new nodes with `restatectl restore`. Without "
+        "either, seal each log at its LSN, beginning with",
+        f"restatectl logs forced-seal {log} {tail}",
+        "The records from that LSN on are lost, also confirmed ones.",
+    )
 
 
 def _repair(cluster: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Remediation:

@@ -70,8 +70,6 @@ dead. It answers on the connection of the request, so the state of its own one d
 """
 ASKED_PEERS_MAX: Final = 8
 """Peers asked per tick. The others are asked later."""
-PROBE_DEAD_EVERY_TICKS: Final = 5
-"""One dead peer gets a message this often, so that both sides notice the end of a network split."""
 URGENT_PEERS_MAX: Final = 32
 """Urgent news goes to this many peers at once. The others get it through gossip."""
 
@@ -372,7 +370,8 @@ class FailureDetector:
     def _peers_to_tell(self) -> list[PlainNodeId]:
         up = self._peers_up()
         receivers = self._rng.sample(up, min(self._options.peers_per_tick, len(up)))
-        if len(up) < len(self._peers) and self._ticks % PROBE_DEAD_EVERY_TICKS == 0:
+        if len(up) < len(self._peers):
+            # So a network split ends, and a node with an empty disk hears of its cluster in time.
             dead = [node for node, peer in self._peers.items() if peer.state is NodeLiveness.DEAD]
             receivers.append(self._rng.choice(dead))
         return receivers

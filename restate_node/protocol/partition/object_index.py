@@ -78,8 +78,8 @@ class ObjectIndex:
         """
         rows: dict[bytes, bytes | None] = {_COVER: applied.to_bytes(_LSN_BYTES) + self._built}
         for owner, has_state in objects.items():
-            is_listed = has_state or self._tables.scan(owner, successor(owner), rows_max=1)
-            rows[_index_key(owner)] = b"" if is_listed else None
+            needs_no_proxy = has_state or self._tables.scan(owner, successor(owner), rows_max=1)
+            rows[_index_key(owner)] = b"" if needs_no_proxy else None
         return rows
 
     def build(self, rows_max: int, applied: Lsn) -> dict[bytes, bytes | None]:

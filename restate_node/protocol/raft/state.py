@@ -102,8 +102,8 @@ class RaftState:
     def is_voter(self) -> bool:
         """Whether the newest voters include this node with its current storage."""
         # A new disk has lost the node's votes and entries, so the node's id is not enough.
-        is_listed = self.log.voters.created_at_millis.get(self.me) == self.storage_id
-        return is_listed and not self.is_reverted
+        needs_no_proxy = self.log.voters.created_at_millis.get(self.me) == self.storage_id
+        return needs_no_proxy and not self.is_reverted
 
     @property
     def may_campaign(self) -> bool:

@@ -16,7 +16,7 @@ from urllib.request import getproxies_environment
 import aiohttp
 
 from restate_node.runtime.real.threads import in_own_thread
-from restate_node.runtime.service_addresses import is_listed, without_credentials
+from restate_node.runtime.service_addresses import needs_no_proxy, without_credentials
 from restate_node.runtime.trust_store import client_context
 from restate_node.version import __version__
 
@@ -93,7 +93,7 @@ def _proxy(url: str) -> str | None:
     )
     if (
         not proxy
-        or is_listed(parts.hostname or "", direct)
+        or needs_no_proxy(parts.hostname or "", direct)
         or parts.netloc in map(str.strip, direct)
     ):
         return None

@@ -7,7 +7,7 @@ the logs have the provider of new segments.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from restate_node.types.log.chains import Logs, ProviderConfiguration, ProviderKind
@@ -31,6 +31,8 @@ class ClusterConfiguration:
     partition_count: int
     partition_replication: ReplicationProperty | None
     provider: ProviderConfiguration
+    has_default_replication: bool = field(default=False, compare=False)
+    """Whether nobody has chosen the replication (`protocol.controller.default_replication`)."""
 
     @staticmethod
     def of(logs: Logs, table: PartitionTable) -> ClusterConfiguration:
@@ -39,6 +41,7 @@ class ClusterConfiguration:
             partition_count=len(table.partitions),
             partition_replication=table.replication,
             provider=logs.configuration,
+            has_default_replication=table.has_default_replication,
         )
 
 
@@ -53,6 +56,15 @@ def refused_change(current: ClusterConfiguration, wanted: ClusterConfiguration) 
             "Choose 'replicated' instead"
         )
     return None
+
+
+def chooses_replication(current: ClusterConfiguration, wanted: ClusterConfiguration) -> bool:
+    """Whether an operator's change is about the replication, if only to confirm it."""
+    return (
+        wanted == current
+        or wanted.partition_replication != current.partition_replication
+        or wanted.provider.replication != current.provider.replication
+    )
 
 
 def rebased(

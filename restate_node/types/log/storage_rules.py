@@ -96,7 +96,7 @@ def shortage(replication: ReplicationProperty, nodes: Iterable[Node]) -> str | N
     """
     known = list(nodes)
     for scope, needed in replication.factors:
-        available = len(_domains(scope, known))
+        available = len(domains(scope, known))
         if available < needed:
             is_shared = scope is LocationScope.NODE and available < len(known)
             unit = "host" if is_shared else scope.value
@@ -148,7 +148,7 @@ def _needed_segment(node: Node, logs: Logs) -> str | None:
     return None
 
 
-def _domains(scope: LocationScope, nodes: list[Node]) -> set[str]:
+def domains(scope: LocationScope, nodes: list[Node]) -> set[str]:
     if scope is LocationScope.NODE:
         return {node.host for node in nodes}
     return {node.location.domain(scope) for node in nodes}

@@ -59,8 +59,12 @@ class AdminOptions:
     concurrent_api_requests_limit: Annotated[int, reloaded(count(REQUESTS, minimum=1))] = 8192
     allowed_hosts: Annotated[
         tuple[str, ...],
-        of_kind(
-            ValueKind.TEXTS, "Other names of this API, such as a proxy's, for use by web pages."
+        reloaded(
+            of_kind(
+                ValueKind.TEXTS,
+                "Further host names of this API, such as a proxy's, and of web pages that may use "
+                "it. * stands for any text.",
+            )
         ),
     ] = ()
     heartbeat_interval_ms: Annotated[

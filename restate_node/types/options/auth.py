@@ -79,13 +79,13 @@ class AuthOptions:
     """Tokens and roles."""
 
     mode: Annotated[
-        AuthMode,
+        AuthMode | None,
         choice(
             "off: no tokens. log: serve all requests, and report those that would be refused. "
-            "require: refuse them.",
+            "require: refuse them. Unset: require with tokens-file or jwt, else off.",
             AuthMode,
         ),
-    ] = AuthMode.OFF
+    ] = None
     tokens_file: Annotated[str | None, text("The file of `restatectl tokens`.")] = None
     jwt: Annotated[JwtOptions, table("JWTs of an OIDC provider.")] = field(
         default_factory=JwtOptions
@@ -93,6 +93,10 @@ class AuthOptions:
     networks: Annotated[NetworkOptions, table("Roles for clients without a token.")] = field(
         default_factory=NetworkOptions
     )
+
+    @property
+    def effective_mode(self) -> AuthMode:
+        return self.mode or (AuthMode.REQUIRE if self.has_tokens else AuthMode.OFF)
 
     @property
     def has_tokens(self) -> bool:

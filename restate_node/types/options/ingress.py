@@ -64,6 +64,16 @@ class IngressOptions:
     ] = None
     tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
     auth_mode: Annotated[AuthMode | None, reloaded(choice(PORT_AUTH_MODE, AuthMode))] = None
+    allowed_hosts: Annotated[
+        tuple[str, ...],
+        reloaded(
+            of_kind(
+                ValueKind.TEXTS,
+                "Host names of web pages that may call without a token, and further names of this "
+                "port, such as a proxy's. * stands for any text.",
+            )
+        ),
+    ] = ()
     keep_alive_timeout_ms: Annotated[int, duration(KEEP_ALIVE)] = 15 * MINUTE_MS
     concurrent_api_requests_limit: Annotated[int, reloaded(count(REQUESTS, minimum=1))] = 8192
     ping_interval_ms: Annotated[

@@ -17,6 +17,7 @@ Invariant: a description never changes a value. Reading and printing text live w
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, is_dataclass, replace
 from enum import Enum
@@ -258,14 +259,20 @@ def reloaded_keys(options: object, prefix: str = "", *, are_all: bool = False) -
             yield prefix + entry.key
 
 
+_CREDENTIALS = re.compile(r"(?<=://)[^/]*(?=@)|(?<=\?).+")
+
+
 def without_secrets(options: Options) -> Options:
-    """The options for people to read: each secret that is set becomes `HIDDEN`."""
+    """The options for people to read. Secrets, and the credentials in addresses, are `HIDDEN`."""
     hidden = set(secrets(options))
 
     def shown(key: str, entry: OptionField, value: Any) -> Any:
-        is_plain = isinstance(entry.about, Setting) and entry.about.kind is ValueKind.URL
-        if key not in hidden or not value or (is_plain and "@" not in value):
-            return value  # an address without credentials is not a secret
-        return HIDDEN
+        is_address = isinstance(entry.about, Setting) and entry.about.kind is ValueKind.URL
+        if key in hidden and value and (not is_address or "@" in value):
+            return HIDDEN
+        if isinstance(value, tuple):
+            return tuple(shown(key, entry, item) for item in cast("tuple[object, ...]", value))
+        is_url = isinstance(value, str) and "://" in value
+        return _CREDENTIALS.sub(HIDDEN, value) if is_url else value
 
     return mapped(options, shown)

@@ -284,6 +284,9 @@ async def running(kind):
         if kind is Services:
             single = ReplicationProperty.of_nodes(1)
             found = [replace(one, default_replication=single) for one in found]
+        # The nodes start one after another, so the founder must not wait for the others.
+        alone = replace(found[0].metadata_client, addresses=(found[0].advertised_address,))
+        found[0] = replace(found[0], metadata_client=alone)
         return [replace(one, roles=roles) for one, roles in zip(found, kind.ROLES, strict=True)]
 
     def ports(self, machine, incarnation, options):

@@ -10,7 +10,6 @@ import pytest
 
 from restate_node.protocol.access.credentials import bearer_token, cookie_token, without_cookie
 from restate_node.protocol.access.denial_sampling import LINES_MAX, WINDOW_S, DenialLogSampler
-from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.access.keyring import NO_TOKEN, Keyring
 from restate_node.protocol.access.principals import Principal
 from restate_node.types.cluster.access import (
@@ -24,6 +23,7 @@ from restate_node.types.options.auth import AuthOptions, NetworkOptions
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.tls import TlsOptions
+from restate_node.types.options.validation import validate
 
 SHOP = TokenEntry("shop", hash_of("t"), (AccessRole.INVOKE, AccessRole.READ), ("Cart",), 9000)
 TOKEN = f'[[tokens]]\nname = "a"\nhash = "{hash_of("t")}"\n'
@@ -130,6 +130,6 @@ def test_a_flood_costs_neither_memory_nor_lines() -> None:
     ],
 )
 def test_the_port_for_nodes(changes: dict[str, Any], is_open: bool) -> None:
-    """Goal: only a required secret or certificate closes it. How: a table."""
+    """Goal: tokens need a required secret or certificate there. How: a table."""
     options = NodeOptions(**{"auth": AuthOptions(mode=AuthMode.REQUIRE), **changes})
-    assert is_side_door_open(options) is is_open
+    assert any("the port for nodes" in line for line in validate(options)) is is_open

@@ -41,12 +41,14 @@ async def states_with_an_address() -> list[str]:
     resolver.SLOW_S = 3600  # pyright: ignore[reportAttributeAccessIssue]
     for state in (*CODES, "silent", "stopped"):
         server.state = "working"
-        await resolver.getaddrinfo("service.test", 80, family=socket.AF_INET)
+        await resolver.getaddrinfo("service.test", 80, family=socket.AF_INET, verifies_peer=True)
         server.state = state
         if state == "stopped":
             server.port.connect(("127.0.0.1", 9))  # Now the kernel rejects all other senders.
         try:
-            await resolver.getaddrinfo("service.test", 80, family=socket.AF_INET)
+            await resolver.getaddrinfo(
+                "service.test", 80, family=socket.AF_INET, verifies_peer=True
+            )
         except socket.gaierror:
             continue
         kept.append(state)

@@ -30,7 +30,7 @@ def names() -> Iterator[SlowNames]:
 
 async def give_up_on(name: str) -> None:
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(getaddrinfo(name, 80), 0.001)
+        await asyncio.wait_for(getaddrinfo(name, 80, verifies_peer=True), 0.001)
 
 
 async def test_slow_names_delay_no_other(names: SlowNames) -> None:
@@ -61,7 +61,7 @@ async def test_retries_share_a_lookup(names: SlowNames) -> None:
 
 
 async def address_of(name: str) -> str:
-    return (await getaddrinfo(name, 80))[0][-1][0]
+    return (await getaddrinfo(name, 80, verifies_peer=True))[0][-1][0]
 
 
 async def test_a_changed_address_is_seen(names: SlowNames) -> None:
@@ -162,4 +162,5 @@ async def test_a_silent_address_does_not_hide_the_others(
             raise ConnectionRefusedError
         return await asyncio.sleep(delay_s, index)
 
-    assert await asyncio.wait_for(resolver.connect_to_host("fast.test", 80, connect), 30) == chosen
+    connecting = resolver.connect_to_host("fast.test", 80, connect, verifies_peer=False)
+    assert await asyncio.wait_for(connecting, 30) == chosen

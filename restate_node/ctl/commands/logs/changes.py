@@ -21,7 +21,7 @@ from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.edits.trim_safety import confirm_trim
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.id_ranges import checked_ids, known_ids
-from restate_node.ctl.node_lists import known_nodes, parse_node, parse_nodes
+from restate_node.ctl.node_lists import known_nodes, parse_node_ids, resolve_node, resolve_nodes
 from restate_node.ctl.output.render import Json, Report, draft_report
 from restate_node.types.ids import (
     GenerationalNodeId,
@@ -107,12 +107,12 @@ async def reconfigure(
     """
     if provider not in (None, ProviderKind.REPLICATED.value):
         raise UsageError(f"--provider: logs are replicated here, '{provider}' is not supported")
-    nodes = parse_nodes(nodeset) if nodeset else ()
-    writer = None if sequencer is None else parse_node(sequencer)
     copies = parse_replication("--replication", replication)
     logs = await session.cluster.logs()
     ids = known_ids("log", checked_ids(log_id), logs.chains)
     configuration = await session.cluster.nodes_configuration()
+    nodes = resolve_nodes(nodeset or (), configuration)
+    writer = None if sequencer is None else resolve_node(sequencer, configuration)
     known_nodes([*nodes, *([] if writer is None else [writer])], configuration)
 
     async def extend(log: LogId, chain: Chain) -> Outcome:
@@ -256,7 +256,7 @@ async def generate_metadata(
         copies = ReplicationProperty.parse(replication)
     with parsing("--sequencer"):
         writer = GenerationalNodeId.parse(sequencer)
-    nodes, index = parse_nodes(nodeset), SegmentIndex(0)
+    nodes, index = parse_node_ids(nodeset), SegmentIndex(0)
     chains: dict[LogId, Chain] = {}
     for log in map(LogId, range(num_logs)):
         params = ReplicatedParams(loglet_id(log, index), writer, copies, nodes)

@@ -19,8 +19,8 @@ from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.client.failures import failures_text
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, part
-from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.ctl.node_lists import parse_node
+from restate_node.ctl.errors import CallFailed, CtlError, UsageError
+from restate_node.ctl.node_lists import parse_node_id, resolve_node
 from restate_node.ctl.output.columns import Column, Columns
 from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.types.ids import PlainNodeId, plain_text
@@ -86,7 +86,12 @@ async def recover(
       {"node", "term", "last_index", "committed", "members", "answering", "refusal", "done",
        "keys": [{{columns}}]}
     """
-    wanted = parse_node(voter)
+    try:
+        wanted = resolve_node(voter, await session.cluster.nodes_configuration())
+    except UsageError:
+        raise
+    except CtlError:  # Without a majority, a restarted node knows no names yet.
+        wanted = parse_node_id(voter)
     node_client, preview = await _find(session.cluster, wanted)
     copies = [
         MetadataCopy(kind=int(kind), encoded=blob)

@@ -16,7 +16,7 @@ from restate_node.ctl.commands.nodes.configuration import status_text
 from restate_node.ctl.edits.node_removal import removed_among
 from restate_node.ctl.edits.replication_check import conflict_after_write
 from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
+from restate_node.ctl.node_lists import check_role, known_nodes, resolve_nodes
 from restate_node.ctl.output.columns import Column, Columns, ResultRow, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style
 from restate_node.types.backoff import Backoff
@@ -120,7 +120,8 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
       {"nodes": [{"node", "outcome"}]}; outcome is added or already-member
     """
     cluster = session.cluster
-    voters = known_nodes(parse_nodes(nodes), await cluster.nodes_configuration())
+    configuration = await cluster.nodes_configuration()
+    voters = known_nodes(resolve_nodes(nodes, configuration), configuration)
     check_role(voters, Role.METADATA_SERVER)
     outcomes: list[tuple[PlainNodeId, str]] = []
     for node in voters:
@@ -152,7 +153,7 @@ async def remove_node(session: Session, nodes: Nodes) -> Report:
     """
     cluster = session.cluster
     configuration = await cluster.nodes_configuration()
-    leaving = parse_nodes(nodes)
+    leaving = resolve_nodes(nodes, configuration)
     # A node that was removed from the cluster while it became a voter can still lose its vote.
     known = [node for node in leaving if not configuration.is_tombstone(node)]
     check_role(known_nodes(known, configuration), Role.METADATA_SERVER)

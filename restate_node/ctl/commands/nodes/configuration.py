@@ -19,7 +19,7 @@ from restate_node.ctl.edits.node_states import (
     storage_cell,
 )
 from restate_node.ctl.errors import CtlError, NotProvisioned
-from restate_node.ctl.node_lists import parse_nodes
+from restate_node.ctl.node_lists import resolve_nodes
 from restate_node.ctl.output.columns import ABSENT, Column, Columns, successes, via
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, notes
 from restate_node.ctl.output.times import rough
@@ -207,7 +207,8 @@ async def set_storage_state(
       {"nodes": [{"node", "before", "after"}], "warnings": […]}
     """
     line = "{} storage-state has been updated from {} to {}"
-    return await set_storage_states(session, parse_nodes(nodes), storage_state, line, force=force)
+    ids = resolve_nodes(nodes, await session.cluster.nodes_configuration())
+    return await set_storage_states(session, ids, storage_state, line, force=force)
 
 
 @command(app, "set-worker-state")
@@ -226,7 +227,8 @@ async def set_worker_state(
     JSON:
       {"nodes": [{"node", "before", "after"}], "warnings": […]}
     """
-    return await set_worker_states(session, parse_nodes(nodes), worker_state, force=force)
+    ids = resolve_nodes(nodes, await session.cluster.nodes_configuration())
+    return await set_worker_states(session, ids, worker_state, force=force)
 
 
 @command(app, "remove")
@@ -241,7 +243,8 @@ async def remove(session: Session, nodes: NodesOption) -> Report:
     JSON:
       {"removed": ["N4"]}
     """
-    removed = await remove_nodes(session, parse_nodes(nodes))
+    ids = resolve_nodes(nodes, await session.cluster.nodes_configuration())
+    removed = await remove_nodes(session, ids)
     names = [plain_text(node) for node in removed]
     return Report({"removed": names}, tuple(f"{name} has been removed" for name in names))
 

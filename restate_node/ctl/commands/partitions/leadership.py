@@ -13,7 +13,7 @@ from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.commands.partitions.listing import processors
 from restate_node.ctl.edits.epochs import UNPLACED, Epoch, change_epochs, epochs_report, read_epochs
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
+from restate_node.ctl.node_lists import check_role, known_nodes, resolve_node
 from restate_node.ctl.output.columns import ABSENT, Column, Columns, via
 from restate_node.ctl.output.render import Report
 from restate_node.types.ids import nodes_text, plain_text
@@ -62,8 +62,9 @@ async def pin(
     JSON:
       {"partitions": [{"partition", "changed", "error"}]}
     """
-    wanted = parse_node(node)
-    known = known_nodes([wanted], await session.cluster.nodes_configuration())
+    nodes = await session.cluster.nodes_configuration()
+    wanted = resolve_node(node, nodes)
+    known = known_nodes([wanted], nodes)
     check_role(known, Role.WORKER, "it cannot lead")
 
     def change(present: EpochMetadata) -> EpochMetadata:

@@ -23,7 +23,7 @@ from restate_node.ctl.edits.epochs import (
 from restate_node.ctl.edits.node_removal import placement_command, removed_among
 from restate_node.ctl.edits.replication_check import conflict_after_write
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
+from restate_node.ctl.node_lists import check_role, known_nodes, resolve_nodes
 from restate_node.ctl.output.columns import Column, Columns, bracketed, via
 from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import Version, nodes_text, plain_text
@@ -86,9 +86,10 @@ async def set_replicas(
     JSON:
       {"partition", "replicas", "frozen", "changed"}
     """
-    wanted = parse_nodes(replicas) if replicas else ()
+    configuration = await session.cluster.nodes_configuration()
+    wanted = resolve_nodes(replicas or (), configuration)
     (number,) = await chosen_partitions(session, [str(partition)])
-    known = known_nodes(wanted, await session.cluster.nodes_configuration())
+    known = known_nodes(wanted, configuration)
     check_role(known, Role.WORKER)
     for host, nodes in by_host(known).items():
         if len(nodes) > 1:

@@ -12,7 +12,7 @@ from restate_node.ctl.bounds import bounds
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.node_states import set_storage_states, storage_cell
 from restate_node.ctl.errors import parsing
-from restate_node.ctl.node_lists import known_nodes, parse_nodes
+from restate_node.ctl.node_lists import known_nodes, resolve_nodes
 from restate_node.ctl.output.columns import Column, Columns, successes
 from restate_node.ctl.output.loglet_rows import (
     SERVERS,
@@ -91,7 +91,8 @@ async def set_storage_state(
       {"nodes": [{"node", "before", "after"}], "warnings": […]}
     """
     line = "Node {} storage-state updated from {} to {}"
-    return await set_storage_states(session, parse_nodes(node), storage_state, line, force=force)
+    ids = resolve_nodes(node, await session.cluster.nodes_configuration())
+    return await set_storage_states(session, ids, storage_state, line, force=force)
 
 
 @command(app, "info", SERVERS)

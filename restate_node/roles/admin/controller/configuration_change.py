@@ -41,6 +41,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.cluster_configuration import (
     ClusterConfiguration,
     ConfigurationChanged,
+    chooses_replication,
     rebased,
     refused_change,
 )
@@ -117,7 +118,8 @@ async def change_configuration(
     try:
         refusal = await refusal_of(metadata, target(_cached(metadata)), None if force else states)
         _check(refusal, force)
-        edits = {MetadataKind.PARTITION_TABLE: _edit_table, MetadataKind.LOGS: _edit_logs}
+        edit_table = partial(_edit_table, by_default=wanted.has_default_replication)
+        edits = {MetadataKind.PARTITION_TABLE: edit_table, MetadataKind.LOGS: _edit_logs}
         for kind, edit in edits.items():
             blob = await store.update(KEY_OF[kind], partial(edit, _cached(metadata), target))
             if blob is not None:
@@ -211,18 +213,28 @@ def _check(refusal: ChangeRejection | None, force: bool) -> None:
     raise GrpcError(StatusCode.INTERNAL, text)
 
 
-def _edit_table(cached: ClusterConfiguration, target: _Target, blob: bytes | None) -> bytes | None:
+def _edit_table(
+    cached: ClusterConfiguration, target: _Target, blob: bytes | None, *, by_default: bool
+) -> bytes | None:
+    """`by_default` means that the cluster itself makes the change, and not an operator."""
     table = decode_partition_table(_provisioned(blob))
-    wanted = target(ClusterConfiguration(len(table.partitions), table.replication, cached.provider))
+    if by_default and not table.has_default_replication:
+        raise ConfigurationChanged
+    stored = ClusterConfiguration(len(table.partitions), table.replication, cached.provider)
+    wanted = target(stored)
     if not table.partitions and wanted.partition_count:
         return encode_partition_table(_first_partitions(table, wanted))
     if len(table.partitions) != wanted.partition_count:
         raise GrpcError(StatusCode.ABORTED, "the partition table changed meanwhile; try again")
-    if table.replication == wanted.partition_replication:
+    is_chosen = not by_default and chooses_replication(stored, wanted)
+    changed = replace(
+        table,
+        replication=wanted.partition_replication,
+        has_default_replication=table.has_default_replication and not is_chosen,
+    )
+    if changed == table:
         return None
-    version = Version(table.version + 1)
-    changed = replace(table, version=version, replication=wanted.partition_replication)
-    return encode_partition_table(changed)
+    return encode_partition_table(replace(changed, version=Version(table.version + 1)))
 
 
 def _first_partitions(table: PartitionTable, wanted: ClusterConfiguration) -> PartitionTable:

@@ -108,7 +108,7 @@ def _auth(authenticator: Authenticator, scope: Scope) -> AuthContext:
     return (
         authenticator.authenticate(scope)
         if relayed is None
-        else AuthContext(authenticator, scope, relayed.principal, [])
+        else AuthContext(authenticator, scope, relayed.principal, [], authenticator.mode)
     )
 
 

@@ -19,26 +19,24 @@ Pure. The application of the admin API applies the rule before anything else.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from ipaddress import ip_address
+from collections.abc import Callable, Iterable
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
+
+from restate_node.protocol.access.trust import is_among, is_private
 
 __all__ = ["OriginPolicy"]
 
 HARMLESS_METHODS: Final = frozenset(("GET", "HEAD", "OPTIONS"))
-PRIVATE_DOMAINS: Final = ("localhost", "local", "internal", "home.arpa")
-"""The domains that are reserved for private networks: RFC 6761, 6762 and 8375, and ICANN's
-resolution 2024.07.29.06."""
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 class OriginPolicy:
     """Decides which web pages may change something through one node's admin API."""
 
-    def __init__(self, own_names: Iterable[str]) -> None:
-        """`own_names`: hosts under which this node is known, besides its addresses."""
-        self._own_names = frozenset(name.lower().rstrip(".") for name in own_names)
+    def __init__(self, own_names: Callable[[], Iterable[str]]) -> None:
+        """`own_names` returns the hosts under which this node is known, besides its addresses."""
+        self._own_names = own_names
 
     def objection(self, method: str, headers: Iterable[tuple[bytes, bytes]]) -> str | None:
         """Check a request's origin. Returns the reason and remedy for a refusal, or None."""
@@ -51,20 +49,10 @@ class OriginPolicy:
         here = _split("//" + found.get(b"host", b"").decode("latin-1"))
         if page is None or here is None:
             return "the headers Origin and Host name no hosts"
-        if not _is_same(page, here) and page.hostname not in self._own_names:
+        if not _is_same(page, here) and not is_among(page.hostname or "", self._own_names()):
             return _refusal(page.hostname)
-        return None if self._is_trusted(here.hostname or "") else _refusal(here.hostname)
-
-    def _is_trusted(self, host: str) -> bool:
-        host = host.rstrip(".")
-        if "." not in host or host in self._own_names:
-            return True
-        if any(host.endswith("." + domain) for domain in PRIVATE_DOMAINS):
-            return True
-        try:
-            return bool(ip_address(host))
-        except ValueError:
-            return False
+        host = here.hostname or ""
+        return None if is_private(host) or is_among(host, self._own_names()) else _refusal(host)
 
 
 def _split(url: str) -> SplitResult | None:

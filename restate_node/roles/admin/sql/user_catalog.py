@@ -18,6 +18,7 @@ from restate_node.roles.admin.sql.sources import (
     RowSource,
     RowsUnavailable,
 )
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.execution.rules import Rule, RuleBook
 from restate_node.types.execution.schema import Deployment, Schema, Service
 from restate_node.types.introspection import SYS_DEPLOYMENT, SYS_RULES, SYS_SERVICE
@@ -108,7 +109,7 @@ def _deployment_row(deployment: Deployment) -> list[Any]:
         {
             "id": deployment.id,
             "ty": "lambda" if deployment.is_function else "http",
-            "endpoint": deployment.uri,
+            "endpoint": without_credentials(deployment.uri),
             "created_at": deployment.created_at_ms,
             "min_service_protocol_version": deployment.protocol_version_min,
             "max_service_protocol_version": deployment.protocol_version_max,

@@ -78,12 +78,7 @@ class S3ObjectStore:
     """The objects of one bucket."""
 
     def __init__(self, bucket: str, options: ObjectStoreOptions, rng: Random) -> None:
-        """Create the store, without connecting. Raises ValueError for contradictory options."""
-        endpoint = options.aws_endpoint_url or ""
-        if endpoint.startswith("http://") and not options.aws_allow_http:
-            raise ValueError(
-                f"{options.TABLE}.aws-endpoint-url: set aws-allow-http = true, or use https"
-            )
+        """Create the store, without connecting."""
         self._bucket = bucket
         self._table = options.TABLE
         self._retry = options.object_store_retry_policy

@@ -12,19 +12,14 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from typing import Any, Final, TypeAlias, TypeVar, cast
-from weakref import WeakSet
 
 from restate_node.runtime.real.aws_session import client_config, open_session
 from restate_node.runtime.real.aws_thread import AwsThread
 from restate_node.runtime.real.objects import timeouts
 from restate_node.runtime.real.resolver import (
-    PATIENCE_S,
-    AddressInfo,
-    close_if_outdated,
-    getaddrinfo,
-    ips_of,
+    use_resolver,
 )
 from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
 from restate_node.types.options.object_store import ObjectStoreOptions
@@ -49,7 +44,6 @@ class S3Client:
         self._client: Client | None = None
         self._resources = AsyncExitStack()
         self._connecting = asyncio.Lock()  # bound to the client's loop, where it is first used
-        self._sockets = WeakSet[socket.socket]()
 
     async def run(self, call: Call[Result]) -> Result:
         """Run `call(client)` on the client's loop, and return its result or raise its exception."""
@@ -75,8 +69,8 @@ class S3Client:
         session = open_session(options.aws_profile)
         profile = session.get_scoped_config()
         endpoint = options.aws_endpoint_url or _usual_endpoint(session)
-        if endpoint and not endpoint.startswith("https:"):
-            asyncio.get_running_loop().getaddrinfo = self._resolve_without_tls
+        has_tls = not endpoint or endpoint.startswith("https:")
+        use_resolver(asyncio.get_running_loop(), verifies_peers=has_tls)
         # aiohttp would wait for a service's "100 Continue" without end, and not every one sends it.
         session.unregister("before-call.s3", cast("Any", handlers).add_expect_header)
         configuration = client_config(
@@ -84,7 +78,7 @@ class S3Client:
             # The library's limit would also run while the kernel still sends a body.
             read_timeout=None,
             # The library's cache would keep an address that the name servers have contradicted.
-            connector_args={"socket_factory": self._new_socket, "use_dns_cache": False},
+            connector_args={"socket_factory": _watched_socket, "use_dns_cache": False},
             max_pool_connections=CONNECTIONS_MAX,
             # We retry ourselves, with seeded jitter.
             retries={"total_max_attempts": 1},
@@ -108,25 +102,6 @@ class S3Client:
             config=configuration,
         )
         return await self._resources.enter_async_context(creation)
-
-    async def _resolve_without_tls(self, host: Any, port: Any, **hints: int) -> list[AddressInfo]:
-        """Resolve a host for plain HTTP, and wait longer for slow name servers.
-
-        Falling back to the last known address is risky without TLS: another store may have taken it
-        over, and accept the same keys.
-        """
-        found = await getaddrinfo(host, port, patience_s=PATIENCE_S, **hints)
-        close_if_outdated(found, ips_of(found), self, S3Client._disconnect)
-        return found
-
-    def _new_socket(self, address: Any) -> socket.socket:
-        self._sockets.add(made := _watched_socket(address))
-        return made
-
-    def _disconnect(self) -> None:
-        for one in self._sockets:
-            with suppress(OSError):  # It is closed already.
-                one.shutdown(socket.SHUT_RDWR)
 
 
 def _watched_socket(address: Any) -> socket.socket:

@@ -25,6 +25,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from restate_node.runtime.real.aws_session import LazyCredentials, client_config, open_session
+from restate_node.runtime.real.resolver import use_resolver
 
 CLIENTS_MAX: Final = 32
 CONNECTIONS_MAX: Final = 1000
@@ -120,7 +121,10 @@ class LambdaClients:
         )
         resources = AsyncExitStack()
         creation = session.create_client("lambda", region_name=region, config=configuration)
-        return _CachedClient(await resources.enter_async_context(creation), resources)
+        client = await resources.enter_async_context(creation)
+        has_tls = client.meta.endpoint_url.startswith("https:")
+        use_resolver(asyncio.get_running_loop(), verifies_peers=has_tls)
+        return _CachedClient(client, resources)
 
     async def _session_of(self, region: str, role: str | None) -> Any:
         from aiobotocore import credentials  # pyright: ignore[reportMissingTypeStubs]

@@ -418,7 +418,10 @@ class DataPlane:
             if endpoint.path:
                 return []
             found = await getaddrinfo(
-                endpoint.ip or endpoint.host, endpoint.port, type=socket.SOCK_STREAM
+                endpoint.ip or endpoint.host,
+                endpoint.port,
+                type=socket.SOCK_STREAM,
+                verifies_peer=True,
             )
         except (OSError, ValueError) as error:
             raise NameNotResolved(f"cannot resolve {address}: {error}") from error
@@ -455,7 +458,11 @@ class DataPlane:
                 loop.create_connection, factory, ssl=tls.context(), server_hostname=endpoint.host
             )
             transport, _ = await connect_to_host(
-                endpoint.ip or endpoint.host, endpoint.port, connect, LOOKUP_TIMEOUT_S
+                endpoint.ip or endpoint.host,
+                endpoint.port,
+                connect,
+                LOOKUP_TIMEOUT_S,
+                verifies_peer=True,
             )
             tls.check(transport)
         elif endpoint.is_secure:
@@ -464,7 +471,11 @@ class DataPlane:
             # Both event loops set TCP_NODELAY on their own.
             connect = partial(loop.create_connection, factory)
             await connect_to_host(
-                endpoint.ip or endpoint.host, endpoint.port, connect, LOOKUP_TIMEOUT_S
+                endpoint.ip or endpoint.host,
+                endpoint.port,
+                connect,
+                LOOKUP_TIMEOUT_S,
+                verifies_peer=True,
             )
 
     def accept(self, acceptor: FrameAcceptor) -> None:
@@ -477,13 +488,18 @@ class DataPlane:
         await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, connected)
 
     def accept_connection(
-        self, transport: asyncio.Transport, already_read: bytes
+        self,
+        transport: asyncio.Transport,
+        already_read: bytes,
+        acceptor: FrameAcceptor | None = None,
     ) -> asyncio.Protocol:
         """Take over an open connection whose first bytes, including the magic, were already read.
 
         The returned protocol is already set on the transport; setting it again does no harm.
+        `acceptor` replaces the usual one for this connection.
         """
-        connection = _InboundConnection(self._options, _peer_name(transport), self._acceptor)
+        acceptor = acceptor or self._acceptor
+        connection = _InboundConnection(self._options, _peer_name(transport), acceptor)
         connection.connection_made(transport)
         transport.set_protocol(connection)
         if already_read:

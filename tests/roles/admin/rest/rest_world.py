@@ -232,7 +232,7 @@ class Bench:
                 patcher=self.patches,
                 controls=self.controls,
                 no_room=lambda: self.no_room,
-                origin_policy=OriginPolicy(()),
+                origin_policy=OriginPolicy(tuple),
                 flow=FlowControl(RuleStore(self.store), self.cache, no_partitions, StoppedClock()),
                 query=no_rows,
             )

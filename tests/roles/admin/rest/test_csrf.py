@@ -6,7 +6,7 @@ import pytest
 
 from restate_node.roles.admin.rest.csrf import OriginPolicy
 
-RULE = OriginPolicy(["Admin.Example.com", "restate.example.org"])
+RULE = OriginPolicy(lambda: ["Admin.Example.com", "restate.example.org"])
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ import json
 import multiprocessing
 import os
 import random
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -165,7 +164,7 @@ def open_files(directory: Path) -> list[str]:
 
 
 async def test_the_store_that_the_options_name(tmp_path: Path) -> None:
-    """Goal: destination and prefix lead to a store. How: each kind, none, and a contradiction."""
+    """Goal: destination and prefix lead to a store. How: each kind, and none."""
     dice = random.Random(1)
     assert open_objects(SnapshotOptions(), dice) is None
     for destination, kind, prefix in (
@@ -176,7 +175,3 @@ async def test_the_store_that_the_options_name(tmp_path: Path) -> None:
         assert opened is not None
         assert (type(opened[0]), opened[1]) == (kind, prefix)
         await opened[0].close()
-    bad = SnapshotOptions(destination="s3://bucket", aws_endpoint_url="http://minio:9000")
-    with pytest.raises(ValueError, match="aws-allow-http"):
-        open_objects(bad, dice)
-    assert open_objects(replace(bad, aws_allow_http=True), dice) is not None

@@ -1,0 +1,76 @@
+"""Who may use a port without credentials: a table of requests, and the refusal of each."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.node.config.loading import load_config
+from restate_node.protocol.access.trust import Trust
+
+OPTIONS = """
+trusted-networks = ["10.0.0.0/24", "fd00::/64", "127.0.0.2"]
+admin.allowed-hosts = ["admin.example.com"]
+ingress.allowed-hosts = ["*.shop.example"]
+"""
+HERE, PEER, STRANGER = "127.0.0.1", "10.0.0.7", "192.0.2.9"
+ADDRESS, NAME, PAGE = "RESTATE_TRUSTED_NETWORKS=", "refuses the name", "refuses pages of"
+EVIL, PROXIED = "https://evil.example", "the clients of a proxy"
+TABLE = [
+    # The address.
+    ("ingress", HERE, {}, None),
+    ("ingress", "::1", {"host": "[::1]:8080"}, None),
+    ("ingress", "172.16.0.1", {"host": "172.16.0.1:8080"}, None),
+    ("ingress", PEER, {}, None),
+    ("ingress", f"::ffff:{PEER}", {}, None),
+    ("ingress", "fd00::7", {}, None),
+    ("ingress", "fd01::7", {}, ADDRESS + "fd01::7"),
+    ("admin", STRANGER, {}, ADDRESS + STRANGER),
+    ("fabric", STRANGER, {"x-forwarded-for": HERE}, ADDRESS + STRANGER),
+    # A proxy on this machine.
+    ("ingress", HERE, {"x-forwarded-for": STRANGER}, PROXIED),
+    ("admin", HERE, {"x-forwarded-for": f"{HERE}, {STRANGER}"}, PROXIED),
+    ("admin", HERE, {"x-forwarded-for": HERE, "x-real-ip": STRANGER}, PROXIED),
+    ("admin", HERE, {"forwarded": 'for="[fd01::7]:80";proto=http'}, PROXIED),
+    ("admin", HERE, {"x-forwarded-for": "unknown"}, PROXIED),
+    ("admin", HERE, {"x-forwarded-for": f"{STRANGER}, {PEER}:80"}, None),
+    ("admin", HERE, {"forwarded": 'For="[fd00::7]:80";proto=http'}, None),
+    ("admin", HERE, {"x-real-ip": "::1"}, None),
+    ("admin", "127.0.0.2", {"x-forwarded-for": STRANGER}, None),
+    ("admin", PEER, {"x-forwarded-for": STRANGER}, None),
+    # The header Host.
+    ("admin", HERE, {"host": "evil.example:9070"}, NAME),
+    ("admin", HERE, {"host": "localhost.evil.example"}, NAME),
+    ("fabric", "::1", {"host": "evil.example:5122"}, NAME),
+    ("admin", HERE, {"host": "Admin.Example.COM."}, None),
+    ("admin", HERE, {"host": "restate-1:9070"}, None),
+    ("admin", HERE, {"host": "host.docker.internal:9070"}, None),
+    ("ingress", HERE, {"host": "admin.example.com"}, NAME),
+    ("admin", PEER, {"host": "restate.prod.svc"}, None),
+    ("admin", PEER, {"host": "evil.example", "accept-language": "en"}, NAME),
+    ("admin", PEER, {"host": "evil.example", "origin": "http://evil.example"}, NAME),
+    # The page.
+    ("ingress", HERE, {"origin": EVIL}, PAGE),
+    ("ingress", PEER, {"origin": EVIL}, PAGE),
+    ("ingress", HERE, {"origin": "http://192.168.1.5"}, PAGE),
+    ("ingress", HERE, {"origin": "null"}, "must name its web page"),
+    ("ingress", HERE, {"origin": "http://localhost:3000"}, None),
+    ("ingress", HERE, {"origin": "https://www.shop.example"}, None),
+    ("ingress", HERE, {"origin": "https://www.shop.example.evil.example"}, PAGE),
+    ("ingress", HERE, {"referer": f"{EVIL}/image.html"}, PAGE),
+    ("ingress", HERE, {"sec-fetch-site": "cross-site"}, "must name its web page"),
+    ("ingress", HERE, {"sec-fetch-site": "none"}, None),
+    ("ingress", HERE, {"accept-language": "*", "sec-fetch-mode": "cors"}, None),
+    ("admin", HERE, {"origin": "https://www.shop.example"}, PAGE),
+    ("admin", HERE, {"referer": f"{EVIL}/link.html"}, None),
+    ("fabric", HERE, {"origin": EVIL}, PAGE),
+]
+
+
+@pytest.mark.parametrize(("port", "client", "headers", "refusal"), TABLE)
+def test_requests(port: str, client: str, headers: dict[str, str], refusal: str | None) -> None:
+    """Goal: this machine and trusted networks get in, but no stranger's page. How: the table."""
+    options = load_config(["-c", "node.toml"], {}, lambda _: OPTIONS, "some-host").options
+    fields = [(k.encode(), v.encode()) for k, v in ({"host": "localhost"} | headers).items()]
+    request = {"client": (client, 1), "server": ("172.16.0.1", 2), "headers": fields}
+    objection = Trust(options, port).objection(request)
+    assert objection is None if refusal is None else refusal in objection
