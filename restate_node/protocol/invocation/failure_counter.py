@@ -72,6 +72,8 @@ class _FailureGroup:
     """The failing invocations, in the order of their first failures."""
     is_reached: bool = False
     """Whether another attempt has reached the handler since the last failure."""
+    expires_ms: int = 0
+    """When the cause is outdated, unless it recurs: a retry that still runs has got past it."""
 
 
 class FailureCounter:
@@ -104,7 +106,9 @@ class FailureCounter:
         group = self._groups.setdefault(cause, _FailureGroup(failure))
         group.last, group.is_reached = failure, False
         since_ms, _ = group.entries.get(invocation, (now_ms, 0))
-        group.entries[invocation] = _CounterEntry(since_ms, now_ms + delay_ms + GRACE_MS)
+        expires_ms = now_ms + delay_ms + GRACE_MS
+        group.entries[invocation] = _CounterEntry(since_ms, expires_ms)
+        group.expires_ms = max(group.expires_ms, expires_ms)
         self.causes[invocation] = cause
 
     def attempt_began(self, invocation: RawInvocationId) -> None:
@@ -132,8 +136,9 @@ class FailureCounter:
         found: dict[RawInvocationId, FailureGroup] = {}
         for cause, group in self._groups.items():
             oldest, entry = next(iter(group.entries.items()))
+            is_reached = group.is_reached or group.expires_ms <= now_ms
             found[oldest] = FailureGroup(
-                FailureSource.HANDLER if group.is_reached else cause.blame,
+                FailureSource.HANDLER if is_reached else cause.blame,
                 cause.handler,
                 len(group.entries),
                 id_text(oldest),

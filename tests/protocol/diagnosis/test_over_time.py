@@ -81,3 +81,15 @@ def test_an_invocation_is_failing_while_its_retry_runs() -> None:
     counter.forget(invocation)
     counter.attempt_began(invocation)
     assert not counter.examples(3_600_000)
+
+
+def test_a_long_retry_does_not_blame_its_deployment() -> None:
+    """Goal: no error for a service that runs again. How: it restarts during a long step."""
+    counter, invocation = FailureCounter(), raw_id(1, 1)
+    closed = AttemptFailure(500, "closed", error_code=ErrorCode.UNREACHABLE)
+    counter.failed(invocation, ("dp", "A/b"), closed, 0, 100)
+    counter.attempt_began(invocation)
+    assert counter.examples(5000)[invocation].blame is FailureSource.DEPLOYMENT
+    assert counter.examples(100 + GRACE_MS)[invocation].blame is FailureSource.HANDLER
+    counter.failed(invocation, ("dp", "A/b"), closed, 600_000, 100)
+    assert counter.examples(600_000)[invocation].blame is FailureSource.DEPLOYMENT
