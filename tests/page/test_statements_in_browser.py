@@ -76,6 +76,9 @@ def test_a_call_is_retrying_while_its_next_attempt_runs(page: Page, node: NodePr
     eventually(lambda: len(attempts) == 6, WITHIN_S, "all second attempts run")
     listed = node.ctl_json("invocations", "list", "--status", "retrying", "--service", "Bank")
     assert all(id in str(listed) for id in sent)
+    move = "invocations resume --status retrying --service Bank --to latest --dry-run"
+    planned = node.ctl(*move.split())
+    assert "their running steps start again" in planned.out + planned.err
     auth(page, node, "")
     row = card(page, "Needs attention").get_by_role("row", name="the bank is silent")
     expect(row).to_contain_text("Retrying")

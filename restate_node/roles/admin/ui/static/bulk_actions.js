@@ -1,6 +1,6 @@
 // An action on all invocations that match a filter. The node plans it, and applies it in parts.
 
-import { ACTIONS, effectOf, keyChoice, listOf, mismatchNotice, RESTART } from "./actions.js";
+import { ACTIONS, effectOf, keyChoice, listOf, moveNotice, RESTART } from "./actions.js";
 import { query, request, sql } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
@@ -111,7 +111,7 @@ function confirmBulk(action, { selection, condition, filterWords }) {
       planText(action, selection, plan),
       "key" in form && !tally.sent && [keyChoice(form), h("p", "{key} is the former key of each.")],
       action.path === "resume" && checkbox("Move them to the newest deployment", form, "moves"),
-      form.moves && mismatchNotice(),
+      form.moves && moveNotice(),
       tally.sent > 0 && h("p", summary(), " Close stops the rest."),
     ],
     async act() {
