@@ -62,17 +62,20 @@ async def finish_steps(node: NodeContext) -> None:
 
 
 async def release_callers(node: NodeContext, ingress: Ingress) -> None:
-    """After the steps, answer the clients whose calls no leader runs any more. Runs until
+    """After the steps, answer the clients whose calls no leader runs or stores any more. Runs until
     cancelled.
     """
     pause_s = ShutdownDeadlines.of(node.options).short_calls_s  # A leader moves within this time.
     due_s = node.stopping_for_s + pause_s
     while True:
         await asyncio.sleep(POLL_S)
-        if node.stops_alone():
+        if is_alone := node.stops_alone():
             ingress.stop_waiting(ingress.awaited_calls())
-        elif node.stopping_for_s >= due_s:
-            ingress.stop_waiting(await _stalled(node, ingress.awaited_calls()))
+        if node.stopping_for_s >= due_s:
+            if is_alone:  # The last node of a cluster has no majority, and so stores no send.
+                ingress.stop_waiting()
+            else:
+                ingress.stop_waiting(await _stalled(node, ingress.awaited_calls()))
             due_s = node.stopping_for_s + pause_s
 
 

@@ -233,6 +233,26 @@ def test_nodes_that_stop_together_release_their_callers(tmp_path: Path) -> None:
         end(nodes)
 
 
+@pytest.mark.slow
+def test_the_last_node_does_not_wait_for_a_send(tmp_path: Path) -> None:
+    """Goal: without a majority it cannot store the send, so it answers before that times out."""
+    nodes = *others, last = trio(tmp_path)
+    try:
+        last.keys = [*last.keys, NO_SHUTDOWN_TIMEOUT]
+        for node in nodes:
+            node.start()
+        register(last.wait_ready())
+        end(others)
+        with closing(HTTPConnection(HOST, last.ingress_port)) as sender:
+            sender.request("POST", "/Jobs/short/send", b"1", JSON)
+            begin_stop(last)
+            with sender.getresponse() as response:
+                assert response.status == 503 and b"if it was stored" in response.read()
+        assert last.ended() == 0
+    finally:
+        end(nodes)
+
+
 @contextmanager
 def nginx(directory: Path, nodes: Sequence[NodeProcess]) -> Iterator[Callable[[], int]]:
     """A proxy with pooled connections. As by default, it repeats no POST that it has sent."""

@@ -78,9 +78,9 @@ class PendingRequests:
                 task.uncancel()
                 raise ClientDisconnected from None
             text = (
-                "this node is stopping; the invocation continues. Ask another node: attach by the "
-                "id in x-restate-id, or repeat the request with the same idempotency key or "
-                "workflow key"
+                "this node is stopping; the invocation continues if it was stored. Ask another "
+                "node: attach by the id in x-restate-id, or repeat the request with the same "
+                "idempotency key or workflow key"
             )
             raise IngressError(503, text, (id_field, RETRY_SOON)) from None
         finally:
