@@ -35,17 +35,52 @@ restatectl status
 echo 'trusted-networks = ["10.9.0.0/24"]' >> node.toml
 until other 9070/deployments | grep '"deployments"'; do sleep 0.2; done
 """
+PEERS = """
+set -ex
+ip link set lo up
+unshare -n sleep 600 & there="nsenter -n -t $!"
+until [ "$(readlink /proc/$!/ns/net)" != "$(readlink /proc/self/ns/net)" ]; do sleep 0.1; done
+ip link add here type veth peer name there netns $!
+ip address add 10.9.0.1/24 dev here; ip address add fd00::1/64 dev here nodad; ip link set here up
+$there sh -c 'ip link set lo up; ip address add 10.9.0.2/24 dev there; ip link set there up'
+export RESTATE_DEFAULT_NUM_PARTITIONS=1 RESTATE_TRUSTED_NETWORKS=10.9.0.0/24
+
+printf '10.9.0.2 peer\\nfd00::2 peer\\n' > hosts; mount --bind hosts /etc/hosts
+RESTATE_METADATA_CLIENT__ADDRESSES=peer:5122 restate-node --check-config 2>&1 | grep 0.2,fd00::2
+
+restate-node --node-name n1 > n1.log 2>&1 & first=$!
+until grep -q ' ready ' n1.log; do sleep 0.2; done
+RESTATE_METADATA_CLIENT__ADDRESSES=10.9.0.1:5122 $there restate-node --node-name n2 > n2.log 2>&1 &
+until grep -q ' ready ' n2.log; do sleep 0.2; done
+kill -9 $first; wait $first || rm -r restate-data/n1
+until grep -q 'node=N1 state=dead' n2.log; do sleep 0.2; done
+env -u RESTATE_TRUSTED_NETWORKS restate-node --node-name n1 > empty.log 2>&1 &
+until grep -q 'calls this node\\|provisioned' empty.log; do sleep 0.2; done
+grep 'calls this node' empty.log; grep RESTATE_TRUSTED_NETWORKS=10.9.0.2 empty.log
+"""
+
+
+def run_in_namespace(script: str, directory: Path) -> int:
+    """All processes end with the namespace."""
+    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    command = [*NAMESPACE, "--mount-proc", "sh", "-c", script]
+    return subprocess.call(command, cwd=directory, env=environment, timeout=180)
+
+
+@pytest.mark.slow
+@pytest.mark.needs("namespaces")
+def test_a_node_beside_peers_that_it_does_not_trust(tmp_path: Path) -> None:
+    """Goal: it neither serves nor provisions. How: a peer's name has an untrusted address of IPv6,
+    and then the first of two nodes loses its disk and its setting.
+    """
+    assert run_in_namespace(PEERS, tmp_path) == 0
 
 
 @pytest.mark.slow
 @pytest.mark.needs("namespaces")
 def test_another_machine_is_refused_until_it_is_trusted(tmp_path: Path) -> None:
-    """Goal: by each port and member, except for health probes. How: a second address in a network
-    namespace. All processes end with the namespace.
-    """
-    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    command = [*NAMESPACE, "--mount-proc", "sh", "-c", SCRIPT]
-    assert not subprocess.call(command, cwd=tmp_path, env=environment, timeout=180)
+    """Goal: by each port and member, except for health probes. How: a second address."""
+    assert run_in_namespace(SCRIPT, tmp_path) == 0
 
 
 def test_pages_and_names_of_other_sites_are_refused(tmp_path: Path) -> None:

@@ -82,7 +82,6 @@ def _listed_peers(options: NodeOptions, asks_dns: bool) -> None:
         with suppress(OSError, ValueError):
             if not (endpoint := parse_address(address)).path:
                 route = route_to_host(endpoint.host, endpoint.port, asks_dns=asks_dns)
-                if route is not None and route.destination and not route.is_local:
-                    peers.append(route.destination)
+                peers += route.remote if route else ()
     if objection := Trust(options, "fabric").objection_to_peers(peers):
         raise ConfigError(objection)

@@ -45,6 +45,8 @@ class FabricAdmission:
         address = cast("str", client[0]) if needs_trust else ""
         if address and (reason := self._trust.value.objection_to_address(address, server[0])):
             self._refusals.report(ANONYMOUS, address, "connect as a node", Denial(401, reason))
-            refuse = partial(RefusedConnection, reason=reason)
+            refuse = partial(
+                RefusedConnection, reason=reason, on_greeting=self._node.fabric.note_refused
+            )
             return self._data_plane.accept_connection(transport, head, refuse)
         return self._data_plane.accept_connection(transport, head)

@@ -15,6 +15,7 @@ ingress.allowed-hosts = ["*.shop.example"]
 HERE, PEER, STRANGER = "127.0.0.1", "10.0.0.7", "192.0.2.9"
 ADDRESS, NAME, PAGE = "RESTATE_TRUSTED_NETWORKS=", "refuses the name", "refuses pages of"
 EVIL, PROXIED = "https://evil.example", "the clients of a proxy"
+BROWSER = {"user-agent": "Mozilla/5.0"}
 TABLE = [
     # The address.
     ("ingress", HERE, {}, None),
@@ -41,6 +42,7 @@ TABLE = [
     ("admin", HERE, {"host": "evil.example:9070"}, NAME),
     ("admin", HERE, {"host": "localhost.evil.example"}, NAME),
     ("fabric", "::1", {"host": "evil.example:5122"}, NAME),
+    ("fabric", HERE, {"host": "node-1.example.com:5122", "te": "trailers"}, None),
     ("admin", HERE, {"host": "Admin.Example.COM."}, None),
     ("admin", HERE, {"host": "restate-1:9070"}, None),
     ("admin", HERE, {"host": "host.docker.internal:9070"}, None),
@@ -56,9 +58,11 @@ TABLE = [
     ("ingress", HERE, {"origin": "http://localhost:3000"}, None),
     ("ingress", HERE, {"origin": "https://www.shop.example"}, None),
     ("ingress", HERE, {"origin": "https://www.shop.example.evil.example"}, PAGE),
-    ("ingress", HERE, {"referer": f"{EVIL}/image.html"}, PAGE),
-    ("ingress", HERE, {"sec-fetch-site": "cross-site"}, "must name its web page"),
-    ("ingress", HERE, {"sec-fetch-site": "none"}, None),
+    ("ingress", HERE, {"referer": f"{EVIL}/image.html"} | BROWSER, PAGE),
+    ("ingress", HERE, {"sec-fetch-site": "cross-site"} | BROWSER, "must name its web page"),
+    ("ingress", HERE, {"sec-fetch-site": "none"} | BROWSER, None),
+    ("ingress", PEER, {"accept-language": "en"} | BROWSER, "must name its web page"),
+    ("ingress", HERE, {"accept-language": "*", "user-agent": "Deno/2.8.0"}, None),
     ("ingress", HERE, {"accept-language": "*", "sec-fetch-mode": "cors"}, None),
     ("admin", HERE, {"origin": "https://www.shop.example"}, PAGE),
     ("admin", HERE, {"referer": f"{EVIL}/link.html"}, None),
