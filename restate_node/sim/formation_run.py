@@ -24,7 +24,7 @@ async def form_cluster(world: World, formation: Formation, rng: Random) -> None:
     """Form the cluster. Returns when all hosts run and every operator has an answer."""
     async with asyncio.TaskGroup() as group:
         for host in formation.ordered:
-            group.create_task(_provision(world, host))
+            group.create_task(provision(world, host))
         for host, seconds in formation.starts:
             await asyncio.sleep(seconds + rng.uniform(0, START_SECONDS_MAX))
             world.start(host)
@@ -39,7 +39,7 @@ async def _die(world: World, death: EarlyCrash) -> None:
     world.start(death.host)
 
 
-async def _provision(world: World, host: str) -> None:
+async def provision(world: World, host: str) -> None:
     """Repeat `restatectl provision` at the host until it answers that a cluster exists."""
     machine = world.machines[host]
     answers: list[bool] = []

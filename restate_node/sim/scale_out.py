@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from restate_node.sim.formation_run import provision
 from restate_node.sim.history.events import TrimStarted
 from restate_node.sim.operators.operator import Operator
 from restate_node.sim.world import World
@@ -22,6 +23,7 @@ async def grow(world: World, operator: Operator) -> None:
     """Grow from one host to all, and raise the replication. New replicas have no stores yet."""
     first, *others = world.hosts
     world.start(first)
+    await provision(world, first)  # The other nodes of its list do not answer yet.
     history, partitions = world.recorder.history, set(range(world.options.partitions))
     wanted = min(len(partitions), TRIMMED_LOGS_MAX)
     while len(partitions & {t.log for t in history.of(TrimStarted)}) < wanted:  # noqa: ASYNC110
