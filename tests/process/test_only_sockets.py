@@ -72,8 +72,11 @@ class SocketNode(NodeProcess):
     def socket(self, port: str) -> Path:
         return self.data / self.name / f"{port}.sock"
 
-    def ask(self, port: str, path: str, body: object = None, token: str = "") -> httpx.Response:
+    def ask(
+        self, port: str, path: str, body: object = None, token: str = "", client_ip: str = ""
+    ) -> httpx.Response:
         headers = {"authorization": f"Bearer {token}"} if token else {}
+        headers |= {"x-forwarded-for": client_ip} if client_ip else {}
         with httpx.Client(transport=httpx.HTTPTransport(uds=str(self.socket(port)))) as client:
             method, url = "GET" if body is None else "POST", f"http://localhost{path}"
             return client.request(method, url, json=body, headers=headers, timeout=30)
@@ -128,8 +131,8 @@ def test_a_node_serves_on_its_sockets_with_the_same_tokens(nodes: list[SocketNod
 
 @pytest.mark.medium
 def test_a_group_reaches_the_socket_and_no_data(nodes: list[SocketNode]) -> None:
-    """Goal: a proxy gets in after each start, but only with `listen-mode = "unix"`. How: open the
-    directory before each start, and let a child process read the stores.
+    """Goal: a proxy gets in after each start, but only with `listen-mode = "unix"`, and only for
+    trusted clients. How: open the directory before each start, and let a child read the stores.
     """
     node = nodes[0]
     directory = node.data / node.name
@@ -154,6 +157,8 @@ def test_a_group_reaches_the_socket_and_no_data(nodes: list[SocketNode]) -> None
     for command in ("backup create", "backup drill"):
         assert node.ctl(*command.split()).code == 0
     assert open_to_group() == {node.name: 0o10, "ingress.sock": 0o66}
+    assert node.ask("ingress", "/Chat/answer", "hi", client_ip="127.0.0.1").status_code == 404
+    assert node.ask("ingress", "/Chat/answer", "hi", client_ip="192.0.2.9").status_code == 403
 
 
 @pytest.mark.medium

@@ -12,7 +12,7 @@ trusted-networks = ["10.0.0.0/24", "fd00::/64", "127.0.0.2"]
 admin.allowed-hosts = ["admin.example.com"]
 ingress.allowed-hosts = ["*.shop.example"]
 """
-HERE, PEER, STRANGER = "127.0.0.1", "10.0.0.7", "192.0.2.9"
+HERE, PEER, STRANGER, SOCKET = "127.0.0.1", "10.0.0.7", "192.0.2.9", "ingress.sock"
 ADDRESS, NAME, PAGE = "RESTATE_TRUSTED_NETWORKS=", "refuses the name", "refuses pages of"
 EVIL, PROXIED = "https://evil.example", "the clients of a proxy"
 BROWSER = {"user-agent": "Mozilla/5.0"}
@@ -38,6 +38,9 @@ TABLE = [
     ("admin", HERE, {"x-real-ip": "::1"}, None),
     ("admin", "127.0.0.2", {"x-forwarded-for": STRANGER}, None),
     ("admin", PEER, {"x-forwarded-for": STRANGER}, None),
+    ("ingress", SOCKET, {"host": "shop.example", "origin": EVIL}, None),
+    ("ingress", SOCKET, {"x-forwarded-for": PEER}, None),
+    ("admin", SOCKET, {"x-forwarded-for": STRANGER}, PROXIED),
     # The header Host.
     ("admin", HERE, {"host": "evil.example:9070"}, NAME),
     ("admin", HERE, {"host": "localhost.evil.example"}, NAME),
@@ -76,5 +79,7 @@ def test_requests(port: str, client: str, headers: dict[str, str], refusal: str 
     options = load_config(["-c", "node.toml"], {}, lambda _: OPTIONS, "some-host").options
     fields = [(k.encode(), v.encode()) for k, v in ({"host": "localhost"} | headers).items()]
     request = {"client": (client, 1), "server": ("172.16.0.1", 2), "headers": fields}
+    if client == SOCKET:
+        request |= {"client": None, "server": (SOCKET, None)}
     objection = Trust(options, port).objection(request)
     assert objection is None if refusal is None else refusal in objection

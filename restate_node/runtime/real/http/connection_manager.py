@@ -98,13 +98,14 @@ class ConnectionManager(Generic[Connection]):
 
 def scope_of(transport: asyncio.BaseTransport) -> Scope:
     """The fields of an ASGI scope that describe the connection."""
+    own_name = transport.get_extra_info("sockname")
     return {
         "type": "http",
         "asgi": {"version": "3.0", "spec_version": "2.3"},
         "scheme": "http" if transport.get_extra_info("ssl_object") is None else "https",
         "root_path": "",
         "client": _address(transport.get_extra_info("peername")),
-        "server": _address(transport.get_extra_info("sockname")),
+        "server": _address(own_name) or (own_name, None),
     }
 
 
