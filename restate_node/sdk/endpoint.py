@@ -48,6 +48,18 @@ def task_paths(application: object) -> frozenset[str]:
     return _paths(application, is_task)
 
 
+def plain_task_paths(application: object) -> frozenset[str]:
+    """The paths of the tasks whose output is the value of their step, byte for byte.
+
+    A codec encodes each of the two, and a context manager may still fail the job when it exits.
+    """
+    if getattr(endpoint_of(application), "journal_value_codec", None) is not None:
+        return frozenset()
+    return _paths(
+        application, lambda one: is_task(one) and not getattr(one, "context_managers", None)
+    )
+
+
 def is_task(handler: object) -> bool:
     """Whether this handler of the SDK belongs to a `Tasks`."""
     return TASK_KEY in (getattr(handler, "metadata", None) or ())

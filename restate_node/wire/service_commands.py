@@ -99,6 +99,12 @@ def input(argument: bytes, headers: tuple[Header, ...]) -> Entry:
     return Entry(MessageType.INPUT_COMMAND, payload)
 
 
+def output(value: bytes) -> Entry:
+    """Build the Output entry of a handler that has returned this value."""
+    message = pb.OutputCommandMessage(value=pb.Value(content=value))
+    return Entry(MessageType.OUTPUT_COMMAND, message.SerializeToString())
+
+
 def _header(name: str, value: str) -> bytes:
     """One header as a field of an Input entry."""
     message = pb.InputCommandMessage()

@@ -43,9 +43,9 @@ class NodeWorld(SimWorld):
         self.errors.pop(name, None)
         self.loop.spawn(life, self._live(name, life, _options(name, changes), inferred), name)
 
-    def kill(self, name: str) -> None:
+    def kill(self, name: str, kind: CrashKind = CrashKind.KILLED) -> None:
         self.nodes.pop(name)
-        self.loop.kill(self._lives[name], CrashKind.KILLED)
+        self.loop.kill(self._lives[name], kind)
 
     async def run(self, name: str, work: Coroutine[Any, Any, Any]) -> Any:
         """Run it as that node's process."""

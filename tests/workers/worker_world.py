@@ -81,9 +81,9 @@ class WorkerWorld(NodeWorld):
         await self.ready(name)
         await self.run(name, self._open_port(name))
 
-    def kill(self, name: str) -> None:
+    def kill(self, name: str, kind: CrashKind = CrashKind.KILLED) -> None:
         del self.ports[name]
-        super().kill(name)
+        super().kill(name, kind)
 
     def fail_disk(self, name: str, fault: Literal["full", "hung"], seconds: float) -> None:
         volume = self.volume(name)

@@ -11,7 +11,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.types.execution.journal import MessageType
+from restate_node.protocol.partition.apply_context import JournalCodec
+from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.large_values import has_mark
 from restate_node.types.execution.progress import ProposedEntry
 
 REPORT_BYTES_MAX: Final = 1024 * 1024
@@ -29,6 +32,8 @@ HELD_S: Final = 1.01
 """How long the beginning of a step is held back, so that it can share a record with its result. No
 SDK waits until that beginning is stored. Timeouts above a second are cheap."""
 HELD_BYTES_MAX: Final = 2 * 1024
+COPIED_BYTES_MAX: Final = 64 * 1024
+"""The largest result that `output_after` copies. The invoker's memory budget does not count it."""
 _PAYLOAD: Final = attrgetter("payload")
 
 HeldEntry = tuple[ProposedEntry, float]
@@ -69,6 +74,21 @@ def may_hold(entries: list[ProposedEntry], held: int) -> bool:
         if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
             return False
     return held + len(entries) < REPORT_ENTRIES_MAX
+
+
+def output_after(entry: Entry, codec: JournalCodec) -> ProposedEntry | None:
+    """The output that follows this entry in a handler that returns the value of its step.
+
+    None if only the handler can tell. An empty value means that a job has not started.
+    """
+    if entry.kind != MessageType.RUN_COMPLETION or len(entry.payload) > COPIED_BYTES_MAX:
+        return None
+    outcome = codec.outcome(entry)
+    # The pieces of a large value belong to the entry that they were sent for.
+    if type(outcome) is not Success or not outcome.value or has_mark(outcome.value):
+        return None
+    output = codec.output(outcome.value)
+    return ProposedEntry(output.kind, output.payload)
 
 
 def with_waits(held: list[HeldEntry], now_s: float) -> list[ProposedEntry]:
