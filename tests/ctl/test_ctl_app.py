@@ -222,6 +222,15 @@ def test_help_does_not_load_grpc() -> None:
     assert subprocess.run([sys.executable, "-c", code], stdout=subprocess.DEVNULL).returncode == 0
 
 
+def test_a_plain_connection_does_not_load_the_tunnel() -> None:
+    """Goal: a command starts quickly. How: look for the tunnel's slow modules after the import."""
+    code = (
+        "import sys, restate_node.ctl.commands.status;"
+        "sys.exit(any(m in sys.modules for m in ('structlog', 'rich')))"
+    )
+    assert subprocess.run([sys.executable, "-c", code]).returncode == 0
+
+
 def test_options_may_stand_anywhere_and_words_may_be_short(
     ctl: Ctl, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,4 +1,6 @@
-"""Makes the imports of a node's processes cheaper. Their entry points call it first."""
+"""Makes the imports of a node's processes and of `restatectl` cheaper. Their entry points call it
+first.
+"""
 
 from __future__ import annotations
 
