@@ -45,7 +45,7 @@ from restate_node.runtime.real.loop import run
 
 MINUTES: Final = 16
 TRIM_DELAY_S: Final = 600
-"""The default of both servers. A shorter run has it in proportion."""
+"""The default of Restate's server. In a shorter run, both servers have it in proportion."""
 CONNECTIONS_MAX: Final = 256
 PAYLOAD_BYTES_MAX: Final = 500_000
 P99: Final = "p99 ms"
@@ -117,11 +117,12 @@ async def measure(given: argparse.Namespace, directory: Path) -> Round:
     """One round. Raises WorldFailed."""
     seconds, servers = given.minutes * 60, list[_Server]()
     trim_delay_s = TRIM_DELAY_S * min(1, given.minutes / MINUTES)
-    options = (
+    options = [
         f"RESTATE_DEFAULT_JOURNAL_RETENTION={seconds * 500:.0f}ms",
-        f"RESTATE_WORKER__TRIM_DELAY_INTERVAL={trim_delay_s:.0f}s",
         "RESTATE_WORKER__CLEANUP_INTERVAL=1m",  # Restate's server looks for expired calls hourly.
-    )
+    ]
+    if trim_delay_s < TRIM_DELAY_S:
+        options.append(f"RESTATE_WORKER__TRIM_DELAY_INTERVAL={trim_delay_s:.0f}s")
     async with AsyncExitStack() as stack:
         uri = await stack.enter_async_context(duplex_service(*processes.free_ports(1)))
         for number, command in enumerate(filter(None, (OUR_SERVER, given.vs))):

@@ -13,6 +13,7 @@ from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import PatchState, ProposeReply
+from restate_node.types.options.worker import WorkerOptions
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 
@@ -112,7 +113,8 @@ def test_a_log_that_fills_the_disk_is_trimmed_early() -> None:
     """
 
     async def scenario(world: NodeWorld) -> None:
-        world.start("node-1", default_num_partitions=1)
+        worker = WorkerOptions(trim_delay_interval_ms=600_000)
+        world.start("node-1", default_num_partitions=1, worker=worker)
         await world.ready("node-1")
         parts, volume = world.nodes["node-1"].parts, world.volume("node-1")
         write = PatchState(PartitionId(0), "Service", "key", {"value": bytes(10_000)})

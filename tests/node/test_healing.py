@@ -279,7 +279,7 @@ def test_the_only_replica_is_rebuilt_from_its_log_or_stays(is_trimmed: bool) -> 
     """Goal: the only copy is never replaced by less. How: damage it before or after a trim."""
 
     async def scenario(world: NodeWorld) -> None:
-        worker = SOON if is_trimmed else WorkerOptions()
+        worker = SOON if is_trimmed else WorkerOptions(trim_delay_interval_ms=600_000)
         await start(world, 1, worker=worker)
         await write_keys(world)
         await (trimmed(world) if is_trimmed else asyncio.sleep(2))

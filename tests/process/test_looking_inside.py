@@ -37,7 +37,8 @@ async def run(ctx: restate.WorkflowContext, what: str) -> None:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    with shop.cluster(tmp_path_factory.mktemp("inside"), 1, partitions=1) as [started]:
+    kept = 'worker.trim-delay-interval = "1h"'  # The tests read the log from its start.
+    with shop.cluster(tmp_path_factory.mktemp("inside"), 1, kept, partitions=1) as [started]:
         shop.register(started, serve_here(shop.cart, shop.payment, shop.greeter, signup))
         yield started
 

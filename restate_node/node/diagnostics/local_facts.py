@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.fabric import Fabric
-from restate_node.node.config.values import render
+from restate_node.node.config.values import duration_in_one_unit, render
 from restate_node.node.context import NodeContext
 from restate_node.node.parts import NodeParts
 from restate_node.protocol.diagnosis.documents import vote_of
@@ -41,7 +41,9 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk, without_secrets
+from restate_node.types.options.worker import TRIM_DELAY_MS
 
+TRIM_DELAY_KEY: Final = "worker.trim-delay-interval"
 DISK_STEP_S: Final = 4.0
 STALLED_WORKERS_MAX: Final = 32
 
@@ -157,6 +159,8 @@ class LocalFactCollector:
                 for key, text in option_texts(options).items()
                 if (shared := shared_option(key)) and shared.role in (None, *options.roles)
             }
+            if values.get(TRIM_DELAY_KEY) == "":  # In a cluster, unset and 10m are the same.
+                values[TRIM_DELAY_KEY] = duration_in_one_unit(TRIM_DELAY_MS)
             self._shared = options, values | {"auth.mode": options.auth.effective_mode.value}
         return self._shared[1]
 

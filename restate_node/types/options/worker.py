@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated
+from typing import Annotated, Final
 
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.invoker import InvokerOptions
@@ -20,6 +20,9 @@ from restate_node.types.options.settings import (
     table,
 )
 from restate_node.types.options.snapshots import SnapshotOptions
+
+TRIM_DELAY_MS: Final = 10 * MINUTE_MS
+"""The delay of trims in a cluster, unless `trim-delay-interval` is set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,8 +50,15 @@ class WorkerOptions:
         ),
     ] = None
     trim_delay_interval_ms: Annotated[
-        int, reloaded(duration("How long a log is kept after it became durable.", minimum=0))
-    ] = 10 * MINUTE_MS
+        int | None,
+        reloaded(
+            duration(
+                "How long a log is kept after it became durable. "
+                "Unset: 10m, but 0s on a single node without a snapshot repository.",
+                minimum=0,
+            )
+        ),
+    ] = None
     replica_replacement_delay_ms: Annotated[
         int,
         reloaded(
