@@ -16,13 +16,15 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from io import BufferedIOBase
+from io import BufferedReader, RawIOBase
 from pathlib import Path
+from queue import Empty, SimpleQueue
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 import restate
 
@@ -30,8 +32,8 @@ import restate_node
 from restate_node.client.host.helper_processes import interpreter
 from restate_node.tasks.errors import CodeChangedError, JobProcessError
 from restate_node.tasks.execution import TaskFunction
-from restate_node.tasks.node_access import ask
-from restate_node.tasks.process_messages import Call, Ended, Order, Started, outcome_of, write
+from restate_node.tasks.node_access import NodeCall, ask
+from restate_node.tasks.process_messages import Call, Ended, Order, Outcome, Started, outcome_of
 from restate_node.tasks.records import JobAttempt
 
 POLL_S: Final = 0.05
@@ -118,23 +120,14 @@ class _JobProcess:
             self._guard = _start_guard(its_lifeline.fileno(), its_channel.fileno())
         with suppress(OSError):  # `run` notices that the process has died.
             self._channel.sendall(json.dumps({"path": list(map(str, sys.path))}).encode() + b"\n")
+        self._channel.settimeout(POLL_S)
 
     def run(self, order: Order, limit_s: float) -> _Conversation:
         """Wait until the job or the process ends. Raises TimeoutError, and TerminalError if the job
         is cancelled.
         """
-        talk = _Conversation(self._channel, order)
-        start_end_s = time.monotonic() + START_S_MAX
-        while not talk.is_over.wait(POLL_S):
-            if restate_node.should_stop():
-                raise restate.TerminalError("cancelled", 409)
-            if talk.started_s is None and time.monotonic() > start_end_s:
-                raise TimeoutError(f"the process of the job has not started in {START_S_MAX} s")
-            if time.monotonic() > (talk.started_s or math.inf) + limit_s:
-                raise TimeoutError(f"the job was ended at its time limit of {limit_s:g} s")
-            if self._guard.poll() is not None:
-                talk.is_over.wait(LAST_MESSAGE_S_MAX)
-                break
+        talk = _Conversation(self._channel, self._guard, limit_s)
+        talk.talk(order)
         return talk
 
     def end(self) -> str:
@@ -167,31 +160,88 @@ def _start_guard(lifeline: int, channel: int) -> subprocess.Popen[bytes]:
         signal.pthread_sigmask(signal.SIG_SETMASK, former)
 
 
-class _Conversation:
-    """The exchange of messages with a job's process, for one job.
+class _Conversation(RawIOBase):
+    """The exchange of messages with a job's process, for one job, in the thread of its step.
 
-    A separate thread answers them, so that a slow node cannot delay the time limit.
+    It is the raw stream of its own messages. So each wait, also one within a message, ends at the
+    time limit and at a cancellation.
     """
 
-    def __init__(self, channel: socket.socket, order: Order) -> None:
-        self.started_s: float | None = None
-        self.ended: Ended | None = None
-        """The last message of the job. It stays None if the process dies."""
-        self.is_over = threading.Event()
-        work = self._talk, channel.makefile("rwb"), order
-        threading.Thread(target=copy_context().run, args=work, daemon=True).start()
+    started_s: float | None = None
+    ended: Ended | None = None
+    """The last message of the job. It stays None if the process dies."""
 
-    def _talk(self, stream: BufferedIOBase, order: Order) -> None:
-        # The process may die within a message.
-        with suppress(OSError, EOFError, pickle.UnpicklingError), stream:
-            write(stream, order)
+    def __init__(
+        self, channel: socket.socket, guard: subprocess.Popen[bytes], limit_s: float
+    ) -> None:
+        self._channel = channel
+        self._guard = guard
+        self._limit_s = limit_s
+        self._start_end_s = time.monotonic() + START_S_MAX
+        self._last_message_s = math.inf
+
+    def talk(self, order: Order) -> None:
+        """Send the order, and answer the process until the job or the process ends.
+
+        Raises TimeoutError, and TerminalError if the job is cancelled.
+        """
+        messages = BufferedReader(self)
+        with suppress(EOFError, pickle.UnpicklingError):  # The process may die within a message.
+            self._send(order)
             while self.ended is None:
-                message: Started | Call | Ended = pickle.load(stream)
+                message: Started | Call | Ended = pickle.load(messages)
                 match message:
                     case Started():
                         self.started_s = time.monotonic()
                     case Call(call):
-                        write(stream, outcome_of(partial(ask, call), is_job=False))
+                        self._send(self._outcome_of(call))
                     case Ended():
                         self.ended = message
-        self.is_over.set()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any, /) -> int:
+        return self._transfer(self._channel.recv_into, buffer)
+
+    def _send(self, message: Order | Outcome[object]) -> None:
+        rest = memoryview(pickle.dumps(message))
+        while rest:
+            rest = rest[self._transfer(self._channel.send, rest) :]
+
+    def _transfer(self, move: Callable[[memoryview], int], buffer: memoryview) -> int:
+        while True:
+            try:
+                return move(buffer)
+            except TimeoutError:
+                pass
+            except OSError:
+                raise EOFError from None
+            self._check()
+
+    def _outcome_of(self, call: NodeCall[object]) -> Outcome[object]:
+        """Make the job's call in another thread, so that a slow node cannot delay the limit."""
+        outcomes = SimpleQueue[Outcome[object]]()
+
+        def work() -> None:
+            outcomes.put(outcome_of(partial(ask, call), is_job=False))
+
+        threading.Thread(target=copy_context().run, args=(work,), daemon=True).start()
+        while True:
+            self._check()  # A job that calls all the time never lets the channel time out.
+            with suppress(Empty):
+                return outcomes.get(timeout=POLL_S)
+
+    def _check(self) -> None:
+        """Raise if the wait must end. EOFError means that the process has ended."""
+        now_s = time.monotonic()
+        if restate_node.should_stop():
+            raise restate.TerminalError("cancelled", 409)
+        if self.started_s is None and now_s > self._start_end_s:
+            raise TimeoutError(f"the process of the job has not started in {START_S_MAX} s")
+        if now_s > (self.started_s or math.inf) + self._limit_s:
+            raise TimeoutError(f"the job was ended at its time limit of {self._limit_s:g} s")
+        if self._guard.poll() is not None:
+            self._last_message_s = min(self._last_message_s, now_s + LAST_MESSAGE_S_MAX)
+        if now_s > self._last_message_s:
+            raise EOFError

@@ -88,10 +88,8 @@ class Ended:
     """Whether the process waits for a further order."""
 
 
-def write(
-    stream: BufferedIOBase, message: Order | Started | Call | Outcome[object] | Ended
-) -> None:
-    """Send a message to the other process. Raises OSError if that has ended."""
+def write(stream: BufferedIOBase, message: Started | Call | Ended) -> None:
+    """Send a message to the worker. Raises OSError if that has ended."""
     stream.write(pickle.dumps(message))
     stream.flush()
 
