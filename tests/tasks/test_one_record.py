@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
+from collections import Counter
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import pytest
 import restate
 from restate.entry_codec import JournalValueCodec
 
+import restate_node
 from restate_node.client.steps import attempt_runner
 from restate_node.protocol.invocation.reports import COPIED_BYTES_MAX, output_after
 from restate_node.roles.worker.leader.term_reports import TermReports
@@ -18,6 +23,7 @@ from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.journal import MessageType
 from restate_node.types.wal import AttemptProgress
 from restate_node.wire import journal_codec
+from tests.process.node_processes import eventually
 from tests.tasks.test_deploys import release, with_caller
 from tests.waiting import until
 
@@ -162,3 +168,28 @@ def test_an_empty_value_is_no_output() -> None:
     )
     assert output_after(empty, journal_codec) is None
     assert output_after(null, journal_codec).payload == journal_codec.output(b"null").payload
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_twenty_kills_of_a_node_repeat_no_job(directory: Path) -> None:
+    """Goal: as above, on real processes. How: in each round, one of 16 jobs kills the node just
+    as the others return.
+    """
+    jobs, starts = restate_node.Tasks("Jobs"), Counter()
+
+    @jobs.task
+    async def charge(round_: int, number: int, pid: int) -> int:
+        starts[round_, number] += 1
+        await until(lambda: sum(key[0] == round_ for key in starts) == 16)
+        if number == 0 and starts[round_, number] == 1:
+            asyncio.get_running_loop().call_later(round_ / 2000, os.kill, pid, signal.SIGKILL)
+        return number
+
+    with restate_node.embedded(jobs, directory) as node:
+        for round_ in range(20):
+            pid = node.pid
+            sent = [charge.delay(round_, number, pid) for number in range(16)]
+            assert [job.result(120) for job in sent] == list(range(16))
+            eventually(lambda former=pid: node.pid != former, 120, "the next node")
+    assert len(starts) == 320 and set(starts.values()) == {1}
