@@ -100,7 +100,7 @@ sim: $(VENV)/installed-dev ## all simulators, two seeds at a time: make sim SEED
 chaos: $(VENV)/installed-dev ## three real nodes with faults, under a checked load: make chaos MINUTES=30 SEED=7
 	@exec $(BIN)/python -m tests.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-bench: $(VENV)/installed-dev ## append throughput of a cluster of three processes
+bench: $(VENV)/installed-dev ## append throughput of three nodes; first installs the packages of make dev
 	$(BIN)/python -m benchmarks.append $(ARGS)
 
 lint: style ## style, format, layers
@@ -168,6 +168,7 @@ $(VENV)/installed: pyproject.toml constraints.txt | $(VENV)/created
 
 # uv is several times as fast, but it does not read the settings of pip, such as a mirror.
 $(VENV)/installed-dev: pyproject.toml constraints.txt | $(VENV)/created
+	@echo "Installing the packages for tests and benchmarks into $(VENV). The first time takes a few minutes." >&2
 	$(PIP_INSTALL) uv
 	$(UV_INSTALL) --editable '.[dev]' || $(PIP_INSTALL) --editable '.[dev]'
 	@$(BIN)/python -m compileall -q -j0 restate_node
