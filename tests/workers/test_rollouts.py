@@ -204,6 +204,21 @@ def test_the_calls_of_a_killed_old_worker_move() -> None:
     run(story)
 
 
+def test_a_call_moves_between_two_steps() -> None:
+    """Goal: a deploy does not pause it. How: its first step ends too late for the second."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        old = await shop.release("v1")
+        await shop.begin("running", step_s=4)
+        await shop.release("v2")
+        await old.stop()
+        await until(lambda: shop.shipped or shop.incidents, 60)
+        assert (shop.shipped, shop.incidents) == ({"running": "v2"}, [])
+
+    run(story)
+
+
 def test_a_worker_that_shuts_down_finishes_on_its_next_link() -> None:
     """Goal: the call needs no other version. How: a reset in the first of its two steps."""
 
