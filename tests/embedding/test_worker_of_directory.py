@@ -121,7 +121,7 @@ async def test_a_caller_creates_no_relative_directory(home: Path, worker, monkey
 @pytest.mark.medium
 async def test_a_stop_waits_for_a_long_step(directory: Path, home: Path, worker) -> None:
     """Goal: with default flags the step runs once, and one line names it. How: its subprocess ends
-    only after that line.
+    only after that line, and after a second SIGTERM, as `uv run` sends one under systemd.
     """
     async with restate_node.embedded(None, directory) as node, worker() as stopping:
         await read_until(stopping, b"serving")
@@ -129,10 +129,24 @@ async def test_a_stop_waits_for_a_long_step(directory: Path, home: Path, worker)
         await until((home / "begun").exists, END_S_MAX)
         stopping.terminate()
         await read_until(stopping, f"60 minutes for the running steps of {sent} of Jobs/".encode())
+        stopping.terminate()
         (home / "go").touch()
         assert await node.result(sent, END_S_MAX) == 0
         assert b"the stop waits" not in await stopping.stdout.read()
         assert await stopping.wait() == 0
+
+
+@pytest.mark.medium
+async def test_ctrl_c_ends_the_wait_of_a_stop(directory: Path, home: Path, worker) -> None:
+    """Goal: nobody must sit out the hour. How: Ctrl-C while the stop waits for a step."""
+    async with restate_node.embedded(None, directory) as node, worker() as stopping:
+        await read_until(stopping, b"serving")
+        await node.request("POST", "/Jobs/upload/send")
+        await until((home / "begun").exists, END_S_MAX)
+        stopping.terminate()
+        await read_until(stopping, b"Ctrl-C ends them now")
+        stopping.send_signal(signal.SIGINT)
+        assert await stopping.wait() == 128 + signal.SIGINT
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ LONG_S: Final = 5.0
 """A longer wait for a step is logged."""
 NAMED_MAX: Final = 5
 WAITS: Final = (
-    "the stop waits up to %.0f minutes for the running steps of %s%s: a second signal ends them now"
+    "the stop waits up to %.0f minutes for the running steps of %s%s: Ctrl-C ends them now"
 )
 
 
