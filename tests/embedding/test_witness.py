@@ -30,10 +30,19 @@ for number in (signal.SIGINT, signal.SIGTERM) * 50:
     os.killpg(0, number)
     assert WITNESS.last_signal_s() >= before_s
 """
+AS_UWSGI = """
+import signal
+from restate_node.client.host.witness_client import WITNESS
+
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+WITNESS.start()
+"""
 
 
 @pytest.mark.parametrize(
-    "patch", ["", "from gevent import monkey; monkey.patch_all()"], ids=["plain", "gevent"]
+    "patch",
+    ["", "from gevent import monkey; monkey.patch_all()", AS_UWSGI],
+    ids=["plain", "gevent", "uWSGI"],
 )
 async def test_the_witness_is_never_late(patch: str) -> None:
     """Goal: it knows a signal to the group, and no other. How: ask right after each signal."""
