@@ -1,5 +1,5 @@
-"""Tracks the tasks that wait for the wall clock: timers of partitions, and invocations that wait
-for a retry.
+"""Tracks the tasks that wait for the wall clock: timers of partitions, invocations that wait for a
+retry, and jobs that wait for their task's rate.
 
     Timers.run       ─┐ a probe records the tasks     earliest ─▶ how far time may jump
     Run.run_attempts ─┘ and drops those that ended    wakeup   ─▶ check the clock again
@@ -19,6 +19,8 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Final, TypeAlias
 
+from restate_node.protocol.invocation.jobs import StartWindow
+from restate_node.roles.worker.invoker.job_pacer import POLL_MS
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.roles.worker.leader import timers
@@ -26,6 +28,7 @@ from restate_node.roles.worker.leader.timers import TimerService
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
 from restate_node.runtime.simulated.patching import Original, Patch, around, replaced
 from restate_node.types.execution.attempts import ErrorCode
+from restate_node.types.execution.rules import Rate
 
 FAILURES_MAX: Final = 100
 """This many failures in a row end a test. The policy of the SDK's agents allows 100,000."""
@@ -44,6 +47,8 @@ class TimerTracker:
         """The test's own limit, which holds for all policies."""
         self._watched: dict[Watched, Incarnation | None] = {}
         self._throttles: dict[Throttle, Incarnation | None] = {}
+        self._starts_ms: dict[StartWindow, int] = {}
+        """When each task's rate lets its next job start. That job asks again within `POLL_MS`."""
         self.given_up: set[InvocationRun] = set()
         """Runs that have interrupted their test once."""
 
@@ -54,6 +59,7 @@ class TimerTracker:
             Patch(TimerService, "run", self._watch),
             Patch(InvocationRun, "run_attempts", self._watch),
             around(Throttle, "wait", self._note_throttle),
+            around(StartWindow, "pause_ms", self._note_start),
         ]
 
     def are_throttled(self) -> bool:
@@ -63,11 +69,13 @@ class TimerTracker:
 
     def earliest_ms(self, after_ms: int) -> int | None:
         """The earliest due time of a timer or retry after `after_ms`, or None."""
-        moments = (_due_ms(watched) for watched in self._alive())
+        moments = *map(_due_ms, self._alive()), *self._starts_ms.values()
         return min((at for at in moments if at is not None and at > after_ms), default=None)
 
     def are_late(self, now_ms: int) -> bool:
-        """Whether a task is due but not done, because it waits for the log."""
+        """Whether a task is due but not done, because it waits for the log or its next poll."""
+        if any(at <= now_ms <= at + POLL_MS for at in self._starts_ms.values()):
+            return True
         return any(_is_late(watched, now_ms) for watched in self._alive())
 
     def hopeless(self) -> list[InvocationRun]:
@@ -104,6 +112,14 @@ class TimerTracker:
     def _note_throttle(self, wait: Original, throttle: Throttle, *arguments: object) -> None:
         self._throttles[throttle] = current_incarnation.get()
         wait(throttle, *arguments)
+
+    def _note_start(
+        self, pause: Original, window: StartWindow, rate: Rate | None, now_ms: int
+    ) -> int:
+        self._starts_ms.pop(window, None)
+        if pause_ms := pause(window, rate, now_ms):
+            self._starts_ms[window] = now_ms + pause_ms
+        return pause_ms
 
     def _watch(self, inner: Drive) -> Drive:
         @wraps(inner)

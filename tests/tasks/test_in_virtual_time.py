@@ -102,6 +102,14 @@ async def test_limits_and_expiry(restate: testing.Cluster) -> None:
         await hourly.using(expires_s=60).delay().aresult()
 
 
+async def test_a_rate_holds_for_jobs_without_their_scope(restate: testing.Cluster) -> None:
+    """Goal: time jumps to each start, and no further. How: three sends as over HTTP."""
+    start = restate.time.now()
+    for call in [await restate.send("Jobs/hourly", {}) for _ in range(3)]:
+        await call.attach()
+    assert timedelta(hours=2) <= restate.time.now() - start < timedelta(hours=2, minutes=1)
+
+
 async def test_a_cancellation(restate: testing.Cluster) -> None:
     """Goal: it needs only the id. How: cancel a running job and a waiting one."""
     running = await two_at_a_time_with_a_name_beyond_a_scope.adelay()
