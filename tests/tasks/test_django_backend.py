@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from restate_node.tasks.django import options
 from tests.embedding.embedded_nodes import output_of, restatectl, running
 from tests.ports import HOST, free_ports
 
@@ -27,6 +29,14 @@ async def test_a_site_that_is_its_own_worker(env: dict[str, str]) -> None:
     code, printed = await output_of("-m", "tests.tasks.library.alone", env=env)
     assert code == 0, printed
     assert printed.count("Traceback") == printed.count("library.tasks.fail inv_") == 1
+
+
+@pytest.mark.parametrize("addresses", ["a:1,b:1", ["a:1", "b:1"]])
+def test_the_worker_gets_the_addresses_of_the_site(monkeypatch, addresses) -> None:
+    """Goal: the worker takes each form that `connect` takes. How: look at its flags."""
+    monkeypatch.setattr(options, "settings", SimpleNamespace(SETTINGS_MODULE="shop.settings"))
+    flags = options.BackendOptions.of("default", {"connect": addresses, "service": "Shop"})
+    assert flags.worker_flags() == ("--connect=a:1,b:1", "--name=shop")
 
 
 @pytest.mark.medium
