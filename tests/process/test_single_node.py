@@ -124,6 +124,8 @@ def test_the_cluster_can_be_queried(node: NodeProcess) -> None:
     assert node.ctl_json("sql", "select count(*) as n from sys_invocation") == [{"n": 0}]
     outcome = node.ctl("sql", "select * from nodes, sys_invocation")
     assert outcome.code == 1 and "reads either" in outcome.err and "internal" not in outcome.err
+    tables = [row["table_name"] for row in node.ctl_json("sql", "SHOW tables;")]
+    assert {"nodes", "sys_invocation", "state"} <= set(tables) and len(set(tables)) == len(tables)
 
 
 def test_health_and_metrics_are_on_the_fabric_port(node: NodeProcess) -> None:

@@ -24,6 +24,7 @@ from restate_node.wire.pb.methods import ClusterCtrlSvc
 
 app = single()
 _MISSING_TABLE: Final = re.compile(r"table 'restate\.public\.([^']*)' not found")
+_SHOW_TABLES: Final = re.compile(r"\s*show\s+tables[\s;]*", re.IGNORECASE)
 
 
 @command(app, "sql")
@@ -39,6 +40,7 @@ async def sql(
 
     Each node contributes rows to the last four. The command reports nodes that do not answer. A
     query may read the tables of the admin API instead, such as sys_invocation and state.
+    `show tables` lists both kinds.
 
     Examples:
       restatectl sql "select name, state from nodes"
@@ -74,6 +76,9 @@ async def sql(
             for response in responses
             for warning in response.warnings
         )
+        if _SHOW_TABLES.fullmatch(query):
+            own, others = answer.objects(), await _of_admin_api(session, query)
+            answer = ResultSet.of([*(row for row in others if row not in own), *own])
     objects = answer.objects()
     blocks: tuple[Block, ...] = (
         answer.table(),
