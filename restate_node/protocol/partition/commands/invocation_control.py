@@ -172,7 +172,8 @@ def terminate(
         record = record.with_(retention=Retention(0, 0))
     if record.stage is Stage.INVOKED:
         context.effects.append(StopRun(invocation))
-    for callee in _open_calls(context, invocation):
+    # Most invocations of a backlog have only their input, so they need no scan.
+    for callee in _open_calls(context, invocation) if record.entries > 1 else ():
         context.send(partition_key_of_id(callee), Terminate(callee))
     reason = TerminationKind.KILLED if failure is KILLED else TerminationKind.CANCELLED
     complete(context, invocation, ended_by(context, invocation, record, reason), failure)

@@ -185,9 +185,10 @@ def end_stream(
 
     The uncommitted text of the last attempt is kept only if the invocation has an output.
     """
-    if record.outcome is None:
+    has_stream = table.read_head(context.rows, invocation).length > 0
+    if has_stream and record.outcome is None:
         take_back(context, invocation, table.drafts(context.rows, invocation))
-    return table.read_head(context.rows, invocation).length > 0
+    return has_stream
 
 
 # ---------------------------------------------------------------- restarts
