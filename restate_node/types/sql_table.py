@@ -74,6 +74,8 @@ class SqlTable:
     names: tuple[str, ...] = field(init=False)
     known: frozenset[str] = field(init=False)
     """The names of the columns as a set, for lookups."""
+    sized: frozenset[str] = field(init=False)
+    """The names of the columns whose values may be large."""
 
     def __post_init__(self) -> None:
         names = tuple(column.name for column in self.columns)
@@ -82,6 +84,8 @@ class SqlTable:
         assert located.issubset(names), f"{self.name} lacks one of {located}"
         object.__setattr__(self, "names", names)
         object.__setattr__(self, "known", frozenset(names))
+        sized = (c.name for c in self.columns if c.type in (ColumnType.TEXT, ColumnType.BYTES))
+        object.__setattr__(self, "sized", frozenset(sized))
 
     @property
     def partition_key_column(self) -> str | None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Final, cast
 
 import msgspec
@@ -148,7 +149,25 @@ def describe(entry: Entry, called: CalleeInfo = _UNKNOWN) -> RenderedEntry:
         return _known_command(entry, called)
     except MalformedMessage as error:
         content = {"error": str(error)}
-        return RenderedEntry(f"Malformed: {entry.kind:#06x}", None, content, content)
+        return RenderedEntry(_malformed(entry.kind), None, content, content)
+
+
+@cache
+def entry_type(kind: int) -> str:
+    """The type of the entries of this kind, such as `Command: Call`."""
+    if kind >= FIRST_CUSTOM:
+        return "Command: Custom"
+    if kind == MessageType.SIGNAL_NOTIFICATION:
+        return "Notification: Signal"
+    if kind in _SHORT and is_notification(kind):
+        return f"Notification: {_SHORT[MessageType(kind)].removesuffix('Completion')}"
+    if kind in _SHORT and is_command(kind):
+        return f"Command: {command_type(kind)}"
+    return _malformed(kind)
+
+
+def _malformed(kind: int) -> str:
+    return f"Malformed: {kind:#06x}"
 
 
 def command_type(kind: int) -> str:
@@ -259,7 +278,7 @@ def _call(entry: Entry, short: str, call: does.Call, called: CalleeInfo) -> Rend
     full = {"request": request, **follows, "name": name}
     lite = {**asked, **follows, **({"name": name} if name else {})}
     contents = {"Command": {short: full}}, {"Command": {short: lite}}
-    return RenderedEntry(f"Command: {short}", name, *contents, call=call)
+    return RenderedEntry(entry_type(entry.kind), name, *contents, call=call)
 
 
 def shown_headers(headers: Iterable[Header]) -> list[dict[str, str]]:
@@ -340,7 +359,7 @@ def _command(
     named = {"name": name} if name else {}
     content = {"Command": {short: {**lite, **full, "name": name}}}
     lite_content = {"Command": {short: {**lite, **named}}}
-    return RenderedEntry(f"Command: {short}", name, content, lite_content, **columns)
+    return RenderedEntry(entry_type(entry.kind), name, content, lite_content, **columns)
 
 
 # ---------------------------------------------------------------- notifications
@@ -356,12 +375,12 @@ def _notification(entry: Entry) -> RenderedEntry:
         full: dict[str, Any] = {"Completion": {short: completed}}
     else:
         signal = _signal_id(identity)
-        short, kind = "Signal", "Signal"
+        kind = "Signal"
         number = {f"Signal{key}": value for key, value in signal.items()}
         full = {"Signal": {"id": signal, **result}}
     lite = {"ty": kind, "id": number, "result": _lite_result(entry)}
     contents = {"Notification": full}, {"Notification": lite}
-    return RenderedEntry(f"Notification: {short}", None, *contents)
+    return RenderedEntry(entry_type(entry.kind), None, *contents)
 
 
 def _result(entry: Entry) -> dict[str, Any]:

@@ -12,13 +12,27 @@ from functools import cache
 
 import pytest
 
-from restate_node.roles.worker.queries.introspection import _KINDS
 from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.introspection import USER_TABLES, SqlTable
 from tests.tidy.sources import functions, of_package
 
 MODULES = ("/roles/worker/queries/", "/roles/admin/sql/", "/node/serving/node_rows.py")
-MAKERS = {name: kind.values.__name__ for name, kind in _KINDS.items()} | {
+MAKERS = {
+    "sys_invocation": "_INVOCATION_COLUMNS",
+    "sys_invocation_status": "STORED_COLUMNS",
+    "sys_invocation_state": "_RUN_COLUMNS",
+    "sys_journal": "_ENTRY_COLUMNS",
+    "sys_journal_events": "_EVENT_COLUMNS",
+    "state": "_STATE_COLUMNS",
+    "sys_inbox": "_INBOX_COLUMNS",
+    "sys_keyed_service_status": "_HOLDER_COLUMNS",
+    "sys_promise": "_PROMISE_COLUMNS",
+    "sys_vqueues": "_QUEUE_ENTRY_COLUMNS",
+    "sys_vqueue_entry_status": "_QUEUE_ENTRY_COLUMNS",
+    "sys_vqueue_meta": "_QUEUE_COLUMNS",
+    "sys_scheduler": "_SCHEDULER_COLUMNS",
+    "sys_user_limits": "_COUNTER_COLUMNS",
+    "sys_locks": "_LOCK_COLUMNS",
     "sys_service": "_service_rows",
     "sys_deployment": "_deployment_row",
     "sys_rules": "_rule_row",
@@ -33,7 +47,7 @@ MAKERS = {name: kind.values.__name__ for name, kind in _KINDS.items()} | {
     "bifrost_read_streams": "answer _reader_values",
     "workers": "answer _connected_values",
 }
-"""The functions in `MODULES` that make the rows of each table."""
+"""The functions and constants in `MODULES` that make the rows of each table."""
 
 
 @pytest.mark.parametrize("table", [*USER_TABLES, *CLUSTER_TABLES], ids=lambda table: table.name)

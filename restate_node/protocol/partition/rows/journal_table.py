@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -37,7 +37,10 @@ EVENT: Final = b"je"
 POINT_READS_MAX: Final = 4
 
 _INDEX: Final = struct.Struct(">I")
+_ENTRY_KEY: Final = struct.Struct(f">{len(ENTRY)}x{RAW_ID_BYTES}sI")
 _HEAD: Final = struct.Struct(">HQ")
+HEAD_BYTES: Final = _HEAD.size
+"""What the row of an entry has before its payload."""
 _COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
 _PASSED_EVENT: Final = b"\x03"
 
@@ -190,30 +193,38 @@ def without_entries(invocation: RawInvocationId, length: int) -> list[Mutation]:
 
 def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:
     """Decode a row from a scan. Raises CorruptTable."""
-    invocation, index = split_entry_key(key)
+    [(invocation, index)] = split_entry_keys([key])
     return invocation, _row(invocation, index, value)
 
 
-def time_and_size(key: bytes, value: bytes) -> tuple[int, int]:
-    """When an entry was added, and the size of its stored payload. Raises CorruptTable."""
-    return decode_entry(key, value[: _HEAD.size])[1].at_ms, len(value) - _HEAD.size
+def split_entry_keys(keys: Sequence[bytes]) -> list[tuple[RawInvocationId, int]]:
+    """The invocation and the index in each key of an entry. Raises CorruptTable."""
+    try:
+        return list(map(_ENTRY_KEY.unpack, keys))
+    except struct.error:
+        key = next(key for key in keys if len(key) != _ENTRY_KEY.size)
+        raise CorruptTable(f"malformed key {key.hex()} of a journal entry") from None
 
 
-def split_entry_key(key: bytes) -> tuple[RawInvocationId, int]:
-    """The invocation and the index in the key of an entry. Raises CorruptTable."""
-    start = len(ENTRY)
-    if len(key) != start + RAW_ID_BYTES + _INDEX.size:
-        raise CorruptTable(f"malformed key {key.hex()} of a journal entry")
-    invocation = RawInvocationId(key[start : start + RAW_ID_BYTES])
-    return invocation, _INDEX.unpack_from(key, start + RAW_ID_BYTES)[0]
+def entry_heads(keys: Sequence[bytes], values: Sequence[bytes]) -> list[tuple[int, int]]:
+    """The kind of each entry, and when it was added. Raises CorruptTable."""
+    try:
+        return list(map(_HEAD.unpack_from, values))
+    except struct.error:
+        _, key = min(zip(map(len, values), keys, strict=True))
+        raise _malformed(*split_entry_keys([key])[0]) from None
 
 
 def _row(invocation: RawInvocationId, index: int, raw: bytes) -> JournalRow:
     try:
         kind, at_ms = _HEAD.unpack_from(raw)
     except struct.error:
-        raise CorruptTable(f"malformed entry {index} of {id_text(invocation)}") from None
+        raise _malformed(invocation, index) from None
     return JournalRow(index, Entry(kind, raw[_HEAD.size :]), at_ms)
+
+
+def _malformed(invocation: RawInvocationId, index: int) -> CorruptTable:
+    return CorruptTable(f"malformed entry {index} of {id_text(invocation)}")
 
 
 def _entry_key(invocation: RawInvocationId, index: int) -> bytes:

@@ -58,6 +58,11 @@ def without_result(key: bytes, row: bytes) -> bytes:
     return row[len(SPLIT_MARK) :] if is_split(key, row) else row
 
 
+def without_results(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    """`without_result` for each row of a scan. Few rows begin with the mark."""
+    return [row if row[1][:1] != SPLIT_MARK else (row[0], without_result(*row)) for row in rows]
+
+
 def joined(key: bytes, row: bytes, result: bytes | None) -> bytes:
     """Put a separately stored result back into its invocation's row. Raises CorruptTable."""
     invocation = RawInvocationId(key[KIND_BYTES:])

@@ -19,7 +19,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
-from itertools import islice
+from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, Final
 
@@ -38,6 +38,9 @@ FIRST_ROWS: Final = 2
 """The extra rows in a partition's first page, beyond its expected share, since shares differ."""
 ROW_BYTES_MAX: Final = 256 * 1024
 """The size limit for rows that are read in pages."""
+FIRST_PAGE_ROWS: Final = 256
+"""The rows in a partition's first page by key. A query with a limit often needs no more."""
+PAGE_ROWS_MAX: Final = 4096
 GROWTH: Final = 2
 """A partition's next page grows by this factor if it had more rows than expected."""
 PORTION_ROWS_MAX: Final = 256
@@ -100,7 +103,9 @@ class PartitionScan:
     ) -> None:
         """Scan these reads. With `is_exact`, reject rows that were not read as requested."""
         self._read_page = read_page
-        self._reads = [replace(read, row_bytes_max=ROW_BYTES_MAX) for read in reads]
+        self._reads = [
+            replace(read, rows_max=FIRST_PAGE_ROWS, row_bytes_max=ROW_BYTES_MAX) for read in reads
+        ]
         self._memory = memory
         self._is_exact = is_exact
 
@@ -127,6 +132,7 @@ class PartitionScan:
             replace(
                 read,
                 after=page.after,
+                rows_max=PAGE_ROWS_MAX,
                 reading=page.reading,
                 row_bytes_max=max(ROW_BYTES_MAX, page.large_row_bytes),
             )
@@ -134,7 +140,7 @@ class PartitionScan:
             if page.after is not None
         ]
         self._reads = unfinished + rest
-        return [row for page in pages for row in page.rows]
+        return list(chain.from_iterable(page.rows for page in pages))
 
 
 class _PartitionCursor:

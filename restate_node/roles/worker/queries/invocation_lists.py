@@ -8,7 +8,7 @@ The index has the stored stages. Only the leader's invoker knows which invocatio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -28,13 +28,9 @@ from restate_node.protocol.partition.invocation_groups import (
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION
-from restate_node.roles.worker.queries.invocation_rows import (
-    PartitionView,
-    Wanted,
-    invocation_values,
-    status_of_run,
-    status_values,
-)
+from restate_node.roles.worker.queries.fields import RowBatch, TableLayout
+from restate_node.roles.worker.queries.invocation_rows import status_of_run
+from restate_node.roles.worker.queries.partition_view import PartitionView
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.introspection import (
     COUNTED_COLUMNS,
@@ -69,18 +65,15 @@ _OLDEST: Final = frozenset(["created_at", "id"])
 
 
 def read_listed(
-    view: PartitionView,
-    table: SqlTable,
-    request: ReadRows,
-    wanted: Wanted,
-    is_late: Callable[[], bool],
+    view: PartitionView, layout: TableLayout, request: ReadRows, is_late: Callable[[], bool]
 ) -> Rows | None:
     """Read a page in the requested way; None if it can only be read by key."""
     if not view.index.is_complete or request.invocation is not None or request.key is not None:
         return None
-    known = view.index.groups
+    known, table = view.index.groups, layout.table
     groups = _fitting(known, table, request)
     if request.reading in _COUNTING:
+        wanted = table.known if request.columns is None else frozenset(request.columns)
         counted = _COUNTING[request.reading](view, table, groups, wanted)
         if counted is None:
             return None
@@ -89,13 +82,14 @@ def read_listed(
     if request.after and not request.after.startswith(POSITION):
         return None
     if request.reading is Reading.ONE_OF_EACH_KEY:
-        return _one_of_each_key(view, table, groups, request, wanted, is_late)
+        found = _one_of_each_key(view, groups, request.after)
+        return _page_of(view, layout, request, found, is_late)
     if request.reading is Reading.SELECTED:
         selected = sum(_expected(group, request) for group in groups.values())
         if selected * COST_BY_TIME > sum(group.size for group in known.values()):
             return None
         request = replace(request, reading=Reading.NEWEST_FIRST)
-    return _by_time(view, table, list(groups.values()), request, wanted, is_late)
+    return _by_time(view, layout, list(groups.values()), request, is_late)
 
 
 def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
@@ -172,17 +166,26 @@ def _created(group: InvocationGroup, request: ReadRows) -> TimeRange:
 # ---------------------------------------------------------------- by time
 
 
+def stored_invocations(
+    view: PartitionView, invocations: Iterable[RawInvocationId]
+) -> list[tuple[bytes, bytes]]:
+    """The keys and values of invocations that an index names."""
+    stored: list[tuple[bytes, bytes]] = []
+    for invocation in invocations:
+        row = view.store.get(key := INVOCATION + invocation)
+        assert row is not None, f"an index has {id_text(invocation)}, the table has not"
+        stored.append((key, row))
+    return stored
+
+
 def _by_time(
     view: PartitionView,
-    table: SqlTable,
+    layout: TableLayout,
     groups: list[InvocationGroup],
     request: ReadRows,
-    wanted: Wanted,
     is_late: Callable[[], bool],
 ) -> Rows:
-    order = _ORDERS[request.reading]
-    values = invocation_values if table is SYS_INVOCATION else status_values
-    rows: list[list[Any]] = []
+    order, through_ms = _ORDERS[request.reading], request.through_ms
     found = in_order(
         view.store,
         groups,
@@ -190,19 +193,45 @@ def _by_time(
         _indexed(request.after),
         lambda group: _created(group, request) if order.by_creation else ALWAYS,
     )
+    return _page_of(
+        view,
+        layout,
+        request,
+        found,
+        is_late,
+        lambda last: through_ms is None or order.is_beyond(last.at_ms, through_ms),
+    )
+
+
+def _page_of(
+    view: PartitionView,
+    layout: TableLayout,
+    request: ReadRows,
+    found: Iterator[IndexedInvocation],
+    is_late: Callable[[], bool],
+    may_end_with: Callable[[IndexedInvocation], bool] = lambda _: True,
+) -> Rows:
+    """Read the rows of these invocations, until the page is full or late."""
+    filters = {} if request.statuses is None else {"status": request.statuses}
+    rows: list[list[Any]] = []
+    some: list[RawInvocationId] = []
+
+    def decode() -> None:
+        batch = RowBatch.of(view, stored_invocations(view, some))
+        rows.extend(layout.rows(layout.select(batch, filters), request.columns))
+        some.clear()
+
     for examined, indexed in enumerate(found, 1):
-        key = INVOCATION + indexed.invocation
-        raw = view.store.get(key)
-        assert raw is not None, f"the index has {id_text(indexed.invocation)}, the table has not"
-        row = values(view, key, raw, wanted)
-        if row is not None and (request.statuses is None or row["status"] in request.statuses):
-            rows.append(table.row(row, request.columns))
-        is_due = examined % INVOCATIONS_AT_ONCE == 0 and (examined >= INVOCATIONS_MAX or is_late())
-        is_through = request.through_ms is None or order.is_beyond(
-            indexed.at_ms, request.through_ms
-        )
-        if (len(rows) >= request.rows_max and is_through) or is_due:
+        some.append(indexed.invocation)
+        may_be_full = len(rows) + len(some) >= request.rows_max and may_end_with(indexed)
+        is_checked = examined % INVOCATIONS_AT_ONCE == 0
+        if may_be_full or is_checked:
+            decode()
+        is_due = is_checked and (examined >= INVOCATIONS_MAX or is_late())
+        if (may_be_full and len(rows) >= request.rows_max) or is_due:
             return Rows(rows, _position(indexed), request.reading)
+    if some:
+        decode()
     return Rows(rows, None, request.reading)
 
 
@@ -219,43 +248,26 @@ def _indexed(after: bytes) -> IndexedInvocation | None:
 
 
 def _one_of_each_key(
-    view: PartitionView,
-    table: SqlTable,
-    groups: dict[GroupKey, InvocationGroup],
-    request: ReadRows,
-    wanted: Wanted,
-    is_late: Callable[[], bool],
-) -> Rows:
-    """Read one completed invocation for each key, one index group after another.
+    view: PartitionView, groups: dict[GroupKey, InvocationGroup], position: bytes
+) -> Iterator[IndexedInvocation]:
+    """Find one completed invocation for each key, one index group after another.
 
-    `request.after` is the position in the first group that is not fully read.
+    In these positions, the number of the group stands for the time.
     """
-    values = invocation_values if table is SYS_INVOCATION else status_values
-    rows: list[list[Any]] = []
-    last = _indexed(request.after) or IndexedInvocation(0, RawInvocationId(b""))
+    last = _indexed(position) or IndexedInvocation(0, RawInvocationId(b""))
     ended = [(g.number, t, g) for t, g in groups.items() if t.stage is Stage.COMPLETED]
     for number, traits, group in sorted(ended):
-        if number < last.at_ms:
-            continue
-        after = last.invocation if number == last.at_ms else b""
-        for invocation in one_of_each_key(view.store, traits, group, after):
-            key = INVOCATION + invocation
-            raw = view.store.get(key)
-            assert raw is not None, f"the index has {id_text(invocation)}, the table has not"
-            row = values(view, key, raw, wanted)
-            assert row is not None, f"the index has {id_text(invocation)}, which is deleted"
-            rows.append(table.row(row, request.columns))
-            is_due = len(rows) % INVOCATIONS_AT_ONCE == 0 and (
-                len(rows) >= INVOCATIONS_MAX or is_late()
-            )
-            if len(rows) >= request.rows_max or is_due:
-                return Rows(rows, _position(IndexedInvocation(number, invocation)), request.reading)
-    return Rows(rows, None, request.reading)
+        if number >= last.at_ms:
+            after = last.invocation if number == last.at_ms else b""
+            for invocation in one_of_each_key(view.store, traits, group, after):
+                yield IndexedInvocation(number, invocation)
 
 
 # ---------------------------------------------------------------- counted
 
 
+Wanted = frozenset[str]
+"""The columns that the query reads."""
 Counted = list[tuple[dict[str, Any], int]]
 """Values that invocations have in common, and how many have them."""
 

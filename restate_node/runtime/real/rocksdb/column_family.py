@@ -142,21 +142,20 @@ def _rows(
         rows.seek_to_last()
     else:
         rows.seek(iterator.start)
-    advance = rows.prev if reverse else rows.next
+    advance, key_of, value_of = rows.prev if reverse else rows.next, rows.key, rows.value
     found: list[tuple[bytes, bytes]] = []
-    size_bytes = 0
-    while rows.valid():
-        key: bytes = rows.key()
-        if key < iterator.start:  # going backwards, where no bound stops us
+    size_bytes, due_s = 0, iterator.due_s
+    while (key := key_of()) is not None:
+        if reverse and key < iterator.start:  # No bound stops an iterator that goes backwards.
             break
-        value: bytes = b"" if keys_only else rows.value()
-        size_bytes += len(key) - prefix_length + len(value)
-        if found and size_bytes > bytes_max:
+        key, value = key[prefix_length:], b"" if keys_only else value_of()
+        size_bytes += len(key) + len(value)
+        if size_bytes > bytes_max and found:
             break
-        found.append((key[prefix_length:], value))
+        found.append((key, value))
         if len(found) >= rows_max or size_bytes >= bytes_max:  # the next may be a large one
             break
-        if iterator.due_s and len(value) >= LOG_BLOB_BYTES_MIN and monotonic() > iterator.due_s:
+        if due_s and len(value) >= LOG_BLOB_BYTES_MIN and monotonic() > due_s:
             break
         advance()
     # An iterator that hits corruption just becomes invalid. Only its status has the error.

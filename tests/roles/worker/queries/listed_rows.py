@@ -16,7 +16,7 @@ from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import InMemoryScan, Restriction, RowScan
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.roles.worker.queries.invocation_lists import read_bound
-from restate_node.roles.worker.queries.invocation_rows import PartitionView, QueryTables
+from restate_node.roles.worker.queries.partition_view import PartitionView, QueryTables
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.execution.invocations import (
     Failure,

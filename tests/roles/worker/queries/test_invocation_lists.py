@@ -19,7 +19,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
 )
 from restate_node.protocol.partition.rows.tables import Mutation, write_applied
 from restate_node.roles.worker.queries.introspection import read_rows
-from restate_node.roles.worker.queries.invocation_rows import PartitionView
+from restate_node.roles.worker.queries.partition_view import PartitionView
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore, store_path
 from restate_node.runtime.ports import Disk, StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import STATE, StateOwner, owner_prefix
 from restate_node.roles.worker.queries.introspection import FEW_OBJECTS, read_rows
-from restate_node.roles.worker.queries.invocation_rows import PartitionView
+from restate_node.roles.worker.queries.partition_view import PartitionView
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partition_keys import partition_key_of_key

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
 from restate_node.protocol.partition.rows.journal_table import write_entry
-from restate_node.protocol.partition.rows.tables import StateOwner, write_state
+from restate_node.protocol.partition.rows.tables import CorruptTable, StateOwner, write_state
 from restate_node.roles.worker.queries.introspection import EXAMINED_MAX, FIRST_SCAN_ROWS, read_rows
-from restate_node.roles.worker.queries.invocation_rows import PartitionView
+from restate_node.roles.worker.queries.partition_view import PartitionView
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import Caller, Failure, Origin, Retention, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
@@ -148,3 +148,66 @@ def test_invocations_of_a_key_are_found_by_their_place() -> None:
     found = read_rows(view(tables), ReadRows(P0, "sys_invocation", key="mine"))
     assert len(found.rows) == 1
     assert found.after is None
+
+
+def test_columns_are_decoded_only_for_rows_that_pass() -> None:
+    """Goal: a filter saves the work for the other columns. How: only the invocation of the wanted
+    service makes the leader look for its attempts.
+    """
+    tables, asked = Tables(scan_max=100), []
+    for number, target in enumerate([GREETER, counter("a"), GREETER]):
+        tables.write([write_invocation(raw_id(number, number), record(Stage.INVOKED, target))])
+    watched = replace(view(tables), invoker=SimpleNamespace(find=asked.append))
+    request = ReadRows(P0, "sys_invocation", service="Counter", columns=("retry_count",))
+    assert read_rows(watched, request).rows == [[None]]
+    assert asked == [raw_id(1, 1)]
+
+
+@pytest.mark.parametrize(
+    "column", ["entry_type", "appended_at", "raw_length", "raw", "name", "entry_json"]
+)
+def test_a_corrupt_entry_fails_the_page(column: str) -> None:
+    """Goal: no column has a guessed value, and the error names the entry. How: one row among
+    others is shorter than its head.
+    """
+    tables, entry = Tables(scan_max=100), Entry(MessageType.SLEEP_COMMAND, b"")
+    rows = [write_entry(raw_id(1, 1), index, entry, 5) for index in range(6)]
+    tables.write(rows)
+    tables.rows[rows[4].key] = b"\x04\x0c"
+    with pytest.raises(CorruptTable, match="malformed entry 4 of inv_1"):
+        read_rows(view(tables), ReadRows(P0, "sys_journal", columns=(column,)))
+
+
+@pytest.mark.parametrize("table", ["sys_invocation", "sys_invocation_status", "sys_vqueues"])
+def test_a_corrupt_invocation_is_not_counted(table: str) -> None:
+    """Goal: a count fails, since the record says whether it is a row. How: a record that is cut."""
+    tables, row = Tables(), write_invocation(raw_id(1, 1), record(Stage.COMPLETED))
+    tables.rows = {row.key: cast("bytes", row.value)[:-1]}
+    with pytest.raises(CorruptTable):
+        read_rows(view(tables), ReadRows(P0, table, columns=()))
+
+
+def test_the_type_of_an_entry_is_the_stored_one() -> None:
+    """Goal: the type does not depend on the other columns, and damage stays visible. How: a message
+    that cannot be decoded, and a kind that does not exist.
+    """
+    tables = Tables(scan_max=100)
+    entries = Entry(MessageType.SLEEP_COMMAND, b"\xff\xff"), Entry(0x0777, b"")
+    tables.write([write_entry(raw_id(1, 1), at, entry, 5) for at, entry in enumerate(entries)])
+    alone = read_rows(view(tables), ReadRows(P0, "sys_journal", columns=("entry_type",))).rows
+    assert alone == [["Command: Sleep"], ["Malformed: 0x0777"]]
+    request = ReadRows(P0, "sys_journal", columns=("entry_type", "entry_json"), rows_max=1)
+    [[kind, text]] = read_rows(view(tables), request).rows
+    assert kind == "Command: Sleep" and text.startswith('{"error":')
+
+
+def test_neighbouring_objects_keep_their_own_state() -> None:
+    """Goal: an owner is decoded once for its rows, and for no others. How: keys and scopes of which
+    one begins like the other.
+    """
+    tables = Tables(scan_max=100)
+    wanted = [[scope, key, name] for scope in (None, "s") for key in ("k", "kk") for name in "ab"]
+    for scope, key, name in wanted:
+        tables.write([write_state(StateOwner(1, "Counter", key, scope), name, b"")])
+    request = ReadRows(P0, "state", columns=("scope", "service_key", "key"))
+    assert sorted(read_rows(view(tables), request).rows, key=str) == sorted(wanted, key=str)
