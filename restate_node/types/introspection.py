@@ -503,6 +503,9 @@ COUNTED_COLUMNS: Final = frozenset(
 )
 """The columns by which invocations can be counted."""
 
+ATTEMPT_COLUMNS: Final = SYS_INVOCATION_STATE.known - {"partition_key", "id", "in_flight"}
+"""The columns about attempts. In `sys_invocation`, they are null for a completed invocation."""
+
 ORDERS: Final = frozenset(["created_at", "modified_at"])
 """The columns by which invocations can be read in order."""
 

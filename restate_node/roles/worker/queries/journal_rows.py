@@ -41,7 +41,14 @@ from restate_node.types.execution.journal import CompletionId, Entry
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.wire import journal_codec
-from restate_node.wire.journal_rendering import CalleeInfo, LargeText, call_of, describe, entry_type
+from restate_node.wire.journal_rendering import (
+    CalleeInfo,
+    LargeText,
+    RenderedEntry,
+    call_of,
+    describe,
+    entry_type,
+)
 from restate_node.wire.value_splitter import with_values
 
 
@@ -68,9 +75,12 @@ def _raw_length(row: bytes, large: LargeCell | None, _head: object) -> int:
     return len(row) - HEAD_BYTES if large is None else len(large)
 
 
-def _json(entry: Entry, large: LargeCell | None, called: CalleeInfo) -> str | LargeText:
-    whole = entry if large is None else Entry(entry.kind, b"".join(large.pieces()))
-    return describe(whole, called).json
+def _json(
+    rendered: RenderedEntry, entry: Entry, large: LargeCell | None, called: CalleeInfo
+) -> str | LargeText:
+    if large is None:
+        return rendered.json
+    return describe(Entry(entry.kind, b"".join(large.pieces())), called).json
 
 
 def _value_start(view: PartitionView, value: bytes | None) -> bytes | None:
@@ -131,7 +141,7 @@ _ENTRY_COLUMNS: Final[Columns] = {
     "name": _RENDERED.map(lambda text: text.name),
     "sleep_wakeup_at": _RENDERED.map(lambda text: text.wake_up_ms),
     "promise_name": _RENDERED.map(lambda text: text.promise),
-    "entry_json": combine(_json, _ENTRY, _LARGE_PAYLOAD, _CALLED),
+    "entry_json": combine(_json, _RENDERED, _ENTRY, _LARGE_PAYLOAD, _CALLED),
     "entry_lite_json": _RENDERED.map(lambda text: text.lite_json),
     "value_start": combine(_value_start, VIEW, _RENDERED_VALUE),
     "value_length": combine(_value_length, VIEW, _RENDERED_VALUE),

@@ -8,7 +8,7 @@ from restate_node.roles.admin.sql.arrow import Expression, pa, pc
 from restate_node.roles.admin.sql.arrow_tables import schema_of
 from restate_node.roles.admin.sql.planning.pushdown import VALUES_MAX, restriction_of
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
-from restate_node.types.introspection import STATE, SYS_INVOCATION
+from restate_node.types.introspection import STATE, STATUSES, SYS_INVOCATION
 
 KEY, SERVICE, PARTITION = (pc.field(n) for n in ("service_key", "service_name", "partition_key"))
 
@@ -102,3 +102,21 @@ def test_too_many_values_are_not_worth_it() -> None:
 def test_the_prefix_of_keys_is_found(expression: Expression, prefix: str) -> None:
     """Goal: only a range that lies within a prefix narrows a read. How: table."""
     assert restriction_of(STATE, schema_of(STATE), expression).key_prefix == prefix
+
+
+@pytest.mark.parametrize(
+    ("expression", "reads_completed"),
+    [
+        (pc.field("retry_count") > number(1), False),
+        (pc.field("last_failure").is_valid(), False),
+        (pc.field("last_failure").is_null(), True),
+        ((pc.field("retry_count") > number(1)) | (pc.field("target") == text("a/b")), True),
+        (pc.field("target") == text("retry_count"), True),
+    ],
+)
+def test_a_filter_on_attempts_skips_completed_invocations(
+    expression: Expression, reads_completed: bool
+) -> None:
+    """Goal: the search for failing calls does not cost the whole history. How: table."""
+    statuses = restriction_of(SYS_INVOCATION, schema_of(SYS_INVOCATION), expression).statuses
+    assert statuses == (None if reads_completed else STATUSES["sys_invocation"] - {"completed"})

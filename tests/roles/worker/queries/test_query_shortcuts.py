@@ -64,6 +64,8 @@ async def test_generated_queries_answer_as_without_shortcuts(seed: int) -> None:
         "select status, count(*) from T where status = '' group by rollup(status)",
         "select status, count(*) from T group by 1 order by 1 limit 1 + 1",
         "select sum(length(status)) from T",
+        "select id from T where retry_count >= 0 order by id",
+        "select id from T where next_retry_at is null order by id",
         "select arrow_typeof(sum(1::decimal(5, 1))) from T",
         "select upper(status), avg(length(status)) from T group by 1 order by 1",
         "select id, (select count(id) from public.T) from T order by created_at, id limit 2",

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from restate_node.roles.admin.sql.arrow import DataType, Expression, Schema, ds, fs, pa, pc
 from restate_node.roles.admin.sql.sources import Restriction, Times
-from restate_node.types.introspection import LISTED_TABLES, STATE, STATUSES
+from restate_node.types.introspection import ATTEMPT_COLUMNS, LISTED_TABLES, STATE, STATUSES
 from restate_node.types.sql_table import SqlTable
 
 VALUES_MAX: Final = 128
@@ -91,7 +91,7 @@ def _of_invocations(table: SqlTable, schema: Schema, expression: Expression) -> 
     if "target_handler_name" in text:
         handlers = _proved(expression, schema, "target_handler_name", texts)
     return {
-        "statuses": _possible(expression, schema, "status", STATUSES[table.name]),
+        "statuses": _statuses(expression, schema, STATUSES[table.name]),
         "handlers": handlers,
         "has_failed": _has_failed(expression, schema),
         "deployments": _deployments(expression, schema, texts),
@@ -103,16 +103,39 @@ def _of_invocations(table: SqlTable, schema: Schema, expression: Expression) -> 
 def _deployments(
     expression: Expression, schema: Schema, guesses: Sequence[str]
 ) -> frozenset[str] | None:
-    """The pinned deployments for which a completed invocation can pass the filter; None for any.
-
-    It uses the fact that a completed invocation has no last attempt.
-    """
+    """The pinned deployments for which a completed invocation can pass the filter; None for any."""
     if "pinned_deployment_id" not in str(expression):
         return None
-    ended = pc.field("status") == "completed"
-    if "last_attempt_deployment_id" in schema.names:
-        ended &= pc.field("last_attempt_deployment_id").is_null()
+    ended = _has_status("completed", _attempt_columns(expression, schema))
     return _proved(expression, schema, "pinned_deployment_id", guesses, ended)
+
+
+def _statuses(
+    expression: Expression, schema: Schema, values: frozenset[str]
+) -> frozenset[str] | None:
+    """The statuses that can pass the filter; None if all can.
+
+    Since each is tested, this also works for `!=` and `not in`.
+    """
+    attempt_columns = _attempt_columns(expression, schema)
+    if "status" not in str(expression) and not attempt_columns:
+        return None
+    cases = sorted(values)
+    possible = _satisfiable(expression, schema, [_has_status(s, attempt_columns) for s in cases])
+    return None if len(possible) == len(cases) else frozenset(cases[at] for at in possible)
+
+
+def _has_status(status: str, attempt_columns: Sequence[str]) -> Expression:
+    """What is known of an invocation with this status: a completed one has no attempts."""
+    known = pc.field("status") == status
+    for column in attempt_columns if status == "completed" else ():
+        known &= pc.field(column).is_null()
+    return known
+
+
+def _attempt_columns(expression: Expression, schema: Schema) -> list[str]:
+    text = str(expression)
+    return [name for name in schema.names if name in ATTEMPT_COLUMNS and name in text]
 
 
 def _has_failed(expression: Expression, schema: Schema) -> bool | None:
@@ -149,21 +172,6 @@ def _times(expression: Expression, schema: Schema, column: str) -> Times:
         max((time for at, time in enumerate(times) if at not in before), default=None),
         min((time for at, time in enumerate(times) if at not in behind), default=None),
     )
-
-
-def _possible(
-    expression: Expression, schema: Schema, column: str, values: frozenset[str]
-) -> frozenset[str] | None:
-    """The members of `values` that can pass the filter in this column; None if all can.
-
-    `values` must list every value that the column can have. Since each is tested, this also works
-    for `!=` and `not in`.
-    """
-    if column not in str(expression):
-        return None
-    cases = sorted(values)
-    possible = _satisfiable(expression, schema, [pc.field(column) == case for case in cases])
-    return None if len(possible) == len(cases) else frozenset(cases[at] for at in possible)
 
 
 def _proved(
