@@ -8,11 +8,11 @@ The scan fetches rows while the query runs. So a query with a limit reads few of
 keeps none in memory. DataFusion gives the scan a part of the filter, and does not check this part
 itself. So the scan filters every batch.
 
-For invocations, a scan need not always read all rows:
+For invocations and state, a scan need not always read all rows:
 
-    first rows    the plan needs only the newest or oldest (`limit_pushdown`): they come in that
-                  order,
-                  and the scan ends when there are enough
+    first rows    the plan needs only the newest or oldest invocations, or the first keys of one
+                  object (`limit_pushdown`): they come in that order, and the scan ends when there
+                  are enough
     counted rows  the query reads no column in which these rows differ: the partition returns one of
                   them with their number, and the scan repeats it
 """
@@ -30,7 +30,7 @@ from restate_node.roles.admin.sql.arrow_tables import batch_of, schema_of
 from restate_node.roles.admin.sql.planning.limit_pushdown import TopN
 from restate_node.roles.admin.sql.planning.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction, unless_it_fails
-from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES
+from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATE, STATUSES
 from restate_node.types.messages.invocations import Reading
 from restate_node.types.sql_table import SqlTable
 
@@ -121,6 +121,10 @@ class TableScanner:
 
     def _fewer_rows(self, restriction: Restriction) -> Iterable[RecordBatch]:
         """Scan with a shortcut that reads fewer rows. Raises OnlyByKey if none applies."""
+        if self._first is not None and self._table.name == STATE.name:
+            if not restriction.is_of_one_object:
+                raise OnlyByKey
+            return self._first_keys(restriction, self._first.count)
         if self._first is not None:
             return self._first_rows(restriction, self._first)
         if self._table.name in LISTED_TABLES and self._names <= COUNTED_COLUMNS:
@@ -173,6 +177,14 @@ class TableScanner:
         # Later rows may lack some of their ties, and a filter above the scan could reach them.
         count = first.count + times[first.count :].count(times[first.count - 1])
         return pa.Table.from_batches(found).slice(0, count).to_batches()
+
+    def _first_keys(self, restriction: Restriction, count: int) -> Iterator[RecordBatch]:
+        """At least the first rows of one object's state, which is stored in the order of keys."""
+        for batch in self._all_rows(restriction):
+            yield batch
+            if (count := count - batch.num_rows) <= 0:
+                return
+        self._dataset.is_whole = True
 
     def _one_of_each_key(self, restriction: Restriction) -> list[RecordBatch]:
         """Read all unfinished invocations, and one completed invocation for each key.

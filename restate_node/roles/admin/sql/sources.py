@@ -61,6 +61,12 @@ class Restriction:
     """Only rows outside of all scopes count."""
     key_prefix: str = ""
 
+    @property
+    def is_of_one_object(self) -> bool:
+        """Whether service, key and scope each have one value."""
+        services, keys, scopes = (len(of or ()) for of in (self.services, self.keys, self.scopes))
+        return services == keys == 1 and (self.is_unscoped or scopes == 1)
+
 
 UNRESTRICTED = Restriction()
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
-from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
+from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS, STATE
 
 FIRST_MAX: Final = 10_000
 """The largest limit that is read in order. For more rows, reading all by key costs less."""
@@ -33,7 +33,7 @@ _ANY: Final = re.compile(r"first_value\((\w+\.)?\w+\)|sum\((\w+\.)?retry_count\)
 
 @dataclass(frozen=True, slots=True)
 class TopN:
-    """The query needs only the first rows in the order of one time column."""
+    """The query needs only the first rows in the order of one column: a time, or `key`."""
 
     column: str
     count: int
@@ -46,7 +46,7 @@ class TopN:
 
 
 def first_rows(plan: Any) -> dict[str, TopN]:
-    """The tables of which the optimised plan needs only the first rows in order of time."""
+    """The tables of which the optimised plan needs only the first rows in some order."""
     scanned = scanned_tables(plan)
     found: dict[str, TopN] = {}
     for at, sort in enumerate(_sorts(plan)):
@@ -54,7 +54,9 @@ def first_rows(plan: Any) -> dict[str, TopN]:
         if count is None or count > FIRST_MAX or key.expr().variant_name() != "Column":
             continue
         table, column = origin_of(sort.input()[0], key.expr().to_variant()) or ("", "")
-        if table not in LISTED_TABLES or column not in ORDERS or scanned.count(table) != 1:
+        is_by_time = table in LISTED_TABLES and column in ORDERS
+        is_by_name = (table, column) == (STATE.name, "key") and key.ascending()
+        if not (is_by_time or is_by_name) or scanned.count(table) != 1:
             continue
         is_filtered = _is_filtered(sort.input()[0])
         if not is_filtered or (at == 0 and _ends_sorted(plan)):
