@@ -1,4 +1,4 @@
-"""A shortcut to the bytecode of our own modules, for a node's processes.
+"""A shortcut to the bytecode of our own modules, for a node's processes and `restatectl`.
 
 Python's general search takes a sixth of the time of a node's 700 imports. This finder handles only
 the usual case: a source file with current bytecode beside it, by the rules of PEP 552. It leaves

@@ -1,4 +1,4 @@
-"""Compiles each generated method of our dataclasses at its first use, in a node's own processes.
+"""Compiles each generated method of our dataclasses at its first use, in nodes and `restatectl`.
 
 Python 3.11 and 3.12 compile six methods for each frozen dataclass, one by one. That takes a quarter
 of a node's imports, and a node never calls most of them. Released classes must stay dataclasses.
