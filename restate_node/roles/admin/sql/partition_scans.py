@@ -108,13 +108,26 @@ class PartitionScan:
         ]
         self._memory = memory
         self._is_exact = is_exact
+        self._returned_rows = 0
 
     async def next_rows(self) -> list[list[Any]] | None:
         self._memory.clear()  # the reader has passed on the rows before
-        while self._reads:
-            if rows := await self._round():
-                return rows
-        return None
+        rows: list[list[Any]] = []
+        pages = 0
+        while self._reads and (not rows or self._may_read_ahead(len(rows), pages)):
+            pages = (pages if rows else 0) + len(self._reads)
+            rows += await self._round()
+        self._returned_rows += len(rows)
+        return rows or None
+
+    def _may_read_ahead(self, rows: int, pages: int) -> bool:
+        """Whether to add a round to a portion, since each portion costs its reader time.
+
+        Portions of few partitions double, so a reader that stops early wastes at most half.
+        """
+        if rows >= self._returned_rows or pages + len(self._reads) > PAGES_AT_ONCE_MAX:
+            return False
+        return all(read.row_bytes_max == ROW_BYTES_MAX for read in self._reads)
 
     def close(self) -> None:
         self._reads = []

@@ -124,6 +124,21 @@ def test_few_pages_are_under_way_and_none_that_nobody_wants() -> None:
     workers(scenario)
 
 
+async def test_portions_of_one_partition_double_up_to_a_bound() -> None:
+    """Goal: few portions, in order, and bounded memory. How: pages of one row."""
+
+    async def read_page(request: ReadRows) -> Rows:
+        number = int(request.after or 0)
+        return Rows([[number]], b"%d" % (number + 1) if number < 29 else None)
+
+    reads = [ReadRows(PartitionId(0), TABLE.name)]
+    scan, portions = PartitionScan(read_page, reads, MemoryBudget(0).share(), is_exact=False), []
+    while rows := await scan.next_rows():
+        portions.append(rows)
+    assert [len(rows) for rows in portions] == [1, 1, 2, 4, PAGES_AT_ONCE_MAX, PAGES_AT_ONCE_MAX, 6]
+    assert [number for rows in portions for (number,) in rows] == list(range(30))
+
+
 async def test_large_rows_come_one_at_a_time() -> None:
     """Goal: a query over megabytes holds one large row, and lets others have their turn. How: three
     partitions, each with one large row.
