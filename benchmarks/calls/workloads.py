@@ -167,10 +167,11 @@ class Attempt:
         before = next((entry.value for entry in self._start.state_map if entry.key == name), b"0")
         read = pb.GetEagerStateCommandMessage(key=name, value=pb.Value(content=before))
         self._command(MessageType.GET_EAGER_STATE_COMMAND, read)
-        after = pb.Value(content=b"%d" % (int(before) + 1))
-        self._command(
-            MessageType.SET_STATE_COMMAND, pb.SetStateCommandMessage(key=name, value=after)
-        )
+        self.set_state(name, b"%d" % (int(before) + 1))
+
+    def set_state(self, name: bytes, value: bytes) -> None:
+        command = pb.SetStateCommandMessage(key=name, value=pb.Value(content=value))
+        self._command(MessageType.SET_STATE_COMMAND, command)
 
     def _to_its_end(self, handling: Handling) -> Handling:
         yield from handling
@@ -205,6 +206,13 @@ def _add(attempt: Attempt) -> Handling:
     yield from ()
 
 
+def _fill(attempt: Attempt) -> Handling:
+    """Write as many values as the payload says."""
+    for number in range(int(attempt.payload)):
+        attempt.set_state(b"k%d" % number, b'"%020d"' % number)
+    yield from ()
+
+
 def _chain(attempt: Attempt) -> Handling:
     yield attempt.call(SERVICE, b'"relay"')
 
@@ -224,6 +232,7 @@ HANDLERS: Final[dict[bytes, Callable[[Attempt], Handling]]] = {
     b"long": partial(_steps, 1000),
     b"large": _large,
     b"add": _add,
+    b"fill": _fill,
     b"chain": _chain,
     b"relay": _relay,
     b"fanout": _fanout,
