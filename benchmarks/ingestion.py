@@ -35,11 +35,11 @@ from benchmarks.common.host import host_facts
 from benchmarks.common.measurement import MEGABYTE
 from benchmarks.common.processes import processor_seconds, resident_bytes
 from benchmarks.common.workplace import workplace
-from restate_node.ingest.cluster import IngressConnections, open_channel
-from restate_node.ingest.producer import Producer
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.task_center import task_group
 from restate_node.runtime.watch import Watch
+from restate_node.tools.ingest.cluster import IngressConnections, open_channel
+from restate_node.tools.ingest.producer import Producer
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.types.monitoring.metrics import ATTEMPTS
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame

@@ -21,7 +21,6 @@ from typing import Any, Final
 
 from typer.main import get_command
 
-from restate_node.ctl.app import build_app
 from restate_node.node.config.values import render
 from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.runtime.log_buffer import LINES_MAX
@@ -29,6 +28,7 @@ from restate_node.runtime.meters import NAMES_MAX, OTHER
 from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker
+from restate_node.tools.ctl.app import build_app
 from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.introspection import USER_TABLES
 from restate_node.types.monitoring.metrics import TOPICS
@@ -46,7 +46,8 @@ limits do. The key `admin.bind-port` is `bind-port` in the table `[admin]` of a 
 variable `RESTATE_ADMIN__BIND_PORT`.
 
 The column *reload* says whether a running node applies
-[a new value](configuration.md#changing-a-running-node). The other options need a restart."""
+[a new value](configuration.md#changing-a-running-node).
+The other options need a restart."""
 COMMANDS_HEAD: Final = f"""# restatectl
 
 {GENERATED}

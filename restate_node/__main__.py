@@ -19,7 +19,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     from restate_node.node import __main__ as node
 
     if argv[:1] == ["dev"] and node.why_no_node() is None:
-        from restate_node.dev import command
+        from restate_node.tools.dev import command
 
         return command.main(argv[1:])
     return node.main(argv)

@@ -12,8 +12,8 @@ from pathlib import Path
 from benchmarks.append import etcd, nats
 from benchmarks.append.cases import CASES, Case, adapted, find
 from benchmarks.append.cluster_files import PARTITIONS
-from restate_node.ctl.errors import UsageError
-from restate_node.ctl.settings import (
+from restate_node.tools.ctl.errors import UsageError
+from restate_node.tools.ctl.settings import (
     SECRET_VARIABLE,
     TLS_CA_VARIABLE,
     Credentials,

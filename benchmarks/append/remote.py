@@ -30,8 +30,6 @@ from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.metadata.cache import MetadataCache
 from restate_node.cluster.metadata.client import MetadataClient
-from restate_node.ctl.client.tls_tunnel import client_context
-from restate_node.ctl.settings import Credentials
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.chain import AddLog, ExtendLog, next_index
 from restate_node.protocol.log.sequencer import SequencerOptions
@@ -39,6 +37,8 @@ from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.tls import ClientTls
 from restate_node.runtime.task_center import TaskCenter, TaskKind
+from restate_node.tools.ctl.client.tls_tunnel import client_context
+from restate_node.tools.ctl.settings import Credentials
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.ids import LogId, loglet_id

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.ctl.__main__ import run
-from restate_node.ctl.edits.token_file import edited_tokens, read_tokens
 from restate_node.node.config.loading import ConfigError, load_config
+from restate_node.tools.ctl.__main__ import run
+from restate_node.tools.ctl.edits.token_file import edited_tokens, read_tokens
 from restate_node.types.cluster.access import hash_of
 from tests.access.guarded_node import entry
 

@@ -17,7 +17,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import OLDEST_LSN, OLDEST_OFFSET, LogletTail, TailState
-from tests.ctl.ctl_fake_node import one_log
+from tests.tools.ctl.ctl_fake_node import one_log
 
 
 class IdleLoglet:

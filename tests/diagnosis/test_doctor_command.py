@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import restate
 
-from restate_node.ctl.__main__ import run as run_here
 from restate_node.protocol.diagnosis.evaluation import judge
+from restate_node.tools.ctl.__main__ import run as run_here
 from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, diagnose, first_finding
 from tests.page.shop import cluster
 from tests.process.node_processes import NodeProcess, eventually, http, run

@@ -73,7 +73,7 @@ async def running(
 
 async def restatectl(*arguments: str | Path) -> str:
     """The output of a command that succeeds."""
-    code, printed = await output_of("-m", "restate_node.ctl", *arguments)
+    code, printed = await output_of("-m", "restate_node.tools.ctl", *arguments)
     assert code == 0, printed
     return printed
 

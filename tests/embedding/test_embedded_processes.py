@@ -131,7 +131,7 @@ async def test_restatectl_explains_a_comma_in_the_path(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     """Goal: its advice works. How: follow it. The path is short, so the socket is no link."""
-    directory, ctl = tmp_path_factory.mktemp("a") / "b,c", ("-m", "restate_node.ctl")
+    directory, ctl = tmp_path_factory.mktemp("a") / "b,c", ("-m", "restate_node.tools.ctl")
     try:
         async with restate_node.embedded(new_app(), directory):
             code, printed = await output_of(*ctl, "--data-dir", directory, "status")
@@ -157,7 +157,9 @@ async def test_a_copy_on_a_volume_is_a_node_of_its_own(tmp_path: Path) -> None:
             for path in (copy, *copy.rglob("*")):
                 if not path.is_symlink():
                     path.chmod(path.stat().st_mode | 0o2770)
-            code, printed = await output_of("-m", "restate_node.ctl", "--data-dir", copy, "status")
+            code, printed = await output_of(
+                "-m", "restate_node.tools.ctl", "--data-dir", copy, "status"
+            )
             assert code != 0 and "no node of this user runs" in printed
             async with restate_node.embedded(new_app(), copy) as second:
                 assert await second.client.object_call(handlers.add, "k", "second") == 2

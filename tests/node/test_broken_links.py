@@ -9,7 +9,6 @@ from random import Random
 import pytest
 
 from restate_node.cluster.partition_client import PartitionClient
-from restate_node.ctl.commands.status import status_report
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Locality, available_key
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
@@ -23,6 +22,7 @@ from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions
+from restate_node.tools.ctl.commands.status import status_report
 from restate_node.types.diagnosis.facts import GetFacts, NodeFacts
 from restate_node.types.messages.fabric import ConnectCause
 from restate_node.types.messages.processors import PatchState, ProposeReply

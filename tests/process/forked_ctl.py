@@ -20,8 +20,8 @@ from functools import cache
 from tempfile import TemporaryFile
 from typing import Final
 
-from restate_node.ctl.__main__ import main, run
-from restate_node.ctl.app import NOUNS
+from restate_node.tools.ctl.__main__ import main, run
+from restate_node.tools.ctl.app import NOUNS
 
 REQUEST_BYTES_MAX: Final = 1 << 20
 STREAMS: Final = 3

@@ -34,8 +34,8 @@ def test_a_node_prints_its_stacks(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("code", "is_enabled"),
     [
-        ("from restate_node.ctl.__main__ import main; main()", True),
-        ("from restate_node.ingest.script import main; main()", True),
+        ("from restate_node.tools.ctl.__main__ import main; main()", True),
+        ("from restate_node.tools.ingest.script import main; main()", True),
         ("from restate_node import connect, embedded", False),
     ],
     ids=["restatectl", "restate-ingest", "application"],

@@ -25,7 +25,7 @@ Listing = Iterator[tuple[str, Iterable[str]]]
 BENCHMARKS = ("append", "calls", "durable", "growth", "ingestion", "operations", "queues")
 PROGRAMS = {
     "restate-node": "restate_node.node",
-    "restate-ingest": "restate_node.ingest",
+    "restate-ingest": "restate_node.tools.ingest",
     "python -m restate_node.sim": "restate_node.sim",
     **{f"python -m benchmarks.{name}": f"benchmarks.{name}" for name in BENCHMARKS},
 }

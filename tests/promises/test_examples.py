@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from restate_node.types.workers.embedding import NODE_NAME
-from tests.dev.running_command import running
-from tests.dev.test_dev_sessions import SHOP, call, ready
 from tests.embedding.embedded_nodes import end_node
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import READY_WITHIN_S, eventually, http
 from tests.promises.pages import Paste, Shell, pastes, perform, section, terminal, with_ports
 from tests.tasks.test_first_task import FIRST_TASK
 from tests.tidy.sources import ROOT
+from tests.tools.dev.running_command import running
+from tests.tools.dev.test_dev_sessions import SHOP, call, ready
 
 pytestmark = pytest.mark.process
 

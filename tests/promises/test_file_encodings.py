@@ -11,16 +11,16 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from restate_node.client.connection.connect_options import ConnectOptions
-from restate_node.ctl.client import node_client, tls_tunnel
-from restate_node.ctl.commands import metadata
-from restate_node.ctl.commands.workers import key
-from restate_node.ctl.errors import CtlError
-from restate_node.ingest.credentials import TokenFile, read_ca_bundle
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.services.identity import Ed25519Signer, IdentityKeyError
 from restate_node.runtime.real.sockets.certificates import CertificateError, CertificateStore
 from restate_node.runtime.trust_store import client_context, load_identity
 from restate_node.testing.replays import journals_in
+from restate_node.tools.ctl.client import node_client, tls_tunnel
+from restate_node.tools.ctl.commands import metadata
+from restate_node.tools.ctl.commands.workers import key
+from restate_node.tools.ctl.errors import CtlError
+from restate_node.tools.ingest.credentials import TokenFile, read_ca_bundle
 from restate_node.types.options.tls import TlsOptions
 from tests.access.guarded_node import token
 from tests.runtime.authority import Authority

@@ -12,12 +12,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.dev.running_command import RunningCommand, running
 from tests.ports import free_ports
 from tests.process.node_processes import eventually, http
 from tests.promises.pages import manual_page, section
 from tests.promises.test_typescript_page import node_js
 from tests.tidy.sources import ROOT
+from tests.tools.dev.running_command import RunningCommand, running
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

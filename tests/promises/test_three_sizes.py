@@ -17,13 +17,13 @@ from zipfile import ZipFile, ZipInfo
 
 import pytest
 
-from tests.ctl.output.test_remedies import remedy_commands
-from tests.dev.running_command import running
-from tests.dev.test_dev_sessions import SHOP, call, ready
 from tests.page.shop import WITHIN_S, cluster
 from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.tidy.sources import ROOT
+from tests.tools.ctl.output.test_remedies import remedy_commands
+from tests.tools.dev.running_command import running
+from tests.tools.dev.test_dev_sessions import SHOP, call, ready
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from restate_node.ctl.app import build_app
 from restate_node.node.config.keys import known_keys, known_tables
 from restate_node.runtime.task_center import TaskKind
+from restate_node.tools.ctl.app import build_app
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk
 from tests.tidy.sources import ROOT

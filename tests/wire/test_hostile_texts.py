@@ -12,12 +12,6 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from restate_node.ctl.client import address
-from restate_node.ctl.edits.json_patch import PatchError, apply_patch, parse_patch
-from restate_node.ctl.errors import UsageError
-from restate_node.ctl.node_lists import parse_node_ids
-from restate_node.ingest.properties import parse_properties
-from restate_node.ingest.routes import Route
 from restate_node.protocol.schedules.definition import next_runs
 from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.roles.admin.sql import syntax
@@ -28,6 +22,12 @@ from restate_node.runtime.lambda_events import BadLambdaResponse, decode_answer
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.applications import AppImportError, parse_target
 from restate_node.runtime.real.sockets import data_plane
+from restate_node.tools.ctl.client import address
+from restate_node.tools.ctl.edits.json_patch import PatchError, apply_patch, parse_patch
+from restate_node.tools.ctl.errors import UsageError
+from restate_node.tools.ctl.node_lists import parse_node_ids
+from restate_node.tools.ingest.properties import parse_properties
+from restate_node.tools.ingest.routes import Route
 from restate_node.types.archives.backups import BackupError
 from restate_node.types.archives.snapshots import parse_snapshot_path
 from restate_node.types.cluster.access import parse_tokens

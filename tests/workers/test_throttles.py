@@ -14,10 +14,10 @@ import restate
 from restate.exceptions import RetryableError
 
 from restate_node import Tasks, testing
-from restate_node.ctl.output.times import TimeFormat, TimeStyle
-from restate_node.ctl.output.wait_reasons import explanation
 from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
+from restate_node.tools.ctl.output.times import TimeFormat, TimeStyle
+from restate_node.tools.ctl.output.wait_reasons import explanation
 from restate_node.types.execution.jobs import SIGNATURE_HEADER
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.node import NodeOptions

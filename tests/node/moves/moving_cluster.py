@@ -18,8 +18,8 @@ from restate_node.protocol.controller.election import STRAGGLERS_S
 from restate_node.protocol.invocation.handover import HoldOutcome
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
-from tests.ctl.pairs.terminal import Run, Terminal
 from tests.node.counting_cluster import run_for
+from tests.tools.ctl.pairs.terminal import Run, Terminal
 from tests.waiting import until
 
 TWICE = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from restate_node.ctl.edits.token_file import edited_tokens
 from restate_node.node.embedded.directory import make_durable
 from restate_node.node.process import log_setup
 from restate_node.runtime.log_queue import LogLine
@@ -22,6 +21,7 @@ from restate_node.runtime.ports import Unconditional
 from restate_node.runtime.real import disk as real_disk
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.objects.file import FileObjectStore
+from restate_node.tools.ctl.edits.token_file import edited_tokens
 from restate_node.types.cluster.access import tokens_text
 
 NO_TOKENS = tokens_text([])

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from restate_node.ctl.output.sql_rows import read_answer
 from restate_node.roles.admin.sql.result_types import ResultFormat
+from restate_node.tools.ctl.output.sql_rows import read_answer
 from restate_node.types.introspection import STATE
 from tests.roles.admin.sql.sql_world import CapturedRows, Portions, engine_of, whole
 

@@ -1,8 +1,0 @@
-"""`restatectl nodes`: the nodes of the cluster."""
-
-from restate_node.ctl.command import noun
-from restate_node.ctl.commands.nodes import configuration, retirement
-
-app = noun("The nodes of the cluster.", {"r": "remove", "re": "remove"})
-app.add_typer(configuration.app)
-app.add_typer(retirement.app)

@@ -1,0 +1,54 @@
+"""Calls routes of the admin API, through the one gRPC method that carries them all."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+from restate_node.tools.ctl.client.connection import ClusterClient
+from restate_node.tools.ctl.errors import CallFailed, CtlError
+from restate_node.types.nodes import Role
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.wire.pb.methods import OperatorSvc
+from restate_node.wire.pb.operator_pb2 import AdminApiRequest
+
+Document = TypeVar("Document")
+
+
+class _Error(msgspec.Struct):
+    message: str
+
+
+async def call_admin_api(
+    cluster: ClusterClient,
+    route: str,
+    body: object,
+    shape: type[Document],
+    timeout_ms: int,
+    on_lost: Callable[[], None] = lambda: None,
+) -> Document:
+    """Send a request such as `POST /query` to any admin node, and decode the answer.
+
+    The request MUST be safe to repeat. `on_lost` is called for each node that may have acted
+    without answering. Raises CtlError.
+    """
+
+    def is_final(failure: CallFailed) -> bool:
+        if failure.has_lost_answer:
+            on_lost()
+        return not failure.unreachable and failure.status != "UNIMPLEMENTED"
+
+    method, path = route.split()
+    request = AdminApiRequest(method=method, path=path, json=msgspec.json.encode(body))
+    pieces = await cluster.collect_from_any(
+        OperatorSvc.CallAdminApi, request, Role.ADMIN, timeout_ms, is_final
+    )
+    status, answer = pieces[0].status if pieces else 0, b"".join(one.piece for one in pieces)
+    try:
+        if status in range(200, 300):
+            return msgspec.json.decode(answer, type=shape)
+        raise CtlError(msgspec.json.decode(answer, type=_Error).message)
+    except UNDECODABLE:
+        raise CtlError(f"{route} got an unreadable answer with the status {status}") from None

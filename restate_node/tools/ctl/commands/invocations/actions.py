@@ -1,0 +1,145 @@
+"""`restatectl invocations cancel`, `kill`, `pause`, `resume`, `restart` and `purge`.
+
+The admin node selects the invocations that still need the action. So a second run does the rest,
+and repeats nothing. `batches` is the loop that the commands share.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from restate_node.tools.ctl.arguments import DryRun
+from restate_node.tools.ctl.bounds import bounds
+from restate_node.tools.ctl.command import Session, command, part
+from restate_node.tools.ctl.commands.invocations.batches import act
+from restate_node.tools.ctl.commands.invocations.selection import Filter, filtered
+from restate_node.tools.ctl.output.render import Report
+from restate_node.types.execution.batches import BatchAction
+
+Rate = Annotated[int | None, typer.Option(**bounds(1), metavar="N", help="At most N in a second.")]
+
+app = part()
+
+
+@command(app, "cancel")
+@filtered
+async def cancel(
+    session: Session, chosen: Filter, rate: Rate = None, dry_run: DryRun = False
+) -> Report:
+    """Cancel invocations, and the calls that they wait for. Handlers can undo their work.
+
+    Example:
+      restatectl invocations cancel --service Order --before '7d ago'
+
+    JSON:
+      {"matched", "left_alone", "done", "refused", "errors": [{"id", "error"}],
+       "restarts": {old id: new id}}
+    """
+    return await act(session, BatchAction.CANCEL, chosen, rate, dry_run)
+
+
+@command(app, "kill")
+@filtered
+async def kill(
+    session: Session, chosen: Filter, rate: Rate = None, dry_run: DryRun = False
+) -> Report:
+    """End invocations at once, and the calls that they wait for. Handlers undo nothing.
+
+    Example:
+      restatectl invocations kill --service Order --status paused
+
+    JSON:
+      as `invocations cancel`
+    """
+    return await act(session, BatchAction.KILL, chosen, rate, dry_run)
+
+
+@command(app, "pause")
+@filtered
+async def pause(
+    session: Session, chosen: Filter, rate: Rate = None, dry_run: DryRun = False
+) -> Report:
+    """Start no attempt of these invocations until they are resumed. Their keys stay locked.
+
+    Example:
+      restatectl invocations pause --service Order --status retrying
+
+    JSON:
+      as `invocations cancel`
+    """
+    return await act(session, BatchAction.PAUSE, chosen, rate, dry_run)
+
+
+@command(app, "resume")
+@filtered
+async def resume(
+    session: Session,
+    chosen: Filter,
+    to: Annotated[
+        str, typer.Option(metavar="DEPLOYMENT", help="Continue on this deployment, or on 'latest'.")
+    ] = "keep",
+    rate: Rate = None,
+    dry_run: DryRun = False,
+) -> Report:
+    """Continue paused invocations. With ids or `--status retrying`, also retry failing ones now.
+
+    Example:
+      restatectl invocations resume --service Order --to latest
+
+    JSON:
+      as `invocations cancel`
+    """
+    return await act(session, BatchAction.RESUME, chosen, rate, dry_run, deployment=to)
+
+
+@command(app, "restart")
+@filtered
+async def restart(
+    session: Session,
+    chosen: Filter,
+    step: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="STEP",
+            help="Keep the steps before this one: a number, a name, or Service/handler of a call.",
+        ),
+    ] = None,
+    key: Annotated[
+        str | None,
+        typer.Option(metavar="NEW", help="The new key of a workflow. {key} is the old one."),
+    ] = None,
+    rate: Rate = None,
+    dry_run: DryRun = False,
+) -> Report:
+    """Run ended invocations again on the newest code, once each, with new ids.
+
+    Without ids or `--status`, only failed invocations are restarted. A workflow needs `--key`.
+    Of a chain of calls, only the outermost one that matches is restarted.
+
+    Examples:
+      restatectl invocations restart --service Mail --failure 'quota exceeded' --rate 20
+      restatectl invocations restart --service Order --from charge --key '{key}-2'
+
+    JSON:
+      as `invocations cancel`
+    """
+    return await act(session, BatchAction.RESTART, chosen, rate, dry_run, step=step, key=key)
+
+
+@command(app, "purge")
+@filtered
+async def purge(
+    session: Session, chosen: Filter, rate: Rate = None, dry_run: DryRun = False
+) -> Report:
+    """Delete the results and journals of ended invocations. Their keys can then run again.
+
+    Example:
+      restatectl invocations purge --status failed --before '1h ago'
+
+    JSON:
+      as `invocations cancel`
+    """
+    return await act(session, BatchAction.PURGE, chosen, rate, dry_run)
