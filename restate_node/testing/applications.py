@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
+from restate_node.client.sdk.python_sdk import Serdes, serdes_of
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.sdk.python_sdk import Serdes, serdes_of
 from restate_node.testing.asgi import AsgiApplication, AsgiService, check_application
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import ProcessRunner

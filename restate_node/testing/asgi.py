@@ -15,12 +15,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeAlias
 
+from restate_node.client.sdk.handler_checks import why_never_succeeds
 from restate_node.client.streams.transports import TRANSPORT
 from restate_node.runtime.asgi import Message
 from restate_node.runtime.asgi_calls import request_scope, response_headers, why_no_application
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
-from restate_node.sdk.handler_checks import why_never_succeeds
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import ProcessRunner
 from restate_node.testing.sdk_clock import TimestampRewriter, begin_attempt

@@ -22,6 +22,7 @@ from functools import partial
 from os import PathLike
 from typing import TYPE_CHECKING, Final, get_args
 
+from restate_node.client.sdk import python_sdk
 from restate_node.node.node import Node
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import Registration, RegistryError, SchemaRegistry
@@ -30,7 +31,6 @@ from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.sdk import python_sdk
 from restate_node.testing.applications import Application
 from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.client import Ask, Client, InvocationStatus, Reply

@@ -20,9 +20,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from restate_node.client.api.client import SdkResponse
 from restate_node.client.api.node import EmbeddedNode
 from restate_node.client.api.open_nodes import LoopNode, test_clusters
+from restate_node.client.sdk import python_sdk
 from restate_node.roles.http_ingress.responses import failure_answer, status_answer
 from restate_node.runtime.waiters import shielded
-from restate_node.sdk import python_sdk
 from restate_node.testing.client import Client, _invocations
 from restate_node.testing.errors import NotFound, NotPossible, NotRegistered
 from restate_node.testing.virtual_time import VirtualTime

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, TypeAlias, cast
 import msgspec
 from pydantic import BaseModel, TypeAdapter
 
-from restate_node.sdk.python_sdk import Serdes
+from restate_node.client.sdk.python_sdk import Serdes
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.result_proxies import BytesResult, CollectionResult, DictResult
 

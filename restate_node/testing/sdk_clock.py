@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
+from restate_node.client.sdk import python_sdk
 from restate_node.runtime.simulated.patching import Patch
-from restate_node.sdk import python_sdk
 from restate_node.types.execution.attempts import ServiceFrame
 from restate_node.types.execution.journal import MessageType
 from restate_node.wire.pb import service_protocol_pb2 as pb

@@ -17,10 +17,10 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
+from restate_node.client.sdk import python_sdk
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.patching import Original, Patch, around, replaced
-from restate_node.sdk import python_sdk
 
 T = TypeVar("T")
 

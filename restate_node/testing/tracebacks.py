@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Final
 
-from restate_node.sdk import python_sdk
+from restate_node.client.sdk import python_sdk
 
 ORIGINS_MAX: Final = 100
 

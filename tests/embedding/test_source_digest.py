@@ -17,10 +17,10 @@ from starlette.applications import Starlette
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Mount
 
+from restate_node.client.sdk.python_sdk import UnsupportedSdkError, new_client
 from restate_node.client.versions import source_digest
 from restate_node.client.versions.code_version import CodeVersion
 from restate_node.client.versions.source_digest import SourceVersion, source_version
-from restate_node.sdk.python_sdk import UnsupportedSdkError, new_client
 from restate_node.types.workers.link import ServeRequest
 
 JOBS = """

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.sdk.python_sdk import OLDEST
+from restate_node.client.sdk.python_sdk import OLDEST
 from tests.tidy.sources import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]

@@ -17,11 +17,11 @@ import restate as sdk
 from structlog.testing import capture_logs
 
 import restate_node
+from restate_node.client.sdk import python_sdk
 from restate_node.client.streams import writers
 from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
 from restate_node.roles.worker.invoker.attempt_stream import COMMIT_IN_BLOCK
-from restate_node.sdk import python_sdk
 from restate_node.testing import NotFound, NotPossible
 from restate_node.testing.streams import MemoryStreamTransport
 from restate_node.types.execution.streams import CHUNK_BYTES_MAX

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from restate.serde import Serde
 
 from restate_node import testing
-from restate_node.sdk.python_sdk import serdes_of
+from restate_node.client.sdk.python_sdk import serdes_of
 from restate_node.testing import Cluster, NotPossible
 from restate_node.testing.payloads import JSON, Form, PayloadCodec
 

@@ -42,8 +42,8 @@ TASK_EXCEPTIONS = {
     "restate_node/client/host/loop_thread.py": "the main task of its thread",
     "restate_node/client/streams/chunk_batcher.py": "it ends with its block",
     "restate_node/client/steps/step.py": "the step runner owns it",
-    "restate_node/sdk/patches.py": "in an application: the SDK ends them with the attempt",
-    "restate_node/sdk/step_function.py": "in an application: the step runner owns the thread",
+    "restate_node/client/sdk/patches.py": "in an application: the SDK ends them with the attempt",
+    "restate_node/client/sdk/step_function.py": "in an application: the runner owns the thread",
     "restate_node/client/connection/reconnecting_client.py": "its tasks end with the link",
 }
 
@@ -93,7 +93,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/tasks/process_main.py": "the threads of a job share one socket",
     "restate_node/tasks/job_process.py": "it starts the process of a job",
     "restate_node/tasks/kept_loop.py": "jobs that begin in threads keep a loop for the next one",
-    "restate_node/sdk/step_function.py": "catches an error in the threads of steps",
+    "restate_node/client/sdk/step_function.py": "catches an error in the threads of steps",
     "restate_node/tools/dev/supervisor.py": "a program that must notice its parent's end",
     "restate_node/tools/dev/process_group.py": "a program for people: it only starts a node",
     "restate_node/node/job_child.py": "a program of its own, which must notice its parent's end",

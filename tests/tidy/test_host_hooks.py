@@ -62,6 +62,8 @@ def test_no_hook_is_added() -> None:
     """Goal: no further patch, signal handler or helper process. How: find each such line."""
     fields, found = own_fields(), {}
     for source in of_package("client"):
+        if source.path.startswith("restate_node/client/sdk/"):  # Its docstring has its own list.
+            continue
         calls = filter(CALLS.fullmatch, (dotted(one.func) for one in nodes(source.tree, ast.Call)))
         patches = (dotted(one) for one in set_attributes(source) if one.attr not in fields)
         names = [one.rpartition(".")[2] for one in (*calls, *patches) if one not in OF_OWN_OBJECTS]

@@ -13,11 +13,11 @@ from structlog.testing import capture_logs
 
 import restate_node
 from restate_node.client.errors import TransientConnectError
+from restate_node.client.sdk import step_context
 from restate_node.client.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
-from restate_node.sdk import step_context
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.worker_pool.presence import Presence
 from tests.streams.readers import all_of, text_of

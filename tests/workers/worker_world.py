@@ -10,13 +10,13 @@ from typing import Any, Literal
 from restate_node.client.api.client import IngressClient, sdk_client
 from restate_node.client.api.node import EmbeddedNode
 from restate_node.client.connection.reconnecting_client import ReconnectingClient
+from restate_node.client.sdk.python_sdk import set_up_services
 from restate_node.client.steps.attempt_runner import HandlerConfig
 from restate_node.node.worker_gateway.port import WorkersPort
 from restate_node.roles.admin.discovery import DeploymentAddress
 from restate_node.roles.admin.registry import Registration, SchemaRegistry
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.sdk.python_sdk import set_up_services
 from restate_node.sim.workers.dialer import SimDialer, open_port
 from restate_node.testing.asgi import AsgiService
 from restate_node.types.log.replication import ReplicationProperty

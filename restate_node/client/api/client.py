@@ -22,8 +22,8 @@ from restate_node.client.connection.reconnecting_client import ReconnectingClien
 from restate_node.client.errors import ConfigurationError
 from restate_node.client.host.recycling import RequestLimit
 from restate_node.client.host.tracing import trace_headers
+from restate_node.client.sdk import python_sdk
 from restate_node.runtime.terminal import visible
-from restate_node.sdk import python_sdk
 from restate_node.types.workers.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from datetime import UTC, timedelta, timezone, tzinfo
 from typing import Any, Literal, TypeAlias
 
 from restate_node.client.errors import ConfigurationError
-from restate_node.sdk import python_sdk
+from restate_node.client.sdk import python_sdk
 
 Handler: TypeAlias = str | Callable[..., Awaitable[Any]]
 """The function of a handler, or `Service/handler`."""

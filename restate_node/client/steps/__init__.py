@@ -6,7 +6,7 @@
     runner          the invocations of which this process has attempts, steps or results
     execution       one of them
     step            one step
-    attempt         one request of a node, and what `sdk.patches` asks of it
+    attempt         one request of a node, and what `client.sdk.patches` asks of it
     late_results    stores the results for which no attempt comes
     output          what a step has written to the stream, for the attempt that joins it
     threads         the threads of `def` steps, shared fairly between handlers

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from enum import IntEnum, auto
 from typing import Any, Final
 
+from restate_node.client.sdk.python_sdk import terminal_failure
+from restate_node.client.sdk.step_host import StepCall
 from restate_node.client.steps.step import StepTask
 from restate_node.client.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.sdk.python_sdk import terminal_failure
-from restate_node.sdk.step_host import StepCall
 from restate_node.types.execution.streams import STREAM_HEADER
 from restate_node.types.workers.link import BUSY, CANCELLED_HEADER, LEASE_HEADER, LEFT
 

@@ -14,10 +14,10 @@ from dataclasses import asdict
 from typing import Any, Final, Protocol
 
 from restate_node.client.errors import EmbeddingError
+from restate_node.client.sdk.python_sdk import terminal_failure
 from restate_node.client.steps.execution import Execution, ExecutionState
 from restate_node.client.steps.step import StepTask
 from restate_node.runtime.link.requests import LinkResponse
-from restate_node.sdk.python_sdk import terminal_failure
 from restate_node.types.workers.link import NOT_NOW, RESULT, STEP_HEADER, FinishedStep
 
 DELAY_S: Final = 0.25

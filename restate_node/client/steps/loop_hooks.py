@@ -22,10 +22,10 @@ from typing import Any, Final
 
 from restate_node.client.host.django_connections import check_connections
 from restate_node.client.host.log_forwarding import logger
+from restate_node.client.sdk.patches import OWN_TASKS
 from restate_node.client.steps.attempt import CURRENT, Attempt
 from restate_node.client.steps.threads import IS_FROM_THREAD
 from restate_node.import_hook import after_import
-from restate_node.sdk.patches import OWN_TASKS
 
 _ANYIO: Final = "anyio._backends._asyncio"
 

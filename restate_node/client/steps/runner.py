@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final
 
 from restate_node.client.host.log_forwarding import logger
+from restate_node.client.sdk.step_host import StepCall
 from restate_node.client.steps.execution import Execution, ExecutionState
 from restate_node.client.steps.late_results import LateResultSender, ResultClient
 from restate_node.client.steps.step import StepTask
@@ -26,7 +27,6 @@ from restate_node.client.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.sdk.step_host import StepCall
 from restate_node.types.workers.link import CANCELLED, MOVED, RELEASED, TIMED_OUT
 
 RESULTS_BYTES_MAX: Final = 256 * 1024 * 1024

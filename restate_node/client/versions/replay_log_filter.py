@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
 
-from restate_node.sdk import python_sdk
+from restate_node.client.sdk import python_sdk
 from restate_node.types.workers.link import CHECK_HEADER
 
 _is_check = ContextVar("is_check", default=False)

@@ -21,8 +21,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final, NamedTuple, TypeAlias
 
+from restate_node.client.sdk import python_sdk
 from restate_node.client.versions.loaded_code import code_digest, functions_behind, is_outdated
-from restate_node.sdk import python_sdk
 
 FILES_MAX: Final = 20_000
 VERSION_DIGITS: Final = 12

@@ -20,12 +20,12 @@ from typing import Final
 
 from restate_node.client.api.client import IngressClient
 from restate_node.client.errors import EmbeddingError
+from restate_node.client.sdk.step_host import STEP_HOST, StepCall
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
-from restate_node.sdk.step_host import STEP_HOST, StepCall
 from restate_node.sim.workers.application import application_of
 from restate_node.sim.workers.step_checker import StepChecker
 from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
@@ -166,7 +166,7 @@ class Shop:
 
 
 async def _run_hosted(ctx: SdkContext, work: Callable[[], Awaitable[bytes]]) -> None:
-    """Run the handler's only step as `sdk.patches` would."""
+    """Run the handler's only step as `client.sdk.patches` would."""
     if (host := STEP_HOST.get()) is None:
         await ctx.run(work)
         return

@@ -16,13 +16,13 @@ import sys
 import traceback
 from contextlib import suppress
 
+from restate_node.client.sdk import python_sdk, step_function
+from restate_node.client.sdk.handler_checks import why_never_succeeds
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
-from restate_node.sdk import python_sdk, step_function
-from restate_node.sdk.handler_checks import why_never_succeeds
 from restate_node.tools.dev.console import say
 from restate_node.tools.dev.tracebacks import TracebackDeduplicator
 

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 TRACEBACKS_MAX: Final = 1000
-_LIBRARIES: Final = "site-packages/restate|restate_node/sdk|concurrent/futures"
+_LIBRARIES: Final = "site-packages/restate|restate_node/client/sdk|concurrent/futures"
 _LIBRARY_FRAME: Final = re.compile(rf'^  File ".*/(?:{_LIBRARIES})/.*\n(?:    .*\n)*', re.MULTILINE)
 
 

@@ -69,7 +69,7 @@ def must_wait(job):
 
 
 def use_pool(*, at_exit):
-    from restate_node.sdk.step_host import STEP_HOST
+    from restate_node.client.sdk.step_host import STEP_HOST
 
     while at_exit and not STEP_HOST.get().is_process_ending:
         time.sleep(POLL_S)

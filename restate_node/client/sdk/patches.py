@@ -19,9 +19,9 @@ from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, Final
 
-from restate_node.sdk.compatibility import NUMBERS, ORDER, STEPS, missing_guarantees
-from restate_node.sdk.ordered_waits import OrderedWaits, WaitsChanged
-from restate_node.sdk.step_context import (
+from restate_node.client.sdk.compatibility import NUMBERS, ORDER, STEPS, missing_guarantees
+from restate_node.client.sdk.ordered_waits import OrderedWaits, WaitsChanged
+from restate_node.client.sdk.step_context import (
     ATTEMPT,
     STEP,
     UNSEEN,
@@ -30,7 +30,7 @@ from restate_node.sdk.step_context import (
     logger,
     should_stop,
 )
-from restate_node.sdk.step_function import (
+from restate_node.client.sdk.step_function import (
     Function,
     drop_tracebacks,
     escape_surrogates,
@@ -38,7 +38,7 @@ from restate_node.sdk.step_function import (
     report_last_attempt,
     step_result,
 )
-from restate_node.sdk.step_host import STEP_HOST
+from restate_node.client.sdk.step_host import STEP_HOST
 from restate_node.types.workers.link import HOOK_HEADER
 
 MODULE: Final = "restate.server_context"

@@ -14,8 +14,8 @@ from itertools import pairwise
 from types import FunctionType
 from typing import Any, Final
 
-from restate_node.sdk.endpoint import endpoint_of
-from restate_node.sdk.step_context import logger
+from restate_node.client.sdk.endpoint import endpoint_of
+from restate_node.client.sdk.step_context import logger
 
 _PLAIN_VALUES: Final = (
     *("LOAD_CONST", "LOAD_SMALL_INT", "BUILD_", "FORMAT_"),

@@ -11,8 +11,8 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final
 
-from restate_node.sdk.ordered_waits import OrderedWaits
-from restate_node.sdk.step_host import StepHost
+from restate_node.client.sdk.ordered_waits import OrderedWaits
+from restate_node.client.sdk.step_host import StepHost
 
 logger = logging.getLogger("restate_node.steps")
 

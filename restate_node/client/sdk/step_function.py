@@ -16,9 +16,9 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, TypeAlias, cast
 
-from restate_node.sdk.endpoint import is_task
-from restate_node.sdk.step_context import STEP, RunningStep, logger, should_stop
-from restate_node.sdk.step_host import StepCall
+from restate_node.client.sdk.endpoint import is_task
+from restate_node.client.sdk.step_context import STEP, RunningStep, logger, should_stop
+from restate_node.client.sdk.step_host import StepCall
 from restate_node.types.execution.step_codes import (
     UNSERIALIZABLE_RESULT,
     StepError,

@@ -21,8 +21,8 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 from uuid import UUID
 
-from restate_node.sdk import patches, step_context
-from restate_node.sdk.endpoint import endpoint_of, is_codec_defined
+from restate_node.client.sdk import patches, step_context
+from restate_node.client.sdk.endpoint import endpoint_of, is_codec_defined
 
 OLDEST: Final = (0, 18)
 LOGGERS: Final = (
