@@ -16,7 +16,7 @@ from restate.entry_codec import JournalValueCodec
 import restate_node
 from restate_node.client.steps import attempt_runner
 from restate_node.protocol.invocation.reports import COPIED_BYTES_MAX, output_after
-from restate_node.roles.worker.leader.term_reports import TermReports
+from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from restate_node.tasks import JobCancelledError, JobFailedError
 from restate_node.types.execution.invocations import Success

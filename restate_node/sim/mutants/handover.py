@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restate_node.protocol.invocation.attempt_state import AttemptMachine
 from restate_node.protocol.invocation.handover import Holds
-from restate_node.roles.worker.leader.term_reports import TermReports
+from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 

@@ -10,8 +10,8 @@ import pytest
 from restate_node import testing
 from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, POLL_S, UNASKED_S_MAX
 from restate_node.protocol.log.record_limit import RecordTooLarge
-from restate_node.roles.worker.leader.takeover import Takeover
-from restate_node.roles.worker.leader.term_reports import TermReports
+from restate_node.roles.worker.leader.handover.incoming import Takeover
+from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.types.messages.fabric import Swimlane
 from restate_node.types.messages.handover import LateWrite

@@ -11,7 +11,7 @@ from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.object_index import ObjectIndex
 from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.invoker import Invoker
-from restate_node.roles.worker.leader.takeover import Takeover
+from restate_node.roles.worker.leader.handover.incoming import Takeover
 
 
 class QueryTables(IndexReader, Protocol):

@@ -19,7 +19,7 @@ import msgspec
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation.handover import POLL_S, HandoverDeadline
-from restate_node.roles.worker.leader.term_reports import TermReports
+from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import RawInvocationId

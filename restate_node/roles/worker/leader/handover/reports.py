@@ -1,7 +1,7 @@
 """Writes the records of a term's runs, and keeps each until it is applied or the successor has it.
 
     during the term   appended ─▶ applied ─▶ forgotten
-    after the term    unapplied or late ─▶ taken by the next leader (`former_terms`) ─▶ forgotten
+    after the term    unapplied or late ─▶ taken by the next leader (`outgoing`) ─▶ forgotten
 
 A term keeps them, and not each run: the last report of a run that has ended may be lost, too.
 

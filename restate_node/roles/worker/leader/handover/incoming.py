@@ -32,7 +32,7 @@ from restate_node.protocol.partition.rows.journal_table import read_entry
 from restate_node.roles.worker.invoker.attempt_stream import read_stored
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.invoker import Invoker
-from restate_node.roles.worker.leader.term_reports import TermReports
+from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.task_center import task_group
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
