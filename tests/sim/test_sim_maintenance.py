@@ -45,7 +45,7 @@ def test_planned_moves_repeat_no_step() -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("bug", "invariant"),
-    [("release-before-reports", "K6"), ("missed-timer-holds", "K8"), ("loser-fails-call", "K8")],
+    [("start-before-reports", "K6"), ("missed-timer-defers", "K8"), ("loser-fails-call", "K8")],
 )
 def test_a_bug_in_the_handover_is_found(bug: str, invariant: str) -> None:
     """Goal: those moves hand over running steps, and the checkers see them. How: plant the bug."""

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from restate_node.protocol.invocation.attempt_state import AttemptMachine
-from restate_node.protocol.invocation.handover import Holds
+from restate_node.protocol.invocation.handover import Deferrals
 from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 
 
 @mutant(TermReports, "all_applied")
-async def release_before_reports(_: Original, _reports: TermReports) -> None:
-    """A new leader starts a held invocation before the former leader's reports are applied (K6)."""
+async def start_before_reports(_: Original, _reports: TermReports) -> None:
+    """A new leader starts a deferred call before the former leader's reports are applied (K6)."""
 
 
-@mutant(Holds, "missed")
-def missed_timer_holds(_: Original, *_arguments: object) -> None:
-    """A new leader holds a call whose timer has fired just before the move (K8)."""
+@mutant(Deferrals, "missed")
+def missed_timer_defers(_: Original, *_arguments: object) -> None:
+    """A new leader defers a call whose timer has fired just before the move (K8)."""
 
 
 @mutant(AttemptMachine, "close")

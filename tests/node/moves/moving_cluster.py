@@ -15,7 +15,7 @@ import restate
 import restate_node
 from restate_node import testing
 from restate_node.protocol.controller.election import STRAGGLERS_S
-from restate_node.protocol.invocation.handover import HoldOutcome
+from restate_node.protocol.invocation.handover import DeferralOutcome
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
 from tests.node.counting_cluster import run_for
@@ -229,12 +229,12 @@ class MovingCluster:
         return former
 
     def outcomes(self) -> dict[str, int]:
-        """The metric of held invocations, over the running nodes."""
+        """The metric of deferred invocations, over the running nodes."""
         found = Counter[str]()
         for name in self.cluster.running:
             counts = self.node(name).ports.meters.counts
-            for outcome in HoldOutcome:
-                found[outcome.value] += counts[metrics.HELD_INVOCATIONS, outcome.value]
+            for outcome in DeferralOutcome:
+                found[outcome.value] += counts[metrics.DEFERRED_INVOCATIONS, outcome.value]
         return dict(+found)
 
     async def check_nothing_is_left(self) -> None:

@@ -1,4 +1,4 @@
-"""A move of a leader spares the running steps of HTTP services, and each hold ends."""
+"""A move of a leader spares the running steps of HTTP services, and each deferral ends."""
 
 from __future__ import annotations
 
@@ -141,11 +141,11 @@ def test_the_failure_of_a_kept_attempt_counts() -> None:
     run(scenario)
 
 
-# ---------------------------------------------------------------- how a hold ends
+# ------------------------------------------------------------ how a deferral ends
 
 
 @pytest.mark.parametrize("operation", ["cancel", "kill", "pause"])
-def test_an_operator_ends_a_hold(operation: str) -> None:
+def test_an_operator_ends_a_deferral(operation: str) -> None:
     """Goal: that call's step is cut off at once, and no other."""
 
     async def scenario(moving: MovingCluster) -> None:
@@ -166,7 +166,7 @@ def test_an_operator_ends_a_hold(operation: str) -> None:
     run(scenario)
 
 
-def test_a_timer_ends_a_hold() -> None:
+def test_a_timer_ends_a_deferral() -> None:
     """Goal: a timeout around a step fires in time. How: 3 s around a step of 30 s."""
 
     async def scenario(moving: MovingCluster) -> None:
@@ -178,7 +178,7 @@ def test_a_timer_ends_a_hold() -> None:
     run(scenario)
 
 
-def test_a_timer_before_the_move_ends_the_hold() -> None:
+def test_a_timer_before_the_move_ends_the_deferral() -> None:
     """Goal: also if the former leader has never sent it. How: that leader drains for 3 s first."""
 
     async def scenario(moving: MovingCluster) -> None:
@@ -265,7 +265,7 @@ def test_a_former_leader_that_takes_no_writes_is_given_up() -> None:
     run(scenario)
 
 
-# ---------------------------------------------------------------- holds that are given up
+# ------------------------------------------------------------ deferrals that are given up
 
 
 def test_a_second_move_aborts_the_step() -> None:

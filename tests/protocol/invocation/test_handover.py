@@ -1,4 +1,4 @@
-"""Who is held after a move of a leader, and when each side of a handover gives up."""
+"""Who is deferred after a move of a leader, and when each side of a handover gives up."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from restate_node.protocol.invocation.handover import (
+    DeferralEnd,
+    DeferralOutcome,
+    Deferrals,
     HandoverDeadline,
-    HoldOutcome,
-    Holds,
-    Release,
 )
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation, StopRun
 from restate_node.types.execution.journal import MessageType
@@ -17,67 +17,67 @@ from restate_node.types.messages.handover import KeptRun, LateReport, LateReport
 from restate_node.types.wal import AttemptProgress
 
 A, B, C = b"a", b"b", b"c"
-FINISHED, GIVEN_UP = HoldOutcome
+FINISHED, GIVEN_UP = DeferralOutcome
 A_RUNS = LateReports((), (A,), (KeptRun(A, 1, 7),))
 NOTIFIED = EntriesStored(A, 1, 3, 2, ())
 REPORTED = EntriesStored(A, 1, 3, 2, (), is_report=True)
 STOPPED, RESTARTED = StopRun(A), RunInvocation(A, 2, "Shop", "order")
 
 
-def test_the_first_answer_says_who_is_held():
+def test_the_first_answer_says_who_is_deferred():
     """Goal: all wait for it, and only those with an attempt or a report wait longer."""
-    holds = Holds()
-    assert holds.has(C) and holds.awaited() is None and not holds.is_over
+    deferrals = Deferrals()
+    assert deferrals.has(C) and deferrals.awaited() is None and not deferrals.is_over
     first = LateReports((LateReport(B, AttemptProgress(B, 1)),), (A,), A_RUNS.kept)
-    assert holds.begin(first) == [B, A]
-    assert [holds.accepts(one) for one in (A, B, C)] == [True, True, False]
-    assert holds.release(None, first) == [Release(B, True, None)]
-    assert [holds.has(one) for one in (A, B, C)] == [True, False, False]
-    assert holds.release((A,), LateReports((), (C,))) == [Release(A, True, FINISHED)]
-    assert holds.is_over and not holds.accepts(A) and not holds.accepts(C)
+    assert deferrals.begin(first) == [B, A]
+    assert [deferrals.accepts(one) for one in (A, B, C)] == [True, True, False]
+    assert deferrals.end(None, first) == [DeferralEnd(B, True, None)]
+    assert [deferrals.has(one) for one in (A, B, C)] == [True, False, False]
+    assert deferrals.end((A,), LateReports((), (C,))) == [DeferralEnd(A, True, FINISHED)]
+    assert deferrals.is_over and not deferrals.accepts(A) and not deferrals.accepts(C)
 
 
 @pytest.mark.parametrize("is_before_first_answer", [False, True])
 @pytest.mark.parametrize(
-    ("effects", "accepts", "release"),
+    ("effects", "accepts", "end"),
     [
         ([], True, None),
         ([REPORTED], True, None),
         ([StopRun(B), RunInvocation(B, 2, "Shop", "order")], True, None),
-        ([NOTIFIED], True, Release(A, True, GIVEN_UP)),
-        ([STOPPED], False, Release(A, True, GIVEN_UP)),
-        ([STOPPED, NOTIFIED], False, Release(A, True, GIVEN_UP)),
-        ([RESTARTED], False, Release(A, False, GIVEN_UP)),
-        ([RESTARTED, STOPPED], False, Release(A, False, GIVEN_UP)),
+        ([NOTIFIED], True, DeferralEnd(A, True, GIVEN_UP)),
+        ([STOPPED], False, DeferralEnd(A, True, GIVEN_UP)),
+        ([STOPPED, NOTIFIED], False, DeferralEnd(A, True, GIVEN_UP)),
+        ([RESTARTED], False, DeferralEnd(A, False, GIVEN_UP)),
+        ([RESTARTED, STOPPED], False, DeferralEnd(A, False, GIVEN_UP)),
     ],
 )
-def test_what_the_log_does_to_a_hold(effects, accepts, release, is_before_first_answer):
-    """Goal: the former leader is told first, and cannot prolong the hold."""
-    holds = Holds()
-    holds.applied(effects if is_before_first_answer else ())
-    holds.begin(A_RUNS)
-    holds.applied(() if is_before_first_answer else effects)
-    assert holds.accepts(A) == accepts
-    assert holds.release(None, A_RUNS) == []
-    assert holds.awaited() == (() if release else (A,))
-    assert holds.release(holds.awaited(), A_RUNS) == ([release] if release else [])
+def test_what_the_log_does_to_a_deferral(effects, accepts, end, is_before_first_answer):
+    """Goal: the former leader is told first, and cannot prolong the deferral."""
+    deferrals = Deferrals()
+    deferrals.applied(effects if is_before_first_answer else ())
+    deferrals.begin(A_RUNS)
+    deferrals.applied(() if is_before_first_answer else effects)
+    assert deferrals.accepts(A) == accepts
+    assert deferrals.end(None, A_RUNS) == []
+    assert deferrals.awaited() == (() if end else (A,))
+    assert deferrals.end(deferrals.awaited(), A_RUNS) == ([end] if end else [])
 
 
 @pytest.mark.parametrize(
     ("event", "answer", "outcome"),
     [
-        (lambda holds: None, None, GIVEN_UP),
-        (lambda holds: holds.void(A), LateReports(), GIVEN_UP),
-        (lambda holds: holds.applied([NOTIFIED]), LateReports(), FINISHED),
+        (lambda deferrals: None, None, GIVEN_UP),
+        (lambda deferrals: deferrals.void(A), LateReports(), GIVEN_UP),
+        (lambda deferrals: deferrals.applied([NOTIFIED]), LateReports(), FINISHED),
     ],
 )
 def test_an_event_during_a_request(event, answer, outcome):
     """Goal: an attempt has finished only if its reports count. How: a table."""
-    holds = Holds()
-    holds.begin(A_RUNS)
-    awaited = holds.awaited()
-    event(holds)
-    assert holds.release(awaited, answer) == [Release(A, True, outcome)]
+    deferrals = Deferrals()
+    deferrals.begin(A_RUNS)
+    awaited = deferrals.awaited()
+    event(deferrals)
+    assert deferrals.end(awaited, answer) == [DeferralEnd(A, True, outcome)]
 
 
 @pytest.mark.parametrize(
@@ -93,12 +93,12 @@ def test_an_event_during_a_request(event, answer, outcome):
         ([MessageType.SLEEP_COMPLETION], None, False, False),
     ],
 )
-def test_what_a_missed_entry_does_to_a_hold(kinds, entries_seen, is_awaited, is_excused):
+def test_what_a_missed_entry_does_to_a_deferral(kinds, entries_seen, is_awaited, is_excused):
     """Goal: only news from outside ends it, and excuses only a handler that would have got it."""
-    holds = Holds()
-    holds.begin(LateReports((), (A,), (KeptRun(A, 1, 7, entries_seen),)))
-    holds.missed(A, kinds)
-    assert (holds.awaited() == (A,), holds.excuses_failure(A)) == (is_awaited, is_excused)
+    deferrals = Deferrals()
+    deferrals.begin(LateReports((), (A,), (KeptRun(A, 1, 7, entries_seen),)))
+    deferrals.missed(A, kinds)
+    assert (deferrals.awaited() == (A,), deferrals.excuses_failure(A)) == (is_awaited, is_excused)
 
 
 def test_both_releases_read_a_kept_run():

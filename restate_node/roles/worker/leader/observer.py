@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.invocation.handover import HoldOutcome
+from restate_node.protocol.invocation.handover import DeferralOutcome
 from restate_node.protocol.partition.effects import InvocationEnded
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.context import WorkerContext
@@ -36,8 +36,8 @@ class InvocationObserver:
         self._counts[metrics.INGESTION_DUPLICATES] += 0
         for series in (self._started, self._completed, self._suspended):
             self._counts[series] += 0
-        for outcome in HoldOutcome:
-            self._counts[metrics.HELD_INVOCATIONS, outcome.value] += 0
+        for outcome in DeferralOutcome:
+            self._counts[metrics.DEFERRED_INVOCATIONS, outcome.value] += 0
         for transient in ("true", "false"):
             self._counts[metrics.ATTEMPTS, "failed", partition, transient] += 0
 

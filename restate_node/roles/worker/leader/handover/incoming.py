@@ -1,7 +1,7 @@
-"""The new leader's side of a handover: it takes the former leader's reports, and meanwhile holds
+"""The new leader's side of a handover: it takes the former leader's reports, and meanwhile defers
 their invocations.
 
-    ask ─▶ write the reports ─▶ wait until they are applied ─▶ start the released invocations ─┐
+    ask ─▶ write the reports ─▶ wait until they are applied ─▶ start those no longer deferred ─┐
      ▲─────────────────────────────────────────────────────────────────────────────────────────┘
 
 All other inherited invocations start after the first answer. New calls do not wait.
@@ -22,8 +22,8 @@ from restate_node.protocol.invocation.handover import (
     ANSWER_TIMEOUT_S,
     FIRST_POLL_S,
     POLL_S,
-    Holds,
-    Release,
+    DeferralEnd,
+    Deferrals,
 )
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import FormerLeader
@@ -60,7 +60,7 @@ class Takeover:
         context: RunContext,
     ) -> None:
         self.former = former
-        self.holds = Holds()
+        self.deferrals = Deferrals()
         self._fabric = fabric
         self._invoker = invoker
         self._reports = reports
@@ -73,37 +73,37 @@ class Takeover:
         """Return when all inherited invocations have begun. The owner MUST `close` after a
         cancellation.
         """
-        holds, awaited, pause_s = self.holds, None, POLL_S
+        deferrals, awaited, pause_s = self.deferrals, None, POLL_S
         answer = await self._ask(awaited)
         async with task_group() as group:
-            group.create_task(self._invoker.begin(holds.begin(answer or LateReports())))
+            group.create_task(self._invoker.begin(deferrals.begin(answer or LateReports())))
             self._compare_with_tables(answer.kept if answer else ())
             while True:
                 if answer is not None and answer.reports:
                     await self._store(answer.reports)
-                for release in self._counted(holds.release(awaited, answer)):
-                    if release.must_start:
-                        self._invoker.inherit(release.invocation)
-                if answer is None or holds.is_over:
+                for end in self._counted(deferrals.end(awaited, answer)):
+                    if end.must_start:
+                        self._invoker.inherit(end.invocation)
+                if answer is None or deferrals.is_over:
                     break
                 pause_s = FIRST_POLL_S if answer.reports else min(2 * pause_s, POLL_S)
                 if not answer.reports:
                     await asyncio.sleep(pause_s)
-                answer = await self._ask(awaited := holds.awaited())
+                answer = await self._ask(awaited := deferrals.awaited())
             self.close()
 
     def close(self) -> None:
-        """Give up all holds, and let the former leader abort its attempts. Idempotent."""
+        """Give up all deferrals, and let the former leader abort its attempts. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
-            self._counted(self.holds.release((), None))
+            self._counted(self.deferrals.end((), None))
             self._fabric.submit(self.former.node, self._request(()), lambda _: None)
 
     def pass_write(self, request: SubmitWrite, reply: Reply) -> None:
-        """Pass a held invocation's write to its attempt, and reply when that has answered. The
+        """Pass a deferred invocation's write to its attempt, and reply when that has answered. The
         write comes back among the attempt's reports, and so keeps its order. Raises RpcFailure.
         """
-        if not self.holds.has_begun:
+        if not self.deferrals.has_begun:
             raise RpcFailure(RpcCode.NOT_READY, "the former leader has not answered yet")
 
         def answered(answer: msgspec.Struct | RpcFailure) -> None:
@@ -111,9 +111,9 @@ class Takeover:
                 reply(answer)
             elif answer.code is RpcCode.UNKNOWN_METHOD:
                 # STALE fails the step, and that failure must not become its result.
-                self.holds.void(request.invocation)
+                self.deferrals.void(request.invocation)
                 reply(WriteReply(WriteStatus.STALE))
-            else:  # The writer retries. If the former leader is gone, the hold ends meanwhile.
+            else:  # The writer retries. If the former leader is gone, the deferral ends meanwhile.
                 reply(RpcFailure(RpcCode.CONNECTION_LOST, str(answer)))
 
         late = LateWrite(self.former.epoch, request, read_stored(self._context.store, request))
@@ -132,7 +132,7 @@ class Takeover:
         return TakeReports(partition, former.epoch, former.sequence, self._taken, awaited)
 
     def _compare_with_tables(self, kept: Iterable[KeptRun]) -> None:
-        """End the holds that records before this term have made useless.
+        """End the deferrals that records before this term have made useless.
 
         The former leader may have missed a notification, or the end of a run. After a kill, a new
         invocation may even have the same id and run number, and would get the old one's reports.
@@ -141,34 +141,34 @@ class Takeover:
         for run in kept:
             record = read_invocation(store, run.invocation)
             if record is None or (record.run, record.random_seed) != (run.run, run.random_seed):
-                self.holds.void(run.invocation)
+                self.deferrals.void(run.invocation)
             elif run.entries_seen is not None:
                 unseen = range(run.entries_seen, record.entries)
                 entries = (read_entry(store, run.invocation, index) for index in unseen)
-                self.holds.missed(run.invocation, (entry.kind for entry in entries if entry))
+                self.deferrals.missed(run.invocation, (entry.kind for entry in entries if entry))
 
     async def _store(self, reports: tuple[LateReport, ...]) -> None:
-        """Write the reports of held invocations, and wait until they are applied. They need no
+        """Write the reports of deferred invocations, and wait until they are applied. They need no
         backpressure, because one answer is small.
         """
         self._taken += len(reports)
         for report in reports:
             invocation, content = report.invocation, report.content
-            if not self.holds.accepts(invocation):
+            if not self.deferrals.accepts(invocation):
                 continue
             if isinstance(content, LateFailure):
-                if not self.holds.excuses_failure(invocation):
+                if not self.deferrals.excuses_failure(invocation):
                     self._context.late_failures[invocation] = content
                 continue
             try:
                 self._reports.write(invocation, content, None)
             except RecordTooLarge:  # Later reports would leave a gap in the journal.
-                self.holds.void(invocation)
+                self.deferrals.void(invocation)
         await self._reports.all_applied()
 
-    def _counted(self, releases: list[Release]) -> list[Release]:
-        for release in releases:
-            if release.outcome is not None:
+    def _counted(self, ends: list[DeferralEnd]) -> list[DeferralEnd]:
+        for end in ends:
+            if end.outcome is not None:
                 counts = self._context.services.meters.counts
-                counts[metrics.HELD_INVOCATIONS, release.outcome.value] += 1
-        return releases
+                counts[metrics.DEFERRED_INVOCATIONS, end.outcome.value] += 1
+        return ends
