@@ -6,6 +6,8 @@ import msgspec
 import pytest
 
 from restate_node.protocol.invocation.handover import (
+    ANSWER_REPORTS_MAX,
+    Answers,
     DeferralEnd,
     DeferralOutcome,
     Deferrals,
@@ -13,7 +15,13 @@ from restate_node.protocol.invocation.handover import (
 )
 from restate_node.protocol.partition.effects import EntriesStored, RunInvocation, StopRun
 from restate_node.types.execution.journal import MessageType
-from restate_node.types.messages.handover import KeptRun, LateReport, LateReports
+from restate_node.types.messages.handover import (
+    ALL_AWAITED,
+    KeptRun,
+    LateReport,
+    LateReports,
+    TakeReports,
+)
 from restate_node.types.wal import AttemptProgress
 
 A, B, C = b"a", b"b", b"c"
@@ -99,6 +107,17 @@ def test_what_a_missed_entry_does_to_a_deferral(kinds, entries_seen, is_awaited,
     deferrals.begin(LateReports((), (A,), (KeptRun(A, 1, 7, entries_seen),)))
     deferrals.missed(A, kinds)
     assert (deferrals.awaited() == (A,), deferrals.excuses_failure(A)) == (is_awaited, is_excused)
+
+
+def test_what_the_former_leader_answers():
+    """Goal: each report is forgotten once, and none early. How: two requests, one repeated."""
+    answers, reports = Answers(A_RUNS.kept), [LateReport(B, AttemptProgress(B, 1))] * 65
+    first, second = TakeReports(0, 1, 7, 0, ALL_AWAITED), TakeReports(0, 1, 7, 64, (B,))
+    assert [answers.confirmed(one, (6, 7, 8)) for one in (first, second, second)] == [2, 64, 0]
+    assert [answers.unwanted(one, (A, B)) for one in (first, second)] == [[], [A]]
+    page = tuple(reports[:ANSWER_REPORTS_MAX])
+    assert answers.answer(first, (A,), reports) == LateReports(page, (A, B), A_RUNS.kept)
+    assert answers.answer(second, (), reports[64:]) == LateReports(page[:1])
 
 
 def test_both_releases_read_a_kept_run():

@@ -37,6 +37,8 @@ from restate_node.runtime.task_center import task_group
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.handover import (
+    ALL_AWAITED,
+    NONE_AWAITED,
     KeptRun,
     LateFailure,
     LateReport,
@@ -73,7 +75,7 @@ class Takeover:
         """Return when all inherited invocations have begun. The owner MUST `close` after a
         cancellation.
         """
-        deferrals, awaited, pause_s = self.deferrals, None, POLL_S
+        deferrals, awaited, pause_s = self.deferrals, ALL_AWAITED, POLL_S
         answer = await self._ask(awaited)
         async with task_group() as group:
             group.create_task(self._invoker.begin(deferrals.begin(answer or LateReports())))
@@ -96,8 +98,8 @@ class Takeover:
         """Give up all deferrals, and let the former leader abort its attempts. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
-            self._counted(self.deferrals.end((), None))
-            self._fabric.submit(self.former.node, self._request(()), lambda _: None)
+            self._counted(self.deferrals.end(NONE_AWAITED, None))
+            self._fabric.submit(self.former.node, self._request(NONE_AWAITED), lambda _: None)
 
     def pass_write(self, request: SubmitWrite, reply: Reply) -> None:
         """Pass a deferred invocation's write to its attempt, and reply when that has answered. The

@@ -12,13 +12,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from typing import Final, Protocol
-
-import msgspec
+from typing import Protocol
 
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.router import Reply
-from restate_node.protocol.invocation.handover import POLL_S, HandoverDeadline
+from restate_node.protocol.invocation.handover import POLL_S, Answers, HandoverDeadline
 from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
@@ -27,8 +25,8 @@ from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.handover import (
+    NONE_AWAITED,
     KeptRun,
-    LateReport,
     LateReports,
     LateWrite,
     TakeReports,
@@ -36,11 +34,6 @@ from restate_node.types.messages.handover import (
 from restate_node.types.messages.streams import WriteReply, WriteStatus
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.wal import AttemptProgress
-
-ANSWER_REPORTS_MAX: Final = 64
-"""New calls wait behind the reports of one answer."""
-ANSWER_BYTES_MAX: Final = 256 * 1024
-"""An answer ends with the report that reaches this size. It must arrive in time on a slow link."""
 
 
 class KeptAttempts(Protocol):
@@ -68,9 +61,7 @@ class _FormerTerm:
         self.deadline = HandoverDeadline(now_s)
         self.attempts = attempts
         self._reports = reports
-        self._kept = tuple(attempts.kept())
-        self._taken: int | None = None
-        """How many reports the new leader has confirmed. None before its first request."""
+        self._answers = Answers(attempts.kept())
 
     def unfinished(self) -> set[RawInvocationId]:
         """The invocations that have an attempt or a report here."""
@@ -82,25 +73,11 @@ class _FormerTerm:
 
     def answer(self, request: TakeReports) -> LateReports:
         """Forget what the new leader has, abort what it does not await, and return what follows."""
-        if self._taken is None:
-            self._forget(self._reports.count_up_to(request.applied))
-        else:
-            self._forget(request.taken - self._taken)
-        self._taken = max(request.taken, self._taken or 0)
+        self._forget(self._answers.confirmed(request, self._reports.sequences()))
         running = [run.invocation for run in self.attempts.kept()]
-        if request.awaited is not None:
-            for invocation in sorted(set(running).difference(request.awaited)):
-                self.attempts.stop(invocation)
-        page: list[LateReport] = []
-        unfinished, room = dict.fromkeys(running), ANSWER_BYTES_MAX
-        for report in self._reports:
-            if room > 0 and len(page) < ANSWER_REPORTS_MAX:
-                page.append(report)
-                room -= len(msgspec.msgpack.encode(report))
-            else:
-                unfinished[report.invocation] = None
-        kept = self._kept if request.awaited is None else ()
-        return LateReports(tuple(page), tuple(unfinished), kept)
+        for invocation in self._answers.unwanted(request, running):
+            self.attempts.stop(invocation)
+        return self._answers.answer(request, running, self._reports)
 
     def close(self) -> None:
         """Abort the attempts, and drop the reports."""
@@ -163,7 +140,7 @@ class FormerTerms:
         """Answer the new leader. Raises RpcFailure if the term has nothing more."""
         key = request.partition, request.epoch
         term = self._terms.get(key)
-        if term is None or request.awaited == () or term.has_gap(request):
+        if term is None or request.awaited == NONE_AWAITED or term.has_gap(request):
             self._close(*key)
             raise RpcFailure(RpcCode.NOT_READY, f"this node has nothing of epoch {request.epoch}")
         term.deadline.asked(self._now_s())

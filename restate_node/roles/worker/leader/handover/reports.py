@@ -14,7 +14,9 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
+
+import msgspec
 
 from restate_node.roles.worker.leader.term import Term
 from restate_node.runtime.waiters import Waiters
@@ -24,8 +26,13 @@ from restate_node.types.messages.handover import LateFailure, LateReport, RunRec
 _NEVER_APPENDED: Final = sys.maxsize
 """The sequence number of a late report."""
 
-_Kept: TypeAlias = tuple[int, RawInvocationId, RunRecord | LateFailure, Callable[[], None] | None]
-"""A report with its sequence number. A late one has the callback that its writer waits for."""
+
+class _Kept(msgspec.Struct, frozen=True):
+    sequence: int
+    invocation: RawInvocationId
+    content: RunRecord | LateFailure
+    written: Callable[[], None] | None = None
+    """The callback that the writer of a late report waits for."""
 
 
 class TermReports:
@@ -33,11 +40,15 @@ class TermReports:
 
     def __init__(self, term: Term) -> None:
         self.term = term
-        self.kept: deque[_Kept] = deque()
+        self._kept: deque[_Kept] = deque()
         self.last_applied = 0
         """The sequence number up to which the reports are applied, and forgotten."""
         self._is_closed = False
         self._applied = Waiters()
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._kept
 
     def write(
         self, invocation: RawInvocationId, record: RunRecord, written: Callable[[], None] | None
@@ -51,7 +62,7 @@ class TermReports:
             self.add_late(invocation, record, written)
         else:
             sequence = self.term.propose(partition_key_of_id(invocation), record, written)
-            self.kept.append((sequence, invocation, record, None))
+            self._kept.append(_Kept(sequence, invocation, record))
 
     def add_late(
         self,
@@ -61,42 +72,41 @@ class TermReports:
     ) -> None:
         """Keep a report for the successor. The term MUST be over."""
         if not self._is_closed:
-            self.kept.append((_NEVER_APPENDED, invocation, content, written))
+            self._kept.append(_Kept(_NEVER_APPENDED, invocation, content, written))
         elif written is not None:
             # The caller counts the report as unwritten only after this method has returned.
             asyncio.get_running_loop().call_soon(written)
 
     def applied(self, sequence: int) -> None:
         """Forget the reports up to this sequence number, because the log has applied them."""
-        kept, self.last_applied = self.kept, sequence
-        while kept and kept[0][0] <= sequence:
+        kept, self.last_applied = self._kept, sequence
+        while kept and kept[0].sequence <= sequence:
             kept.popleft()
         self._applied.wake()
 
     async def all_applied(self) -> None:
         """Wait until the reports written so far are applied. Cancellation-safe."""
-        last = self.kept[-1][0] if self.kept else 0
+        last = self._kept[-1].sequence if self._kept else 0
         while self.last_applied < last:
             await self._applied.wait()
 
     # ------------------------------------------------------------ after the term
 
     def __iter__(self) -> Iterator[LateReport]:
-        return (LateReport(invocation, content) for _, invocation, content, _ in self.kept)
+        return (LateReport(kept.invocation, kept.content) for kept in self._kept)
 
-    def count_up_to(self, sequence: int) -> int:
-        """How many of the kept reports have at most this sequence number."""
-        return sum(kept[0] <= sequence for kept in self.kept)
+    def sequences(self) -> Iterator[int]:
+        return (kept.sequence for kept in self._kept)
 
     def take(self) -> LateReport:
         """Forget the oldest report, and return it."""
-        _, invocation, content, written = self.kept.popleft()
-        if written is not None:
-            written()
-        return LateReport(invocation, content)
+        kept = self._kept.popleft()
+        if kept.written is not None:
+            kept.written()
+        return LateReport(kept.invocation, kept.content)
 
     def close(self) -> None:
         """Drop all reports, now and from now on."""
         self._is_closed = True
-        while self.kept:
+        while self._kept:
             self.take()
