@@ -129,7 +129,7 @@ lock: $(VENV)/installed-dev ## write constraints.txt again; ARGS=--upgrade takes
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras --no-annotate --no-header \
 	    --output-file constraints.txt pyproject.toml $(ARGS)
 
-screenshots: $(VENV)/installed-dev ## take the pictures of docs/page.md again; needs Chromium
+screenshots: $(VENV)/installed-dev ## take the pictures of docs/operating/web-ui.md again; needs Chromium
 	$(BIN)/python -m tests.page.screenshots $(ARGS)
 
 # The wheels come from the source archive, which proves that it is complete.

@@ -18,7 +18,7 @@ RUN python3 -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["
     && /opt/restate-node/bin/pip install -c constraints.txt -r requirements.txt
 COPY LICENSE ./
 COPY config/description.md ./config/
-COPY docs/*.md ./docs/
+COPY docs ./docs
 COPY restate_node ./restate_node
 # Descriptions of Amazon's services take 27 MB: keep those that a node asks, for credentials too.
 RUN /opt/restate-node/bin/pip install --no-deps . \

@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import groupby
+from os.path import relpath
 from pathlib import Path
 from textwrap import dedent
 from typing import Any, Final
@@ -24,6 +25,7 @@ from typer.main import get_command
 from restate_node.node.config.values import render
 from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.runtime.log_buffer import LINES_MAX
+from restate_node.runtime.manual import page_files
 from restate_node.runtime.meters import NAMES_MAX, OTHER
 from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
 from restate_node.sim.checkers.catalog import CHECKERS
@@ -41,24 +43,26 @@ OPTIONS_HEAD: Final = f"""# Options
 
 {GENERATED}
 
-[Configuration](configuration.md) explains files, variables and flags, and [Limits](limits.md) what
-limits do. The key `admin.bind-port` is `bind-port` in the table `[admin]` of a file, and the
+[Configuration](../operating/configuration.md) explains files, variables and flags, and
+[Limits](limits.md) what limits do.
+The key `admin.bind-port` is `bind-port` in the table `[admin]` of a file, and the
 variable `RESTATE_ADMIN__BIND_PORT`.
 
 The column *reload* says whether a running node applies
-[a new value](configuration.md#changing-a-running-node).
+[a new value](../operating/configuration.md#changing-a-running-node).
 The other options need a restart."""
 COMMANDS_HEAD: Final = f"""# restatectl
 
 {GENERATED}
 
-`restatectl` looks at a cluster and changes it. [Operations](operations.md#restatectl) says how
-it finds the nodes. You may shorten commands while they stay unique."""
+`restatectl` looks at a cluster and changes it.
+[Operations](../operating/operations.md#restatectl) says how it finds the nodes.
+You may shorten commands while they stay unique."""
 METRICS_HEAD: Final = f"""# Metrics
 
 {GENERATED}
 
-[Monitoring](monitoring.md) has the dashboard and the alert rules.
+[Monitoring](../guide/monitoring.md) has the dashboard and the alert rules.
 
 - Each series has the labels `cluster_name` and `node_name`.
 - Counters of calls, failures and refusals begin at 0, so that `rate` shows their first event.
@@ -75,21 +79,23 @@ TABLES_HEAD: Final = f"""# SQL tables
 
 {GENERATED}
 
-[Operations](operations.md#sql) says how to send a query. A column is null where it does not apply.
+[Operations](../operating/operations.md#sql) says how to send a query.
+A column is null where it does not apply.
 `u32` and `u64` are unsigned integers, and `texts` and `u32s` are lists. Times and durations have
 milliseconds. Some columns exist only because Restate's clients select them, and are always null."""
 FINDINGS_HEAD: Final = f"""# Findings
 
 {GENERATED}
 
-This page explains each finding of [`restatectl doctor`](troubleshooting.md).
+This page explains each finding of [`restatectl doctor`](../guide/troubleshooting.md).
 
 - The command needs one node that answers, and neither a leader nor a metadata majority. That node
   asks the others. `restatectl` then asks the silent ones itself. All this takes less than 5 s.
-- The same findings end `restatectl status`, and appear at the top of the [web UI](page.md).
+- The same findings end `restatectl status`, and appear at the top of the
+  [web UI](../operating/web-ui.md).
 - Each admin node makes a diagnosis every 5 s. It counts the findings in a metric for
-  [alerts](monitoring.md#alerts). It logs `finding began` when it sees one for the second time, and
-  later `finding ended`.
+  [alerts](../guide/monitoring.md#alerts). It logs `finding began` when it sees one for the
+  second time, and later `finding ended`.
 - Findings about a trend, such as a replica that does not advance, compare two diagnoses. While no
   admin node runs, run the command twice.
 - A bundle is JSON. It has the facts, metrics, configuration and last {LINES_MAX} log lines of each
@@ -105,11 +111,11 @@ def pages() -> dict[str, str]:
     simulation = (DOCS / "contributing/simulation.md").read_text(encoding="utf-8")
     invariants = "\n".join(_invariants()) + "\n"
     return {
-        "options.md": "\n".join(_options()) + "\n",
-        "metrics.md": "\n".join(_metrics()) + "\n",
-        "sql-tables.md": "\n".join(_tables()) + "\n",
-        "restatectl.md": "\n".join(_commands()) + "\n",
-        "findings.md": "\n".join(_findings()) + "\n",
+        "reference/options.md": "\n".join(_options()) + "\n",
+        "reference/metrics.md": "\n".join(_metrics()) + "\n",
+        "reference/sql-tables.md": "\n".join(_tables()) + "\n",
+        "reference/restatectl.md": "\n".join(_commands()) + "\n",
+        "reference/findings.md": "\n".join(_findings()) + "\n",
         "contributing/simulation.md": INVARIANTS.sub(lambda _: invariants, simulation),
     }
 
@@ -170,10 +176,19 @@ def _tables() -> Iterator[str]:
                 yield f"\nAlways null: {', '.join(null)}."
 
 
+def _with_folders(text: str) -> str:
+    """The catalog links to pages by their names. Give each link its path from `reference`."""
+    return re.sub(
+        r"(?<=\]\()([\w-]+)\.md",
+        lambda link: relpath(page_files()[link[1]].resolve(), DOCS / "reference"),
+        text,
+    )
+
+
 def _findings() -> Iterator[str]:
     yield FINDINGS_HEAD
     for code in FindingCode:
-        yield f"\n## {code.text}\n\n{code.meaning}\n\n{code.advice}"
+        yield _with_folders(f"\n## {code.text}\n\n{code.meaning}\n\n{code.advice}")
 
 
 def _commands() -> Iterator[str]:

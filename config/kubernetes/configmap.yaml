@@ -1,4 +1,4 @@
-# Running nodes apply a change of the options that docs/options.md marks.
+# Running nodes apply a change of the options that docs/reference/options.md marks.
 apiVersion: v1
 kind: ConfigMap
 metadata:

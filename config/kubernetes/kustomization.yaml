@@ -1,4 +1,4 @@
-# Three nodes, of which any one may fail. docs/production.md says how to start them.
+# Three nodes, of which any one may fail. docs/operating/production.md says how to start them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: restate

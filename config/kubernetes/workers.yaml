@@ -1,4 +1,4 @@
-# Workers of one application, which dial the nodes. Copy this file for yours: see docs/production.md.
+# Workers of one application, which dial the nodes. Copy this file for yours: see docs/operating/production.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

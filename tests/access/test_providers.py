@@ -16,7 +16,7 @@ from tests.process.node_processes import WITH_SECRET
 from tests.tidy.sources import ROOT
 
 SIGNER = Signer("key", "RS256")
-PAGE = (ROOT / "docs/access.md").read_text("utf-8")
+PAGE = (ROOT / "docs/operating/access.md").read_text("utf-8")
 EXAMPLES = dict(re.findall(r"^### ([\w ]+)\n[^#]*?```toml\n(.*?)```", PAGE, re.S | re.M))
 KEYCLOAK = {
     "iss": "https://login.example.com/realms/staff",

@@ -34,7 +34,7 @@ OPTIONS: Final = (
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """All nodes have all roles, as in docs/production.md."""
+    """All nodes have all roles, as in docs/operating/production.md."""
     with closing(Cluster(tmp_path, OPTIONS)) as cluster:
         for node in [cluster.add_node(zone) for zone in ZONES * NODES_PER_ZONE]:
             cluster.start(node)

@@ -1,4 +1,4 @@
-"""The configuration for three machines in docs/cluster.md runs as it is written."""
+"""The configuration for three machines in docs/guide/cluster.md runs as it is written."""
 
 from __future__ import annotations
 

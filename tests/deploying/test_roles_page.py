@@ -1,4 +1,4 @@
-"""The example and the commands of docs/node-roles.md work."""
+"""The example and the commands of docs/operating/node-roles.md work."""
 
 from __future__ import annotations
 

@@ -140,7 +140,9 @@ async def test_the_shop_survives_kills_and_grows(shop: Shop) -> None:
 
     named = ["8000", *(f"1{kind}00{node}" for kind in "1234" for node in "123")]
     ports = dict(zip(named, free_ports(len(named)), strict=True))
-    walk = section((ROOT / "docs/embedded.md").read_text("utf-8"), "Growing into a cluster")
+    walk = section(
+        (ROOT / "docs/building/embedded.md").read_text("utf-8"), "Growing into a cluster"
+    )
     with terminal(shop.directory) as shell:
         shell.paste(f". {sys.prefix}/bin/activate")
         for paste in pastes(with_ports(walk, ports)):

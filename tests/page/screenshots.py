@@ -1,4 +1,4 @@
-"""Takes the pictures of docs/page.md, from three nodes that run the shop: `make screenshots`.
+"""Takes the manual's pictures of the web UI, from three nodes with the shop: `make screenshots`.
 
 With a directory as its argument, it writes every view there, at both sizes, light and dark.
 """
@@ -89,7 +89,7 @@ def stage_limits(node: NodeProcess) -> None:
 
 def photograph(page: Page, name: str, directory: Path | None) -> None:
     """Without a directory, take only the pictures that the manual shows."""
-    manual = (ROOT / "docs/page.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/operating/web-ui.md").read_text(encoding="utf-8")
     for size, scheme in product(SIZES, SCHEMES):
         file = (directory or ROOT / "docs/pictures") / f"{name}-{size}-{scheme}.webp"
         if directory or file.name in manual:

@@ -71,7 +71,7 @@ def has_ipv6_loopback() -> bool:
 
 def first_service() -> restate.Service:
     """That of the services page, from its text."""
-    text = (ROOT / "docs" / "services.md").read_text("utf-8")
+    text = (ROOT / "docs/building/services.md").read_text("utf-8")
     names: dict[str, Any] = {}
     exec(text.split("cat > greeter.py <<'END'\n")[1].split("\nEND\n")[0], names)
     return names["greeter"]

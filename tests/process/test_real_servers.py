@@ -26,7 +26,7 @@ from tests.waiting import WAIT_S_MAX, whole_lines
 
 pytestmark = pytest.mark.process
 
-MANUAL = (ROOT / "docs" / "services.md").read_text("utf-8")
+MANUAL = (ROOT / "docs/building/services.md").read_text("utf-8")
 SOURCES = Path(__file__).with_name("servers")
 OTHER_CALLS = 3
 LARGE_BYTES = 5_000_000

@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from restate_node.runtime.manual import page_files
 from tests.process.node_processes import HOST, eventually
 from tests.testing.test_testing_page import FILE
-from tests.tidy.sources import ROOT
 
 SHOWN_WITHIN_S: Final = 60.0
 BLOCK: Final = re.compile(r"^```(sh|text)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -57,7 +57,7 @@ class Paste:
 
 def manual_page(name: str) -> str:
     """The text of a page in `docs`."""
-    return (ROOT / "docs" / f"{name}.md").read_text("utf-8")
+    return page_files()[name].read_text("utf-8")
 
 
 def page_module(page: str, file: str, **replaced: object) -> dict[str, Any]:

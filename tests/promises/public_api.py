@@ -1,4 +1,4 @@
-"""Lists the public API that `docs/upgrading.md` names: for each owner, the names that it has.
+"""Lists the public API of `docs/operating/upgrading.md`: for each owner, the names that it has.
 
     python -m tests.promises.public_api > tests/promises/public_api_0.13.0.txt
 

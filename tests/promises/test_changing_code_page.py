@@ -18,7 +18,7 @@ from tests.promises.pages import SHOWN_WITHIN_S, pastes, perform, section, termi
 from tests.testing.test_testing_page import ALONE, FILE, run
 from tests.tidy.sources import ROOT
 
-PAGE = (ROOT / "docs" / "changing-code.md").read_text("utf-8")
+PAGE = (ROOT / "docs/building/changing-code.md").read_text("utf-8")
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from tests.promises.pages import clone, pastes, perform, with_ports
 from tests.promises.test_readme_first_service import FEW_PARTITIONS, OWN
 from tests.tidy.sources import ROOT
 
-PAGE = (ROOT / "docs" / "failures.md").read_text("utf-8")
+PAGE = (ROOT / "docs/building/failures.md").read_text("utf-8")
 
 
 @pytest.mark.slow

@@ -17,7 +17,7 @@ from tests.promises.pages import pastes, section, terminal, with_ports
 from tests.testing.test_testing_page import ALONE, FILE, run
 from tests.tidy.sources import ROOT
 
-PAGE = (ROOT / "docs" / "flow-control.md").read_text("utf-8")
+PAGE = (ROOT / "docs/building/flow-control.md").read_text("utf-8")
 
 payments = restate.Service("Payments")
 

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 import restate as sdk
 
+from restate_node.runtime.manual import page_files
 from restate_node.testing import HandlerFailed
 from tests.promises.pages import application
-from tests.tidy.sources import ROOT
 
 
 def test_the_sdk_has_the_classes_that_the_manual_names() -> None:
     """Goal: names in prose work as written. How: look up each one in the SDK."""
-    manual = "".join(page.read_text("utf-8") for page in (ROOT / "docs").glob("*.md"))
+    manual = "".join(page.read_text("utf-8") for page in page_files().values())
     names = re.findall(r"`restate\.((?:exceptions\.)?[A-Z]\w+)", manual)
     assert all(attrgetter(*names)(sdk))
 

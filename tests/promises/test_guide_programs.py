@@ -18,7 +18,7 @@ from tests.promises.pages import FILE, manual_page, pastes, perform, section, te
 from tests.promises.test_growing_page import cluster_ports
 from tests.tidy.sources import ROOT
 
-GUIDE = re.findall(r"\]\((.+?)\.md\)", section(manual_page("README"), "Guide"))
+GUIDE = re.findall(r"\]\(guide/(.+?)\.md\)", section(manual_page("README"), "Guide"))
 AS_A_READER = {
     "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     "PYTEST_PLUGINS": "restate_node.testing.plugin",

@@ -34,7 +34,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def from_git_address() -> str:
     """The command of the page."""
-    page = section((ROOT / "docs" / "install.md").read_text("utf-8"), "From a Git address")
+    page = section((ROOT / "docs/guide/install.md").read_text("utf-8"), "From a Git address")
     found = re.search(r"`(pip install [^`]+)`", page)
     assert found
     return found[1]

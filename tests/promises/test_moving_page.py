@@ -28,7 +28,7 @@ def test_state_is_copied(tmp_path: Path) -> None:
     old, new = (
         NodeProcess(tmp_path / name, name, ("default-num-partitions = 2",)) for name in ("a", "b")
     )
-    script = SCRIPT.search((ROOT / "docs" / "coming-from-restate.md").read_text("utf-8"))
+    script = SCRIPT.search((ROOT / "docs/operating/coming-from-restate.md").read_text("utf-8"))
     assert script
     (tmp_path / "copy_state.py").write_text(script[1], "utf-8")
     try:

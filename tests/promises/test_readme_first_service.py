@@ -20,7 +20,7 @@ from tests.promises.pages import (
 from tests.testing.test_testing_page import FILE
 from tests.tidy.sources import ROOT
 
-SERVICES = (ROOT / "docs" / "services.md").read_text("utf-8")
+SERVICES = (ROOT / "docs/building/services.md").read_text("utf-8")
 OWN = ("15122", "19070", "18080", "19080")
 DEFAULTS = ("5122", "9070", "8080", "9080")
 FEW_PARTITIONS = {"RESTATE_DEFAULT_NUM_PARTITIONS": "4"}

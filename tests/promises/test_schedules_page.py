@@ -16,7 +16,7 @@ from tests.tidy.sources import ROOT
 
 pytestmark = pytest.mark.process
 
-PAGE = (ROOT / "docs" / "schedules.md").read_text("utf-8")
+PAGE = (ROOT / "docs/building/schedules.md").read_text("utf-8")
 Started = tuple[Shell, dict[str, int]]
 
 

@@ -17,6 +17,7 @@ from zipfile import ZipFile, ZipInfo
 
 import pytest
 
+from restate_node.runtime.manual import page_files
 from tests.page.shop import WITHIN_S, cluster
 from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess, eventually, http
@@ -135,7 +136,7 @@ def test_both_wheels_have_the_same_files(wheels: list[Path]) -> None:
         for wheel in wheels
     )
     assert full == slim and STALE not in full
-    pages = {f"restate_node/manual/{page.name}" for page in (ROOT / "docs").glob("*.md")}
+    pages = {page.relative_to(ROOT).as_posix() for page in page_files().values()}
     assert {name for name in full if name.startswith("restate_node/manual/")} == pages
 
 

@@ -1,4 +1,6 @@
-"""The recipes of docs/transactions.md. The slow tests need PostgreSQL, and the extra `docs`."""
+"""The recipes of docs/building/transactions.md. Slow tests need PostgreSQL, and the extra
+`docs`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the files of docs/transactions.md, which are in the working directory: `ORM SCENARIO`."""
+"""Runs the files of docs/building/transactions.md from the working directory: `ORM SCENARIO`."""
 
 import os
 import signal

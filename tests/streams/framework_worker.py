@@ -1,4 +1,4 @@
-"""Serves the code of docs/agents.md, as a process. Its argument is a directory or an address."""
+"""Serves the code of docs/building/agents.md. Its argument is a directory or an address."""
 
 import asyncio
 import re
@@ -13,7 +13,7 @@ from restate.extensions import current_context
 
 import restate_node
 
-PAGE = Path(__file__).parents[2] / "docs/agents.md"
+PAGE = Path(__file__).parents[2] / "docs/building/agents.md"
 chat = restate.Service("Chat", inactivity_timeout=timedelta(seconds=2))
 
 

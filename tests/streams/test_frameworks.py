@@ -1,4 +1,4 @@
-"""The code of docs/agents.md with the real libraries, which only this test installs."""
+"""The code of docs/building/agents.md with the real libraries, which only this test installs."""
 
 from __future__ import annotations
 

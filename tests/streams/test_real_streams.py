@@ -247,7 +247,7 @@ def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
     """Goal: a retry replaces only its own text. How: three steps share a part and a name, and one
     fails after the results of the others.
     """
-    page, (port,) = (ROOT / "docs" / "stream-protocol.md").read_text("utf-8"), free_ports(1)
+    page, (port,) = (ROOT / "docs/building/stream-protocol.md").read_text("utf-8"), free_ports(1)
     (tmp_path / "stream.mts").write_text(*re.findall(r"```ts\n(.*?)```", page, re.DOTALL))
     (tmp_path / "teller.mts").write_text(TYPESCRIPT.replace("PORT", str(port)))
     variables = os.environ | {"PATH": node_js(tmp_path / "programs")}

@@ -26,7 +26,7 @@ from tests.streams.test_linked_streams import read, send
 from tests.tidy.sources import ROOT
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
-PAGE = (ROOT / "docs/streams.md").read_text("utf-8")
+PAGE = (ROOT / "docs/building/streams.md").read_text("utf-8")
 SITE = """
 import restate, restate_node
 from django.conf import settings

@@ -8,7 +8,7 @@ import pytest
 
 from tests.embedding.embedded_nodes import ROOT, end_node, output_of
 
-PAGE = (ROOT / "docs/background-jobs.md").read_text("utf-8")
+PAGE = (ROOT / "docs/guide/background-jobs.md").read_text("utf-8")
 FIRST_TASK = PAGE.split("```python\n")[1].split("```")[0]
 
 

@@ -13,7 +13,7 @@ import pytest
 from tests.embedding.embedded_nodes import end_node
 from tests.tidy.sources import ROOT
 
-PAGE = ROOT / "docs" / "fixture.md"
+PAGE = ROOT / "docs/building/test-fixture.md"
 FILE = re.compile(r"```python\n# ([a-z_]+\.py)\n(.*?)```", re.DOTALL)
 WITHIN_S = 120
 ALONE = ("-p", "no:hypothesispytest", "-p", "no:asyncio", "-p", "no:cacheprovider")

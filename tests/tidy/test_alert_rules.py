@@ -175,7 +175,9 @@ def test_when_a_rule_fires(rule: dict[str, str], tmp_path: Path) -> None:
 @pytest.mark.needs("promtool")
 def test_expected_failures_can_be_left_out(tmp_path: Path) -> None:
     """Goal: the manual's change silences only the 4xx failures of its handler. How: apply it."""
-    (term,) = re.findall(r"```promql(.*?)```", (ROOT / "docs/monitoring.md").read_text(), re.DOTALL)
+    (term,) = re.findall(
+        r"```promql(.*?)```", (ROOT / "docs/guide/monitoring.md").read_text(), re.DOTALL
+    )
     rules = tmp_path / "alerts.yml"
     rules.write_text(re.sub("# unless on .*", " ".join(term.split()), RULES.read_text()))
     expected, *others = (

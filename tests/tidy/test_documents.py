@@ -11,6 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from restate_node.node.config.keys import known_keys, known_tables
+from restate_node.runtime import manual
 from restate_node.runtime.task_center import TaskKind
 from restate_node.tools.ctl.app import build_app
 from restate_node.types.options.node import NodeOptions
@@ -18,6 +19,7 @@ from restate_node.types.options.settings import walk
 from tests.tidy.sources import ROOT
 
 FOLDERS = ("", "docs/", "docs/contributing/", "docker/", "examples/")
+FOLDERS += tuple(f"docs/{folder}/" for folder in manual.FOLDERS)
 FOLDERS += ("benchmarks/", "config/", "tests/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
@@ -108,6 +110,12 @@ def test_each_page_is_in_the_index() -> None:
     assert sorted(page for page in pages if f"]({page})" not in index) == []
 
 
+def test_no_two_pages_have_one_name() -> None:
+    """Goal: each page of the manual is a topic. How: count the files in its folders."""
+    files = [path for folder in manual.FOLDERS for path in (ROOT / "docs" / folder).glob("*.md")]
+    assert len({path.stem for path in files}) == len(files)
+
+
 def test_stages_are_those_of_the_task_center() -> None:
     """Goal: the order of shutdown in the code map is the one of the code. How: compare."""
     text = (ROOT / "docs/contributing/code-map.md").read_text(encoding="utf-8")
@@ -119,7 +127,8 @@ def test_stages_are_those_of_the_task_center() -> None:
 def test_headline_figures_are_those_of_the_benchmarks() -> None:
     """Goal: a figure that was measured again is new in both places. How: compare the numbers."""
     readme, benchmarks = (
-        (ROOT / page).read_text(encoding="utf-8") for page in ("README.md", "docs/benchmarks.md")
+        (ROOT / page).read_text(encoding="utf-8")
+        for page in ("README.md", "docs/reference/benchmarks.md")
     )
     table = readme.split("| what | measured |", 1)[1].split("\n\n", 1)[0]
     cells = [cell for row in table.splitlines()[2:] for cell in row.split("|")[2:]]

@@ -32,7 +32,7 @@ from restate_node.types.execution.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
 from tests.tidy.sources import ROOT, nodes, of_package
 
-PAGE: Final = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
+PAGE: Final = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
 HTTP, START = PAGE.split("\n## Start errors\n")
 CODE: Final = re.compile(r"\b(?:RT|META)[0-9]{4}\b")
 REMEDY: Final = re.compile(

@@ -1,4 +1,4 @@
-# Three nodes of restate-node with Restate's Helm chart. See docs/production.md.
+# Three nodes of restate-node with Restate's Helm chart. See docs/operating/production.md.
 replicaCount: 3
 image:
   repository: registry.example.com/restate-node

@@ -1,4 +1,4 @@
-# Three nodes of restate-node under Restate's operator. See docs/production.md.
+# Three nodes of restate-node under Restate's operator. See docs/operating/production.md.
 apiVersion: restate.dev/v1
 kind: RestateCluster
 metadata:

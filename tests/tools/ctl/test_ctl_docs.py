@@ -36,12 +36,12 @@ def test_no_text_names_a_file_of_the_clone() -> None:
     have the path of a page, and that page exists.
     """
     for source in of_package():
-        if paths := re.findall(r"\bdocs/[\w-]+\.md", source.text):
+        if paths := re.findall(r"\bdocs/[\w/-]+\.md", source.text):
             assert all((ROOT / path).exists() for path in paths), source.path
             nodes = list(ast.walk(source.tree))
             docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
             texts = [n.value for n in nodes if isinstance(n, ast.Constant) and n not in docstrings]
-            assert not re.search(r"docs/[\w-]+\.md", str(texts)), source.path
+            assert not re.search(r"docs/[\w/-]+\.md", str(texts)), source.path
 
 
 def test_a_section_ends_at_the_next_of_its_level() -> None:
@@ -56,9 +56,9 @@ def test_a_section_ends_at_the_next_of_its_level() -> None:
     "topic",
     [
         "findings/not-joined",
-        "findings/not-joined",
+        "reference/findings.md#not-joined",
         "not-joined",
-        "docs/findings.md#not-joined",
+        "docs/reference/findings.md#not-joined",
     ],
 )
 def test_a_section_is_printed(ctl: Ctl, topic: str) -> None:

@@ -121,7 +121,7 @@ def test_stray_braces(key: str, warns: bool, capsys: pytest.CaptureFixture[str])
 
 def test_the_manual_fits_the_program() -> None:
     """Goal: the page does not drift. How: parse its command, and compare the options."""
-    page = (ROOT / "docs" / "ingestion.md").read_text("utf-8")
+    page = (ROOT / "docs/building/ingestion.md").read_text("utf-8")
     (command,) = re.findall(r"^restate-ingest (.*)", page, re.MULTILINE)
     assert _parse(shlex.split(command)).routes["orders"].key == Template.parse("{key}")
     shown, known = (set(re.findall(r"--\w[\w-]+", t)) for t in (page, _parser().format_help()))

@@ -20,9 +20,12 @@ const plain = (text) => text.replace(INLINE, (_, ...parts) => parts.find(Boolean
 /** A link to a file of the repository becomes text with its path: the node lacks that file. */
 function linked(target, content, page) {
   if (/^https?:/.test(target)) return link(target, content);
-  const found = target.match(/^(?:([\w-]+)\.md)?(?:#(.+))?$/);
-  if (found) return link(toManual(found[1] ?? page, found[2]), content);
-  const path = new URL(target, "file:///docs/").pathname.slice(1);
+  // All pages but the index lie one folder deep, and links leave that folder by "..".
+  const base = page === "README" ? "docs" : "docs/guide";
+  const address = new URL(target, `file:///${base}/${page}.md`);
+  const path = address.pathname.slice(1);
+  const found = path.match(/^docs\/(?:(?!contributing\/)\w+\/)?([\w-]+)\.md$/);
+  if (found) return link(toManual(found[1], address.hash.slice(1) || undefined), content);
   return h("span", content, " (", h("code", path), " in the repository)");
 }
 
