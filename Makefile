@@ -58,11 +58,11 @@ quietly = said=$$($(1) 2>&1); code=$$?; echo "$$said"; exit $$code
 QUICK := -m 'not medium and not slow'
 
 test-quick:
-	$(PYTEST) $(ON_ALL_CORES) $(QUICK) --ignore=tests/tidy
+	$(PYTEST) $(ON_ALL_CORES) $(QUICK) --ignore=tests/conventions
 
-# tests/tidy has its own process: its syntax trees would make each garbage collection of other tests slow.
+# tests/conventions has its own process: its syntax trees would make each garbage collection of other tests slow.
 test-sources:
-	@$(call quietly,{ $(BIN)/lint-imports && $(BIN)/pyright && $(PYTEST) $(QUICK) tests/tidy; })
+	@$(call quietly,{ $(BIN)/lint-imports && $(BIN)/pyright && $(PYTEST) $(QUICK) tests/conventions; })
 
 test-medium: $(VENV)/installed-dev ## seeds, faults and browser tests above a second; .ci/run runs these, too
 	$(PYTEST) $(ON_ALL_CORES) -m 'medium and not slow' $(ARGS)
@@ -79,7 +79,7 @@ CHANGED = $(wildcard $(shell { git diff --name-only @{upstream} || git diff --na
 
 check-rules: style
 	$(if $(CHANGED),$(BIN)/pyright $(CHANGED))
-	@$(call quietly,$(PYTEST) $(QUICK) tests/tidy)
+	@$(call quietly,$(PYTEST) $(QUICK) tests/conventions)
 
 test-slow: $(VENV)/installed-docs ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
@@ -130,7 +130,7 @@ lock: $(VENV)/installed-dev ## write constraints.txt again; ARGS=--upgrade takes
 	    --output-file constraints.txt pyproject.toml $(ARGS)
 
 screenshots: $(VENV)/installed-dev ## take the pictures of docs/operating/web-ui.md again; needs Chromium
-	$(BIN)/python -m tests.page.screenshots $(ARGS)
+	$(BIN)/python -m tests.web_ui.screenshots $(ARGS)
 
 # The wheels come from the source archive, which proves that it is complete.
 dist: $(VENV)/installed-dev ## build the source archive and the wheels of both distributions into dist, and check them

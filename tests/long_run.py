@@ -23,7 +23,7 @@ from typing import Final
 
 ROOT: Final = Path(__file__).parents[1]
 MUTANTS: Final = "tests/sim/test_mutants.py"
-PROGRAMS: Final = "tests/promises/test_released_programs.py"
+PROGRAMS: Final = "tests/compatibility/test_released_programs.py"
 SLOW_TESTS: Final = (sys.executable, "-m", "pytest", "-m", "slow")
 TEST_S_MAX: Final = 3600
 """A test that takes longer prints its stack, and ends its step."""
@@ -50,7 +50,7 @@ def all_steps(seeds: int, minutes: float) -> dict[str, list[str]]:
     folders = sorted({path.relative_to(ROOT).parts[1] for path in marked})
     steps = {f"slow-{folder}": [*pytest, f"tests/{folder}"] for folder in folders}
     steps["slow-sim"] += ["-n", "auto", "--ignore", MUTANTS]
-    steps["slow-promises"] += ["--ignore", PROGRAMS]
+    steps["slow-compatibility"] += ["--ignore", PROGRAMS]
     steps["programs"] = [*pytest, PROGRAMS]
     for name in SIMULATORS:
         command = [sys.executable, "-m", "restate_node.sim", name, "--seeds", f"1-{seeds}"]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from tests.conventions.sources import ROOT
 from tests.ports import BLOCK_PORTS, BLOCKS, free_ports
-from tests.tidy.sources import ROOT
 
 
 def test_another_process_cannot_get_our_ports() -> None:

@@ -64,7 +64,7 @@ jobs:
         with:
           python-version: "3.15" # runs workers, while make chooses an older one for the node
       - run: make dist docs
-      - run: make test-slow ARGS=tests/promises/test_three_sizes.py
+      - run: make test-slow ARGS=tests/manual/test_three_sizes.py
         env:
           WORKER_PYTHON: python3.15
 

@@ -8,7 +8,7 @@ Clients (the `restate` command, the web UI) select columns by name and insist on
 names, types and order are those of Restate 1.7, followed by those of 1.8 and our own.
 
 Each column is declared here once, in the notation of `columns_of`, and `make config` writes the
-manual's page from that. The roles have the values; tests/tidy/test_sql_values.py compares the two.
+manual's page from that. The roles have the values; `tests/conventions` compares the two.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from tests.access.guarded_node import (
     wait_for_line,
     write_tokens,
 )
+from tests.manual.test_typescript_page import node_js
 from tests.process.sdk_services import serve_here
-from tests.promises.test_typescript_page import node_js
 
 SCRIPT = """
 import { connect, rpc, serde } from "@restatedev/restate-sdk-clients";

@@ -12,8 +12,8 @@ from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.principals import Principal, Unauthenticated
 from restate_node.runtime.real.jwt_verifier import JwtVerifier
 from tests.access.provider import Signer, key_set
+from tests.conventions.sources import ROOT
 from tests.process.node_processes import WITH_SECRET
-from tests.tidy.sources import ROOT
 
 SIGNER = Signer("key", "RS256")
 PAGE = (ROOT / "docs/operating/access.md").read_text("utf-8")

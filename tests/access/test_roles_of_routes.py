@@ -35,10 +35,10 @@ from tests.access.guarded_node import (
     wait_for_line,
     write_tokens,
 )
+from tests.compatibility.public_api import INGRESS_PATHS, INVOCATION
 from tests.node.node_world import NodeWorld, run
 from tests.process.node_processes import NodeProcess, with_members
 from tests.process.sdk_services import serve_here
-from tests.promises.public_api import INGRESS_PATHS, INVOCATION
 from tests.waiting import until
 
 OPEN = {"GET /health", "GET /cluster-health", "POST /ui/api/login", "POST /ui/api/logout"}

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.tidy.sources import ROOT
+from tests.conventions.sources import ROOT
 
 COUNTS_MAX = {
     "calls of 100 kB, one node": {"copies in memory": 25.5, "bytes written": 3.35},

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from benchmarks.work.command import PYTHON, RECORDED, rises
-from tests.tidy.sources import ROOT
+from tests.conventions.sources import ROOT
 
 VERSIONS = json.loads(RECORDED.read_text())
 QUICK = ("--workload", "object", "--in-flight", "64", "--partitions", "24")

@@ -13,8 +13,8 @@ import yaml
 from restate_node.node.config.loading import load_config
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.validation import is_loopback
+from tests.conventions.sources import ROOT
 from tests.process.node_processes import NodeProcess, end, eventually, run
-from tests.tidy.sources import ROOT
 
 
 def services(name: str) -> dict[str, Any]:

@@ -22,10 +22,10 @@ from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 from tests.access.guarded_node import WITHIN_S, token, write_tokens
 from tests.access.provider import Signer
+from tests.conventions.sources import ROOT
 from tests.ports import free_ports
 from tests.prerequisites import require
 from tests.process.node_processes import HOST, eventually, guarded, http, run
-from tests.tidy.sources import ROOT
 from tests.waiting import whole_lines
 
 FOLDER = ROOT / "config/kubernetes"

@@ -11,9 +11,9 @@ import pytest
 
 from tests.access.guarded_node import WITHIN_S, write_tokens
 from tests.deploying.test_kubernetes import SECRET, start
+from tests.manual.pages import manual_page, section
 from tests.ports import free_ports
 from tests.process.node_processes import HOST, Outcome, eventually, http, run
-from tests.promises.pages import manual_page, section
 from tests.waiting import whole_lines
 
 PAGE = section(manual_page("cluster"), "Three machines")

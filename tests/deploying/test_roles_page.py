@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.conventions.sources import ROOT
 from tests.deploying.test_kubernetes import start
 from tests.ports import free_ports
 from tests.process.node_processes import HOST, NodeProcess, ctl, end, eventually, http
-from tests.tidy.sources import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 WITHIN_S = 90

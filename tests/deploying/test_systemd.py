@@ -12,8 +12,8 @@ import pytest
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.sources import read_text
 from restate_node.runtime.real.host.systemd import SystemdNotifier
+from tests.conventions.sources import ROOT
 from tests.process.node_processes import PROGRAMS, NodeProcess, end, http
-from tests.tidy.sources import ROOT
 
 UNIT = ROOT / "config/systemd/restate-node.service"
 

@@ -13,10 +13,10 @@ import restate
 from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.tools.ctl.__main__ import run as run_here
 from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, diagnose, first_finding
-from tests.page.shop import cluster
 from tests.process.node_processes import NodeProcess, eventually, http, run
 from tests.process.sdk_services import serve_here
 from tests.protocol.diagnosis.test_evaluation import TABLE, changed
+from tests.web_ui.shop import cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 

@@ -17,7 +17,7 @@ import restate
 
 from tests.chaos.cluster import Cluster as RelayedCluster
 from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, first_finding, follow
-from tests.page.shop import cluster
+from tests.operations.test_bad_repositories import object_store
 from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
@@ -28,8 +28,8 @@ from tests.process.node_processes import (
     http,
 )
 from tests.process.sdk_services import serve_here, serving
-from tests.promises.test_bad_repositories import object_store
 from tests.runtime.authority import Authority
+from tests.web_ui.shop import cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -18,8 +18,8 @@ import psutil
 import pytest
 
 from tests.embedding.embedded_nodes import ROOT, end_node, fetch, node_has_ended, running
+from tests.manual.pages import pastes, perform, section, terminal, with_ports
 from tests.ports import free_ports
-from tests.promises.pages import pastes, perform, section, terminal, with_ports
 from tests.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

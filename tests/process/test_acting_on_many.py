@@ -15,11 +15,11 @@ import restate
 
 from restate_node.tools.ctl.command import Session
 from tests.access.guarded_node import wait_for_line
-from tests.page import shop
-from tests.page.shop import WITHIN_S, call, send
 from tests.process.node_processes import NodeProcess, eventually, guarded, http
 from tests.process.sdk_services import serve_here
 from tests.tools.ctl.ctl_operable import Ctl, ctl
+from tests.web_ui import shop
+from tests.web_ui.shop import WITHIN_S, call, send
 
 assert ctl  # a fixture
 pytestmark = [pytest.mark.process, pytest.mark.medium]

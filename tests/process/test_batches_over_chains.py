@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 import restate
 
-from tests.page import shop
-from tests.page.shop import WITHIN_S, call, send
 from tests.process.node_processes import NodeProcess, eventually
 from tests.process.sdk_services import serve_here
 from tests.process.test_acting_on_many import Invocations, invocations
 from tests.tools.ctl.ctl_operable import ctl
+from tests.web_ui import shop
+from tests.web_ui.shop import WITHIN_S, call, send
 
 assert ctl and invocations  # fixtures
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.page import shop
-from tests.page.shop import WITHIN_S, call
 from tests.process.node_processes import eventually, guarded
 from tests.process.sdk_services import serve_here
 from tests.process.test_acting_on_many import mail
+from tests.web_ui import shop
+from tests.web_ui.shop import WITHIN_S, call
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -14,6 +14,7 @@ import restate
 from restate import sessions
 
 from restate_node.runtime.real.sockets.listen_address import free_port
+from tests.conventions.sources import ROOT
 from tests.process.node_processes import (
     READY_WITHIN_S,
     NodeProcess,
@@ -23,7 +24,6 @@ from tests.process.node_processes import (
     run,
 )
 from tests.process.sdk_services import serve_application
-from tests.tidy.sources import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.page.shop import cluster
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.streams.test_real_streams import process
 from tests.waiting import WAIT_S_MAX
+from tests.web_ui.shop import cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

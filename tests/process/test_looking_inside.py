@@ -12,11 +12,11 @@ from urllib.request import Request, urlopen
 import pytest
 import restate
 
-from tests.page import shop
-from tests.page.shop import PEAR, WITHIN_S, call, failing_checkout, send
 from tests.process.node_processes import NodeProcess, eventually, guarded
 from tests.process.sdk_services import serve_here
 from tests.tools.ctl.ctl_operable import Ctl, ctl
+from tests.web_ui import shop
+from tests.web_ui.shop import PEAR, WITHIN_S, call, failing_checkout, send
 
 assert ctl  # a fixture
 pytestmark = [pytest.mark.process, pytest.mark.medium]

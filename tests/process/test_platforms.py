@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from restate_node.runtime.real.host import open_files
+from tests.conventions.sources import ROOT
 from tests.process.node_processes import NodeProcess, end, eventually, run
-from tests.tidy.sources import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 

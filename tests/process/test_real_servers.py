@@ -15,13 +15,13 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.conventions.sources import ROOT
+from tests.manual.test_typescript_page import node_js
 from tests.ports import HOST, free_ports
 from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess, end, eventually, http
-from tests.promises.test_typescript_page import node_js
 from tests.runtime.authority import Authority
 from tests.streams.test_real_streams import process
-from tests.tidy.sources import ROOT
 from tests.waiting import WAIT_S_MAX, whole_lines
 
 pytestmark = pytest.mark.process

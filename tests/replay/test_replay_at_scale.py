@@ -17,10 +17,10 @@ from time import monotonic
 import pytest
 import restate
 
-from tests.page import shop
-from tests.page.shop import WITHIN_S, call
 from tests.process.node_processes import NodeProcess, eventually, guarded
 from tests.process.sdk_services import serve_here
+from tests.web_ui import shop
+from tests.web_ui.shop import WITHIN_S, call
 
 COUNT = int(os.environ.get("OPEN_INVOCATIONS", "2000"))
 BATCH = 500

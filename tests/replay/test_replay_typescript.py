@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.page import shop
-from tests.page.shop import WITHIN_S, send
+from tests.manual.pages import terminal
+from tests.manual.test_typescript_page import node_js
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import eventually, http
-from tests.promises.pages import terminal
-from tests.promises.test_typescript_page import node_js
 from tests.replay.orders import KINDS
+from tests.web_ui import shop
+from tests.web_ui.shop import WITHIN_S, send
 
 SERVICE = """
 import * as restate from "@restatedev/restate-sdk";

@@ -17,11 +17,11 @@ import pytest
 import restate_node
 from restate_node.embedding import StreamEvent
 from tests.embedding.embedded_nodes import end_node
-from tests.page.shop import cluster
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import eventually, guarded
 from tests.streams.mock_model import mock_model
 from tests.streams.readers import text_of
+from tests.web_ui.shop import cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

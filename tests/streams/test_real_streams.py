@@ -24,13 +24,13 @@ import restate
 import restate_node
 from restate_node.types.execution.streams import EventParser, StreamEvent
 from tests.access.guarded_node import ENTRIES, entry, running, token, write_tokens
-from tests.page.shop import WITHIN_S, cluster, register, send
+from tests.conventions.sources import ROOT
+from tests.manual.test_typescript_page import node_js
 from tests.ports import HOST, free_ports
 from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess, end, eventually, guarded, http
-from tests.promises.test_typescript_page import node_js
 from tests.streams.readers import text_of
-from tests.tidy.sources import ROOT
+from tests.web_ui.shop import WITHIN_S, cluster, register, send
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

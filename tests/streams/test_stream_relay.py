@@ -18,12 +18,12 @@ from restate_node.client.streams.relay import HEARTBEAT_S, RESPONSE_S_MAX
 from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.execution.stream_encoding import ResponseEncoder
 from restate_node.types.execution.streams import HEARTBEAT, EventParser
+from tests.conventions.sources import ROOT
 from tests.embedding.embedded_nodes import end_node
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import eventually, guarded, http
 from tests.streams.readers import text_of
 from tests.streams.test_linked_streams import read, send
-from tests.tidy.sources import ROOT
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 PAGE = (ROOT / "docs/building/streams.md").read_text("utf-8")

@@ -18,10 +18,10 @@ from random import Random
 import pytest
 
 from tests.embedding.embedded_nodes import running
+from tests.manual.test_transactions_page import postgres as postgres
+from tests.manual.test_transactions_page import query
 from tests.ports import HOST
 from tests.process.node_processes import end
-from tests.promises.test_transactions_page import postgres as postgres
-from tests.promises.test_transactions_page import query
 from tests.waiting import until
 from tests.workers.test_step_ledger import LedgerSite
 

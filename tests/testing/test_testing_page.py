@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.conventions.sources import ROOT
 from tests.embedding.embedded_nodes import end_node
-from tests.tidy.sources import ROOT
 
 PAGE = ROOT / "docs/building/test-fixture.md"
 FILE = re.compile(r"```python\n# ([a-z_]+\.py)\n(.*?)```", re.DOTALL)

@@ -1,5 +1,5 @@
 """Compares the installed SDK for Python with what this server knows. These tests fail when a new
-SDK can ask for something new; `tests/promises/test_newest_packages.py` runs them with the newest.
+SDK can ask for something new; `tests/compatibility` runs them with the newest.
 """
 
 from __future__ import annotations

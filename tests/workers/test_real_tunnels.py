@@ -13,9 +13,9 @@ import pytest
 
 from restate_node.runtime.trust_store import client_context
 from tests.access.guarded_node import WITHIN_S, token, wait_for_line, write_tokens
+from tests.manual.test_typescript_page import node_js
 from tests.prerequisites import require
 from tests.process.node_processes import http
-from tests.promises.test_typescript_page import node_js
 from tests.workers.tunnel_site import PYTHON_WORKER, tunnel_site
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -15,9 +15,9 @@ import pytest
 
 from restate_node.client.api import worker_cli
 from tests.access.guarded_node import ENTRIES, running, token, write_tokens
+from tests.conventions.sources import ROOT
 from tests.ports import free_ports
 from tests.process.node_processes import eventually, http
-from tests.tidy.sources import ROOT
 
 SHOP = """
 import asyncio, multiprocessing, restate, time

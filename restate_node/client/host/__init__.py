@@ -7,7 +7,7 @@
    `long_steps` logs one line that names `restate-node worker`.
 
 These are all that the library does to a process, beside the patches that the package `sdk` lists.
-`tests/tidy/test_host_hooks.py` fails at a further one.
+`tests/conventions/test_host_hooks.py` fails at a further one.
 
 Patches:
 

@@ -15,7 +15,7 @@ from restate_node.types.cooperative import at_once
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.partitions import PARTITION_KEY_MAX, PartitionTable
-from tests.tidy.sources import ROOT
+from tests.conventions.sources import ROOT
 
 PARENT = PartitionTable.equal_ranges(1).partitions[0]
 CHILDREN = PartitionTable(1, {child.id: child for child in children_of(PARENT, 3)})

@@ -11,7 +11,7 @@ import pytest
 from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.roles.admin.ui.static_files import STATIC
 from restate_node.runtime.manual import find, page_files, sections, topics
-from tests.tidy.sources import ROOT, of_package
+from tests.conventions.sources import ROOT, of_package
 from tests.tools.ctl.ctl_operable import Ctl, ctl
 
 assert ctl  # a fixture

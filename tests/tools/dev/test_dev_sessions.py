@@ -12,9 +12,9 @@ from typing import Any
 import httpx2
 import pytest
 
+from tests.manual.test_typescript_page import node_js
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import READY_WITHIN_S, http, run
-from tests.promises.test_typescript_page import node_js
 from tests.tools.dev.running_command import RunningCommand, running
 
 pytestmark = pytest.mark.process

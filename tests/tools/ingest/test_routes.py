@@ -10,7 +10,7 @@ import pytest
 
 from restate_node.tools.ingest.__main__ import _parse, _parser, main
 from restate_node.tools.ingest.routes import BadRecord, Route, Template
-from tests.tidy.sources import ROOT
+from tests.conventions.sources import ROOT
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.tools.ctl.app import build_app
 from restate_node.tools.ctl.groups import PrefixGroup
 from restate_node.tools.ctl.output.findings import for_directory
+from tests.conventions.sources import ROOT
 from tests.protocol.diagnosis.test_evaluation import TABLE, changed
-from tests.tidy.sources import ROOT
 
 
 def _texts(node: ast.AST) -> Iterator[str]:

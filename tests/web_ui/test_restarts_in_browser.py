@@ -1,0 +1,105 @@
+"""A failed workflow continues from a step, in a real browser against a real node."""
+
+from __future__ import annotations
+
+import pytest
+import restate
+from playwright.sync_api import Page, expect
+
+from tests.process.node_processes import NodeProcess
+from tests.process.sdk_services import serve_here
+from tests.web_ui.shop import register, send
+from tests.web_ui.steps import MARKUP, auth, confirm, press, see
+
+pytestmark = pytest.mark.process
+
+
+@pytest.mark.slow
+def test_a_workflow_continues_under_a_new_key(page: Page, node: NodeProcess) -> None:
+    """Goal: a taken key is refused, a free one keeps the first step, and both show the link."""
+    order, reserved = restate.Workflow("Order"), list[str]()
+
+    @order.main()
+    async def run(ctx: restate.WorkflowContext) -> None:
+        async def charge() -> None:
+            if ctx.key() == "first":
+                raise restate.TerminalError(MARKUP)
+
+        await ctx.run_typed("reserve", lambda: reserved.append(ctx.key()))
+        await ctx.run_typed("charge", charge)
+
+    register(node, serve_here(order))
+    auth(page, node, f"invocations/{send(node, 'Order/first/run')}")
+    see(page, "This invocation failed")
+    page.get_by_role("button", name="charge").click()
+    press(page, "Restart from this step…")
+    page.get_by_label("New key").fill("first")
+    press(page.get_by_role("dialog"), "Restart")
+    see(page, "a workflow with the new key exists")
+    page.get_by_label("New key").fill(MARKUP)
+    confirm(page, "Restart")
+    see(page, f"Order/{MARKUP}/run")
+    see(page, "This invocation succeeded")
+    assert set(reserved) == {"first"} and page.locator("main img").count() == 0
+    page.locator("dt:text-is('Restart of') + dd a").click()
+    page.locator("dt:text-is('Restarted as') + dd a").click()
+    see(page, f"Order/{MARKUP}/run")
+
+
+@pytest.mark.slow
+def test_all_failures_of_a_filter_are_restarted(page: Page, node: NodeProcess) -> None:
+    """Goal: no success and no callee runs again, workflows get keys, and no failure stays."""
+    invoice = restate.Workflow("Invoice", metadata={"on-failure": ""})
+    outage, charged = [True], list[str]()
+
+    @invoice.handler()
+    async def take(ctx: restate.WorkflowSharedContext, customer: str) -> None:
+        if outage and customer == "unlucky":
+            raise restate.TerminalError("the bank declined")
+        await ctx.run_typed("charge", lambda: charged.append(customer))
+
+    @invoice.main()
+    async def collect(ctx: restate.WorkflowContext, customer: str) -> None:
+        await ctx.workflow_call(take, "bank", customer)
+
+    register(node, serve_here(invoice))
+    for customer in ("unlucky", "lucky"):
+        send(node, f"Invoice/{customer}/collect", customer)
+    auth(page, node, "invocations?service=Invoice")
+    expect(page.get_by_text("the bank declined")).to_have_count(2)
+    outage.clear()
+    press(page, "Restart…")
+    see(page, "This changes 1 invocation:")
+    see(page, "1 more is left to the restart of a caller")
+    page.get_by_label("New key").fill("{key}-b")
+    confirm(page, "Restart all")
+    see(page, "Restarted 1 of 1 invocation.")
+    see(page, "Invoice/unlucky-b/collect")
+    expect(page.locator("tbody .badge.good")).to_have_count(4)
+    assert sorted(charged) == ["lucky", "unlucky"]
+    press(page, "Restart…")
+    expect(page.get_by_role("button", name="Restart all")).to_be_disabled()
+    press(page, "Close")
+    auth(page, node, "")
+    see(page, "Nothing fails.")
+    auth(page, node, "services/Invoice")
+    see(page, "Hook for failures")
+
+
+@pytest.mark.slow
+def test_a_refused_restart_is_not_offered(page: Page, node: NodeProcess) -> None:
+    """Goal: the step says why. How: an object whose state has changed since the step."""
+    meter = restate.VirtualObject("Meter")
+
+    @meter.handler()
+    async def count(ctx: restate.ObjectContext) -> None:
+        before = await ctx.get("count") or 0
+        await ctx.run_typed("report", lambda: None)
+        ctx.set("count", before + 1)
+
+    register(node, serve_here(meter))
+    auth(page, node, f"invocations/{send(node, 'Meter/a/count')}")
+    see(page, "This invocation succeeded")
+    page.get_by_role("button", name="report").click()
+    see(page, "No restart from this step: the state of its object has changed")
+    expect(page.get_by_role("button", name="Restart from this step…")).to_have_count(0)
