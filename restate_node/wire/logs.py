@@ -108,11 +108,6 @@ def encode_logs(logs: Logs) -> bytes:
     )
 
 
-def decode_chain(data: bytes) -> Chain:
-    """Decode a single chain, as in the response of DescribeLog."""
-    return decode_object(data, _Chain, _build_chain)
-
-
 def encode_chain(chain: Chain) -> bytes:
     """Encode a single chain for the response of DescribeLog."""
     return encode_shape(_chain_shape(chain))

@@ -71,28 +71,27 @@ def test_role_aliases() -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "can", "should", "readable", "authoritative", "empty", "new"),
+    ("state", "can", "readable", "authoritative", "empty", "new"),
     [
-        (StorageState.PROVISIONING, 0, 0, 1, 1, 0, 0),
-        (StorageState.READ_WRITE, 1, 1, 1, 1, 0, 1),
-        (StorageState.READ_ONLY, 1, 0, 1, 1, 0, 0),
-        (StorageState.GONE, 0, 0, 1, 1, 0, 0),
-        (StorageState.DATA_LOSS, 0, 0, 1, 0, 0, 0),
-        (StorageState.DISABLED, 0, 0, 0, 0, 1, 0),
+        (StorageState.PROVISIONING, 0, 1, 1, 0, 0),
+        (StorageState.READ_WRITE, 1, 1, 1, 0, 1),
+        (StorageState.READ_ONLY, 1, 1, 1, 0, 0),
+        (StorageState.GONE, 0, 1, 1, 0, 0),
+        (StorageState.DATA_LOSS, 0, 1, 0, 0, 0),
+        (StorageState.DISABLED, 0, 0, 0, 1, 0),
     ],
 )
 def test_storage_states(
     state: StorageState,
     can: int,
-    should: int,
     readable: int,
     authoritative: int,
     empty: int,
     new: int,
 ) -> None:
     """Goal: every predicate of every storage state. How: the table itself."""
-    found = (state.can_write, state.should_write, state.readable, state.authoritative, state.empty)
-    assert (*found, state.in_new_nodesets) == (can, should, readable, authoritative, empty, new)
+    found = (state.can_write, state.readable, state.authoritative, state.empty)
+    assert (*found, state.in_new_nodesets) == (can, readable, authoritative, empty, new)
 
 
 def test_locations() -> None:

@@ -21,7 +21,6 @@ from restate_node.types.log.chains import (
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.wire.logs import (
-    decode_chain,
     decode_logs,
     decode_replicated_params,
     encode_chain,
@@ -29,6 +28,7 @@ from restate_node.wire.logs import (
     encode_params,
 )
 from restate_node.wire.storage_codec import CodecError, decode_any, encode_shape
+from tests.wire.chains import decode_chain
 
 BLOBS = Path(__file__).parent / "blobs"
 PARAMS = '{"loglet_id":8589934593,"sequencer":"N2:1","replication":{"node":2},"nodeset":[2,3,1]}'

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from restate_node.types.ids import PartitionId
 from restate_node.wire.flexbuffers import DEPTH_MAX, FlexError, read_flexbuffer
-from restate_node.wire.logs import decode_chain, decode_logs
+from restate_node.wire.logs import decode_logs
 from restate_node.wire.metadata_keys import epoch_metadata_key, partition_of_key
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.partitions import decode_epoch_metadata, decode_partition_table
@@ -24,6 +24,7 @@ from restate_node.wire.storage_codec import (
     decode_version,
     encode_shape,
 )
+from tests.wire.chains import decode_chain
 
 BLOBS = Path(__file__).parent / "blobs"
 CAPTURED = sorted(path.stem for path in BLOBS.glob("*.bin"))

@@ -1,7 +1,7 @@
 """Compiles each generated method of our dataclasses at its first use, in nodes and `restatectl`.
 
 Python 3.11 and 3.12 compile six methods for each frozen dataclass, one by one. That takes a quarter
-of a node's imports, and a node never calls most of them. Released classes must stay dataclasses.
+of a node's imports, and a node never calls most of them.
 
 This wraps a private function of `dataclasses`. Those two versions get only security fixes, so it
 no longer changes. Later versions compile the methods of a class together, and are left alone.

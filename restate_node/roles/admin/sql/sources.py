@@ -68,9 +68,6 @@ class Restriction:
         return services == keys == 1 and (self.is_unscoped or scopes == 1)
 
 
-UNRESTRICTED = Restriction()
-
-
 class RowsUnavailable(Exception):
     """A part of the rows cannot be read now. The message says why; try again later."""
 

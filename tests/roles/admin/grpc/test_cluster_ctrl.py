@@ -28,12 +28,13 @@ from restate_node.types.log.records import pack
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.partitions import PartitionTable
-from restate_node.wire.logs import decode_chain, decode_logs, encode_logs
+from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, PARTITION_TABLE_KEY
 from restate_node.wire.partitions import decode_partition_table, encode_partition_table
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 from restate_node.wire.pb import cluster_pb2
 from tests.roles.admin.admin_world import HandLiveness, World, life
+from tests.wire.chains import decode_chain
 from tests.worlds import MemoryStore
 
 MEMORY = ProviderConfiguration(ProviderKind.IN_MEMORY)

@@ -13,7 +13,7 @@ from restate_node.roles.admin.controller.cluster_state import ClusterStateCollec
 from restate_node.roles.admin.sql.cluster_catalog import ClusterContext, ClusterRows
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.query_service import QueryService
-from restate_node.roles.admin.sql.sources import UNRESTRICTED, MissingNode, RowScan, RowsUnavailable
+from restate_node.roles.admin.sql.sources import MissingNode, Restriction, RowScan, RowsUnavailable
 from restate_node.roles.admin.sql.user_catalog import UserRows
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types import cluster_tables as tables
@@ -120,11 +120,11 @@ REGISTERED = Registered(
 async def test_services_are_shown_in_their_latest_revision() -> None:
     """Goal: where a new call goes. How: two deployments of one service, the newer one first."""
     rows = UserRows(Portions(), lambda: REGISTERED)
-    assert await everything(rows.open(SYS_SERVICE, UNRESTRICTED)) == [
+    assert await everything(rows.open(SYS_SERVICE, Restriction())) == [
         ["Counter", 2, True, "virtual_object", "dp_1b"],
         ["Greeter", 1, False, "virtual_object", "dp_1b"],
     ]
-    deployments = await everything(rows.open(SYS_DEPLOYMENT, UNRESTRICTED))
+    deployments = await everything(rows.open(SYS_DEPLOYMENT, Restriction()))
     assert deployments[0] == [
         *("dp_1b", "http", "http://127.0.0.1:9080/", 1_795_000_000_000, 5, 7),
         ["Counter", "Greeter"],
@@ -135,8 +135,8 @@ async def test_services_are_shown_in_their_latest_revision() -> None:
 async def test_other_tables_come_from_partitions_or_from_nobody() -> None:
     """Goal: each table has its source. How: one of each kind."""
     rows = UserRows(Portions(captured_rows(STATE)), lambda: REGISTERED)
-    assert await everything(rows.open(STATE, UNRESTRICTED)) == captured_rows(STATE)
-    assert await everything(rows.open(SYS_LOCKS, UNRESTRICTED)) == []
+    assert await everything(rows.open(STATE, Restriction())) == captured_rows(STATE)
+    assert await everything(rows.open(SYS_LOCKS, Restriction())) == []
 
 
 # ---------------------------------------------------------------- operators
@@ -206,7 +206,7 @@ class Operated:
         return answer
 
     async def read(self, table: SqlTable) -> list[dict[str, Any]]:
-        found = await everything(self.rows.open(table, UNRESTRICTED))
+        found = await everything(self.rows.open(table, Restriction()))
         return [dict(zip(table.names, row, strict=True)) for row in found]
 
 
@@ -304,7 +304,7 @@ def test_every_living_node_is_asked_for_what_it_alone_knows() -> None:
 
         bench.world.start(3)
         bench.world.hosts[2].fabric.router.serve(ReadNodeRows, answer)
-        scan = bench.rows.open(tables.CONFIG, UNRESTRICTED)
+        scan = bench.rows.open(tables.CONFIG, Restriction())
         assert await everything(scan) == [own]
         assert [missing.node for missing in scan.missing] == ["N3", "N1"]
 

@@ -10,7 +10,7 @@ import pytest
 
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.sql.partition_scans import PAGES_AT_ONCE_MAX, PartitionScan
-from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction, RowsUnavailable
+from restate_node.roles.admin.sql.sources import Restriction, RowsUnavailable
 from restate_node.runtime.memory_budget import COPIES, MemoryBudget
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import LeaderEpoch, PartitionId
@@ -22,6 +22,7 @@ from restate_node.types.messages.invocations import ReadBounds, ReadRows, Rows, 
 from restate_node.types.sql_table import SqlTable
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
+UNRESTRICTED = Restriction()
 TABLE = SYS_KEYED_SERVICE_STATUS
 PARTITIONS = PAGES_AT_ONCE_MAX + 2
 

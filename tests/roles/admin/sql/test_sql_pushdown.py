@@ -7,7 +7,7 @@ import pytest
 from restate_node.roles.admin.sql.arrow import Expression, pa, pc
 from restate_node.roles.admin.sql.arrow_tables import schema_of
 from restate_node.roles.admin.sql.planning.pushdown import VALUES_MAX, restriction_of
-from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
+from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.introspection import STATE, STATUSES, SYS_INVOCATION
 
 KEY, SERVICE, PARTITION = (pc.field(n) for n in ("service_key", "service_name", "partition_key"))
@@ -64,7 +64,7 @@ def test_other_columns_are_found() -> None:
     named = pc.field("id") == text("inv_1")
     found = restriction_of(SYS_INVOCATION, schema_of(SYS_INVOCATION), named)
     assert found == Restriction(ids=frozenset({"inv_1"}))
-    assert restriction_of(STATE, schema, None) == UNRESTRICTED
+    assert restriction_of(STATE, schema, None) == Restriction()
 
 
 def test_scopes_are_found() -> None:
@@ -73,9 +73,9 @@ def test_scopes_are_found() -> None:
     for expression, restriction in [
         (scope == text("s"), Restriction(scopes=frozenset({"s"}))),
         (scope.is_null(), Restriction(is_unscoped=True)),
-        (scope.is_null() | (scope == text("s")), UNRESTRICTED),
-        (scope.is_null() | (text("a") == KEY), UNRESTRICTED),
-        (scope.is_valid(), UNRESTRICTED),
+        (scope.is_null() | (scope == text("s")), Restriction()),
+        (scope.is_null() | (text("a") == KEY), Restriction()),
+        (scope.is_valid(), Restriction()),
     ]:
         assert restriction_of(STATE, schema_of(STATE), expression) == restriction
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.roles.admin.sql.planning.read_plan import plan_reads
-from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
+from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import STATE, SYS_INVOCATION
@@ -30,7 +30,7 @@ def state_of(key: str, service: str | None = None) -> ReadRows:
 @pytest.mark.parametrize(
     ("restriction", "reads"),
     [
-        (UNRESTRICTED, [ReadRows(PartitionId(p), "state") for p in range(4)]),
+        (Restriction(), [ReadRows(PartitionId(p), "state") for p in range(4)]),
         (Restriction(keys=frozenset({"a"}), is_unscoped=True), [state_of("a")]),
         (
             Restriction(keys=frozenset({"a"})),

@@ -15,7 +15,7 @@ from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.planning.plans import VOLATILE_FUNCTIONS
 from restate_node.roles.admin.sql.result_types import ResultFormat
-from restate_node.roles.admin.sql.sources import UNRESTRICTED
+from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.execution.invocations import Retention, raw_id
 from restate_node.types.introspection import LISTED_TABLES, SYS_INVOCATION_STATE
 from tests.roles.admin.sql.sql_world import engine_of, rows_of, whole
@@ -31,7 +31,7 @@ async def plain_context(leaders: Leaders) -> Any:
     """DataFusion alone, over all rows in memory."""
     context = datafusion.SessionContext(datafusion.SessionConfig().with_target_partitions(1))
     for table in (*LISTED_TABLES.values(), SYS_INVOCATION_STATE):
-        scan, rows = leaders.open(table, UNRESTRICTED), list[list[Any]]()
+        scan, rows = leaders.open(table, Restriction()), list[list[Any]]()
         while portion := await scan.next_rows():
             rows += portion
         context.register_record_batches(table.name, [[batch_of(table, rows, table.known)]])
