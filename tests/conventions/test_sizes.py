@@ -10,7 +10,7 @@ from tests.conventions.sources import everything, functions, of_package
 FILE_LINES_MAX = 600
 LONG_FILES: dict[str, str] = {
     "restate_node/roles/worker/invoker/attempt.py": (
-        "hearing, holding and reporting entries share the order of one conversation"
+        "hearing, buffering and reporting entries share the order of one conversation"
     ),
     "restate_node/roles/worker/snapshots/repository.py": (
         "publishing, downloading and pruning share the invariants of `latest.json`"

@@ -10,7 +10,7 @@ import pytest
 import restate
 
 from restate_node import testing
-from restate_node.protocol.invocation.reports import HELD_S
+from restate_node.protocol.invocation.reports import BUFFERED_S
 from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX
 from restate_node.roles.worker.leader.term import Term
@@ -113,7 +113,7 @@ def test_a_step_is_one_record_unless_it_takes_long(proposed: Counter[str]) -> No
             async def shows_its_step() -> bool:
                 return len(await slow.journal()) == 2
 
-            assert await until(shows_its_step) < HELD_S + 0.2
+            assert await until(shows_its_step) < BUFFERED_S + 0.2
 
     testing.run(scenario)
 

@@ -28,15 +28,15 @@ UNSTORED_REPORTS_MAX: Final = 32
 UNSTORED_ENTRIES_MAX: Final = 128
 """With `UNSTORED_REPORTS_MAX`, this bounds what one attempt has on its way through the log. Other
 calls wait behind it."""
-HELD_S: Final = 1.01
-"""How long the beginning of a step is held back, so that it can share a record with its result. No
+BUFFERED_S: Final = 1.01
+"""How long the beginning of a step is buffered, so that it can share a record with its result. No
 SDK waits until that beginning is stored. Timeouts above a second are cheap."""
-HELD_BYTES_MAX: Final = 2 * 1024
+BUFFERED_BYTES_MAX: Final = 2 * 1024
 COPIED_BYTES_MAX: Final = 64 * 1024
 """The largest result that `output_after` copies. The invoker's memory budget does not count it."""
 _PAYLOAD: Final = attrgetter("payload")
 
-HeldEntry = tuple[ProposedEntry, float]
+BufferedEntry = tuple[ProposedEntry, float]
 """The beginning of a step that is not reported yet, and its time."""
 
 
@@ -65,15 +65,15 @@ def in_pieces(
     return [tuple(piece) for piece in pieces]
 
 
-def may_hold(entries: list[ProposedEntry], held: int) -> bool:
+def may_buffer(entries: list[ProposedEntry], buffered: int) -> bool:
     """Whether the entries may be buffered for a later progress report.
 
-    They must all be small Run commands, and fit into one report with the `held` buffered entries.
+    They must all be small Run commands, and fit into one report with the `buffered` ones.
     """
     for entry in reversed(entries):  # The result of a quick step comes last.
-        if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > HELD_BYTES_MAX:
+        if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > BUFFERED_BYTES_MAX:
             return False
-    return held + len(entries) < REPORT_ENTRIES_MAX
+    return buffered + len(entries) < REPORT_ENTRIES_MAX
 
 
 def output_after(entry: Entry, codec: JournalCodec) -> ProposedEntry | None:
@@ -91,9 +91,9 @@ def output_after(entry: Entry, codec: JournalCodec) -> ProposedEntry | None:
     return ProposedEntry(output.kind, output.payload)
 
 
-def with_waits(held: list[HeldEntry], now_s: float) -> list[ProposedEntry]:
-    """The buffered entries, each with how long it was held, so that step start times are right."""
-    return [replace(entry, held_ms=int((now_s - since_s) * 1000)) for entry, since_s in held]
+def with_waits(buffered: list[BufferedEntry], now_s: float) -> list[ProposedEntry]:
+    """The buffered entries, each with how long it has waited, so that start times are right."""
+    return [replace(entry, held_ms=int((now_s - since_s) * 1000)) for entry, since_s in buffered]
 
 
 def is_ahead(unstored: list[int]) -> bool:
