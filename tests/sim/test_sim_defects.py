@@ -17,6 +17,12 @@ def test_partitions_sql_and_backup_survive(seed: int) -> None:
     assert outcome.messages > 300 and outcome.rows > 300
 
 
+@pytest.mark.medium
+def test_a_large_command_with_a_malformed_name() -> None:
+    """Goal: it fails its attempt, and is no internal error. How: a seed that sends one."""
+    assert run_seed(15).findings == ()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "code"), [("commands-are-not-checked", "X1"), ("far-times-are-not-limited", "X2")]
