@@ -86,7 +86,7 @@ def _programs() -> Listing:
 
 
 def _restatectl() -> Listing:
-    root = import_module("typer.main").get_command(_module("ctl.app").build_app())
+    root = import_module("typer.main").get_command(_module("tools.ctl.app").build_app())
     context = root.make_context("restatectl", [], resilient_parsing=True)
 
     def names(command: Any) -> set[str]:

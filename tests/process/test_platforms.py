@@ -102,10 +102,12 @@ def test_the_limit_of_files_that_macos_allows(monkeypatch: pytest.MonkeyPatch) -
 
 def test_windows_runs_restatectl() -> None:
     """Goal: no import of all commands needs Unix. How: take away what Windows lacks."""
-    assert run(["python", "-c", AS_ON_WINDOWS.format("ctl"), "status", "--help"]).code == 0
+    assert run(["python", "-c", AS_ON_WINDOWS.format("tools.ctl"), "status", "--help"]).code == 0
 
 
-@pytest.mark.parametrize(("program", "words"), [("node", ""), ("ctl", "tokens list --file f")])
+@pytest.mark.parametrize(
+    ("program", "words"), [("node", ""), ("tools.ctl", "tokens list --file f")]
+)
 def test_windows_gets_one_line(program: str, words: str) -> None:
     """Goal: advice instead of a stack trace. How: take away what Windows lacks."""
     assert (
