@@ -31,6 +31,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.process]
 UV = Path(sys.executable).with_name("uv")
 SDK = "restate-sdk[client]"
 STALE = "restate_node/deleted.py"
+INVOCATION = "inv_1dKVwq1esFMP0Z3g5RNbe9aswouFDRIBOm"
+"""`doctor` names invocations by their ids. Any other word is a key, which only SQL finds."""
 UNAVAILABLE = re.compile("pip install|Traceback|Usage:|unimplemented|no node answer", re.IGNORECASE)
 APPLICATION = """
 import datetime, json, subprocess, sys, restate, restate_node
@@ -180,7 +182,8 @@ def test_the_extra_node_embeds_one(tmp_path: Path, wheels: list[Path]) -> None:
     locked = ("--constraint", ROOT / "constraints.txt")
     node = installed(tmp_path, "--compile-bytecode", *locked, f"{wheels[1]}[node]")
     node.uv("install", SDK)
-    remedies = [line for line in remedy_commands() if "--addresses" not in line]
+    lines = (line for line in remedy_commands() if "--addresses" not in line)
+    remedies = [line.replace("invocation 1", f"invocation {INVOCATION}") for line in lines]
     said = json.loads(node.output("python", "-c", EMBEDDING, *remedies))
     for line in remedies:
         assert not UNAVAILABLE.search(said["remedies"][line]), line

@@ -24,7 +24,11 @@ WRONG, REFUSED = 2, 1
 """Exit codes: of a command line that means nothing, of a request that cannot be met."""
 COMMANDS = [
     ("replicated-loglet set-storage-state --node 1 --storage-state frozen", WRONG, "'frozen'"),
-    ("replicated-loglet set-storage-state --node x --storage-state gone", WRONG, "'x' is not a"),
+    (
+        "replicated-loglet set-storage-state --node x --storage-state gone",
+        WRONG,
+        "invalid node 'x'",
+    ),
     ("nodes set-storage-state --node 9 --storage-state gone", REFUSED, "N9 was not found"),
     ("nodes set-worker-state --node 9 --worker-state draining", REFUSED, "N9 was not found"),
     ("nodes remove --nodes 9", REFUSED, "N9 was not found"),
