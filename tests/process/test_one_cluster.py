@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from restate_node.version import __version__
 from tests.process.node_processes import NodeProcess, end
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import CLUSTER, trio
@@ -51,21 +52,27 @@ def test_three_equal_nodes_are_one_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "released",
-    [
-        pytest.param({0}, id="founder"),
-        pytest.param({1, 2}, id="others"),
-    ],
-)
-def test_nodes_of_two_releases_are_one_cluster(tmp_path: Path, released: set[int]) -> None:
-    """Goal: a cluster grows during an upgrade. How: new nodes, some of them of the last release."""
-    release = unpack_release(tmp_path / "release")
+def test_nodes_of_two_releases_are_one_cluster(tmp_path: Path) -> None:
+    """Goal: a cluster grows during an upgrade. How: new nodes join one of the last release."""
     nodes = trio(tmp_path)
-    for index in released:
-        nodes[index].release = release
+    nodes[0].release = unpack_release(tmp_path / "release")
     try:
         start_all(nodes)
         assert [members(node) for node in nodes] == [NAMES] * 3
+    finally:
+        end(nodes)
+
+
+@pytest.mark.slow
+def test_the_last_release_cannot_join_a_new_cluster(tmp_path: Path) -> None:
+    """Goal: a new cluster has the new format at once, and the older node names the remedy.
+    How: this release founds it.
+    """
+    founder, older, _ = nodes = trio(tmp_path)
+    older.release = unpack_release(tmp_path / "release")
+    try:
+        founder.start()
+        assert older.start().ended() == 1
+        assert f"start restate-node {__version__} or newer" in older.last_lines().splitlines()[-1]
     finally:
         end(nodes)
