@@ -84,8 +84,7 @@ async def check_unused(session: Session, removed: Sequence[Node]) -> None:
         for partition, epoch in (await _partitions_on(session, removed)).items():
             repairs.append(placement_command(partition, epoch, without=gone))
         if any(node.has_role(Role.METADATA_SERVER) for node in removed):
-            voters = await _voters(session.cluster, gone)
-            repairs += (f"metadata-server remove-node N{node}" for node in sorted(gone & voters))
+            repairs += await commands_to_remove_votes(session.cluster, gone)
     if repairs:
         raise CtlError(
             f"the removal of {nodes_text(gone)} is written and permanent, but the cluster took a "
@@ -182,8 +181,10 @@ async def _partitions_on(
     return found
 
 
-async def _voters(cluster: ClusterClient, gone: Collection[PlainNodeId]) -> set[int]:
-    """The voters according to the Raft leader. Empty if it does not answer."""
+async def commands_to_remove_votes(
+    cluster: ClusterClient, gone: Collection[PlainNodeId]
+) -> list[str]:
+    """One for each removed node that the Raft leader has as a voter. None if it does not answer."""
     servers = [
         node
         for node in (await cluster.nodes_configuration()).with_role(Role.METADATA_SERVER)
@@ -194,5 +195,6 @@ async def _voters(cluster: ClusterClient, gone: Collection[PlainNodeId]) -> set[
     )
     for node, status in answers.items():
         if not isinstance(status, CtlError) and status.leader == node:
-            return set(status.configuration.members)
-    return set()
+            voters = sorted(one for one in gone if one in status.configuration.members)
+            return [f"metadata-server remove-node {plain_text(one)}" for one in voters]
+    return []

@@ -13,7 +13,7 @@ from restate_node.tools.ctl.client.connection import ClusterClient
 from restate_node.tools.ctl.client.failures import failures_text
 from restate_node.tools.ctl.command import Session, command, part
 from restate_node.tools.ctl.commands.nodes.configuration import status_text
-from restate_node.tools.ctl.edits.node_removal import removed_among
+from restate_node.tools.ctl.edits.node_removal import commands_to_remove_votes, removed_among
 from restate_node.tools.ctl.edits.replication_check import conflict_after_write
 from restate_node.tools.ctl.errors import CallFailed, CtlError
 from restate_node.tools.ctl.node_lists import check_role, known_nodes, resolve_nodes
@@ -136,8 +136,9 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
                 raise CtlError(f"cannot add {plain_text(node.id)}: {failure}") from None
             outcomes.append((node.id, "already-member"))
     if gone := await removed_among(cluster, [node.id for node in voters]):
-        undo = (f"metadata-server remove-node {plain_text(node)}" for node in gone)
-        raise conflict_after_write(f"another command has removed {nodes_text(gone)}", undo)
+        problem = f"another command has removed {nodes_text(gone)}"
+        undo = await commands_to_remove_votes(cluster, gone)
+        raise conflict_after_write(problem, undo) if undo else CtlError(problem)
     return voters_report(outcomes)
 
 
