@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import pytest
 
 from restate_node.cluster.metadata.cache import ClusterMismatchError, MetadataCache
@@ -102,7 +104,7 @@ def test_announcements_count_only_when_they_are_news(cache: MetadataCache) -> No
     cache.observed(PEER, MetadataVersions(logs=5))
     cache.observed(PEER, MetadataVersions(logs=4))
     assert cache.newer.revision == revision + 1
-    assert cache.newer.value[MetadataKind.LOGS] == (5, PEER)
+    assert cache.newer.value[MetadataKind.LOGS] == (5, deque([PEER]))
 
 
 def test_unreadable_schema_leaves_what_was_known(cache: MetadataCache) -> None:

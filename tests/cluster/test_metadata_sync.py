@@ -52,6 +52,7 @@ class SyncWorld(SimWorld):
         super().__init__(loop)
         self.store: dict[str, bytes] | None = {}
         self.reads = 0
+        self.timeout_s = 0
         self.caches: list[MetadataCache] = []
         self.refreshes: list[Callable[[], Awaitable[None]]] = []
         self.syncs: list[asyncio.Task[None]] = []
@@ -79,6 +80,7 @@ class SyncWorld(SimWorld):
 
     async def read_version(self, key: str) -> int | None:
         if self.store is None:
+            await asyncio.sleep(self.timeout_s)
             raise ConnectionError("away")
         return decode_version(self.store[key]) if key in self.store else None
 
@@ -161,6 +163,36 @@ def test_the_store_helps_when_the_peer_does_not() -> None:
         await asyncio.sleep(1)
         world.store = {LOGS_KEY: encode_logs(Logs(Version(4)))}
         await asyncio.sleep(1)
+        assert one.logs.value.version == 4
+
+    tell(story)
+
+
+def test_another_peer_helps_when_the_first_and_the_store_do_not() -> None:
+    """Goal: a node learns the new address of the store's leader, which announces it first."""
+
+    async def story(world: SyncWorld) -> None:
+        one, two = world.caches
+        world.store = None
+        two.install(MetadataKind.NODES_CONFIGURATION, configuration(2))
+        for peer in (Peer(GenerationalNodeId(PlainNodeId(9), 1), "x"), PEER_2):
+            one.observed(peer, two.versions())
+        await asyncio.sleep(1)
+        assert one.nodes.value.version == 2
+
+    tell(story)
+
+
+def test_a_silent_store_delays_an_announcement_by_one_timeout() -> None:
+    """Goal: a round ends at its first failure. How: the announcement arrives when it has begun."""
+
+    async def story(world: SyncWorld) -> None:
+        one, two = world.caches
+        world.store, world.timeout_s = None, 4
+        await asyncio.sleep(ROUND_S + 0.5)
+        two.install(MetadataKind.LOGS, Logs(Version(4)))
+        one.observed(PEER_2, MetadataVersions(logs=4))
+        await asyncio.sleep(world.timeout_s)
         assert one.logs.value.version == 4
 
     tell(story)

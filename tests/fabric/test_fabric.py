@@ -401,7 +401,7 @@ def test_versions_travel_with_every_frame() -> None:
         world.two.cache.install(MetadataKind.NODES_CONFIGURATION, members(5))
         await call(world.one)
         newer = world.one.cache.newer.value[MetadataKind.NODES_CONFIGURATION]
-        assert (newer.version, newer.peer.node) == (5, node(2))
+        assert (newer.version, newer.peers[0].node) == (5, node(2))
         world.one.cache.install(MetadataKind.NODES_CONFIGURATION, members(9))
         await call(world.one)
         assert world.two.cache.newer.value[MetadataKind.NODES_CONFIGURATION].version == 9

@@ -11,6 +11,7 @@ encoding of each version: every node requests it, and encoding twenty thousand l
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -57,10 +58,11 @@ _DECODE: Final[dict[MetadataKind, Callable[[bytes], MetadataValue]]] = {
 
 
 class VersionAnnouncement(NamedTuple):
-    """A node that has announced at least this version."""
+    """The nodes that have announced a version."""
 
     version: Version
-    peer: Peer
+    peers: deque[Peer]
+    """The first one is asked next."""
 
 
 class MetadataCache:
@@ -207,8 +209,10 @@ class MetadataCache:
             known = self.newer.value.get(kind)
             best = max(self.version_of(kind), known.version if known is not None else 0)
             if versions.of(kind) > best:
-                self.newer.value[kind] = VersionAnnouncement(versions.of(kind), peer)
+                self.newer.value[kind] = VersionAnnouncement(versions.of(kind), deque([peer]))
                 found = True
+            elif known and versions.of(kind) == known.version and peer not in known.peers:
+                known.peers.append(peer)
         if found:
             self.newer.touch()
 

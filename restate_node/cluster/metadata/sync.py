@@ -100,18 +100,18 @@ class MetadataSync:
 
     async def _poll_store(self) -> None:
         for kind in MetadataKind:
-            if await self._differs_from_store(kind):
+            try:
+                differs = await self._differs_from_store(kind)
+            except Exception as error:
+                logger.debug("metadata fetch from store failed", kind=kind.name, reason=str(error))
+                return  # Announced versions would wait for the timeout of each other kind, too.
+            if differs:
                 await self._fetch_from_store(kind)
 
     async def _differs_from_store(self, kind: MetadataKind) -> bool:
         if self._read_version is None:
             return True
-        try:
-            stored = await self._read_version(KEY_OF[kind])
-        except Exception as error:
-            logger.debug("metadata fetch from store failed", kind=kind.name, reason=str(error))
-            return False
-        return stored not in (None, self._cache.version_of(kind))
+        return await self._read_version(KEY_OF[kind]) not in (None, self._cache.version_of(kind))
 
     def _wanted(self) -> dict[MetadataKind, VersionAnnouncement]:
         newer = self._cache.newer.value
@@ -128,6 +128,8 @@ class MetadataSync:
         if self._cache.version_of(kind) >= newer.version:
             return True
         if not await self._fetch_from_store(kind):
+            # The peer may lead the store, and have a new address that only this version tells.
+            newer.peers.rotate(-1)
             return False
         if (
             self._cache.version_of(kind) < newer.version
@@ -135,13 +137,13 @@ class MetadataSync:
         ):
             # Neither the announcing node nor the store has this version, so it never existed.
             logger.warning(
-                "announced metadata version missing", kind=kind.name, peer=str(newer.peer)
+                "announced metadata version missing", kind=kind.name, peer=str(newer.peers[0])
             )
             del self._cache.newer.value[kind]
         return True
 
     async def _fetch_from_peer(self, kind: MetadataKind, newer: VersionAnnouncement) -> bool:
-        node = newer.peer.node
+        node = newer.peers[0].node
         if node is None or self._cache.address_of(node.id) is None:
             return False
         known = self._cache.version_of(kind) if kind is MetadataKind.LOGS else 0
