@@ -18,6 +18,7 @@ import pytest
 from restate_node.node.reloading.sighup import APART_S_MAX
 from tests.access.guarded_node import logged, wait_for_line
 from tests.process.node_processes import (
+    WITH_SECRET,
     NodeProcess,
     end,
     eventually,
@@ -62,6 +63,7 @@ def start_in_terminal(node: NodeProcess, handler: str, *, logs_there: bool) -> i
             stdout=far if logs_there else log,
             stderr=far if logs_there else log,
             start_new_session=True,
+            env=os.environ | node.variables,
         )
     os.close(far)
     eventually(lambda: serves(node), 60, "it serves", [node])
@@ -105,6 +107,7 @@ def test_a_log_without_a_terminal_does_not_spoil_the_stop(node: NodeProcess) -> 
 @pytest.mark.slow
 def test_a_node_under_nohup_outlives_its_terminal(node: NodeProcess) -> None:
     """Goal: it serves and reloads, although it cannot log. How: SIGHUP is ignored at its start."""
+    node.variables = WITH_SECRET
     os.close(start_in_terminal(node, "SIG_IGN", logs_there=True))
     with pytest.raises(subprocess.TimeoutExpired):
         node.running.wait(APART_S_MAX + 1)
