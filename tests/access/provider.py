@@ -33,7 +33,11 @@ class Signer:
         """A claim that is None is left out."""
         claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": "ada", "exp": LATE_S, **changes}
         given = {name: value for name, value in claims.items() if value is not None}
-        return jwt.encode(given, self.key, self.algorithm, {"kid": self.name})
+        return signed(given, self.key, self.algorithm, {"kid": self.name})
+
+
+def signed(claims: dict[str, Any], key: Any, algorithm: str, headers: dict[str, str]) -> str:
+    return jwt.encode(claims, jwt.Key.load(key, algorithm), algorithm, headers)
 
 
 def key_set(*signers: Signer) -> bytes:

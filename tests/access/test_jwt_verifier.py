@@ -15,7 +15,7 @@ from restate_node.protocol.access.principals import Principal, Unauthenticated
 from restate_node.runtime.real.jwt_verifier import JwtVerifier
 from restate_node.types.cluster.access import InvalidToken
 from restate_node.types.options.auth import AuthOptions, JwtOptions
-from tests.access.provider import AUDIENCE, ISSUER, LATE_S, Signer, key_set
+from tests.access.provider import AUDIENCE, ISSUER, LATE_S, Signer, key_set, signed
 
 EC, RSA = Signer("ec"), Signer("rsa", "RS256")
 CLAIMS = {"iss": ISSUER, "aud": AUDIENCE, "sub": "ada", "exp": LATE_S}
@@ -64,15 +64,15 @@ REFUSED = {
     "other key": (Signer("ec").token(), "signature is wrong"),
     "unknown key": (Signer("new").token(), "does not have the key"),
     "no signature": (jwt.encode(CLAIMS, "", "none"), "algorithm"),
-    "shared secret": (jwt.encode(CLAIMS, "s" * 32, "HS256", {"kid": "rsa"}), "algorithm"),
-    "unlisted algorithm": (jwt.encode(CLAIMS, RSA.key, "RS512", {"kid": "rsa"}), "algorithm"),
+    "shared secret": (signed(CLAIMS, "s" * 32, "HS256", {"kid": "rsa"}), "algorithm"),
+    "unlisted algorithm": (signed(CLAIMS, RSA.key, "RS512", {"kid": "rsa"}), "algorithm"),
     "garbage": ("a.b.\xe4", "malformed"),
     "long": (EC.token(more="x" * 20_000), "larger than 16384 bytes"),
     "only a client": (EC.token(aud=None, client_id=AUDIENCE), "lacks"),
     "name that turns text": (EC.token(sub="a\u202eb"), "claim sub"),
     "bound": (EC.token(cnf={"jkt": "a"}), "claim cnf"),
     "logout by type": (
-        jwt.encode(CLAIMS, EC.key, "ES256", {"typ": "application/Logout+JWT"}),
+        signed(CLAIMS, EC.key, "ES256", {"typ": "application/Logout+JWT"}),
         "no access token",
     ),
     "logout by event": (
@@ -147,7 +147,8 @@ def test_the_algorithm_ed25519() -> None:
     verifier = JwtVerifier(options, json.dumps({"keys": public}).encode())
 
     def claims(name: str, named: str) -> object:
-        token = signer.encode(json.dumps(CLAIMS).encode(), keys[name], named, {"kid": name})
+        key = jwt.Key.load(keys[name], named, jws=signer)
+        token = signer.encode(json.dumps(CLAIMS).encode(), key, named, {"kid": name})
         return verifier.claims(token.encode())
 
     assert claims("own", "Ed25519") == CLAIMS

@@ -38,6 +38,10 @@ class NoUsableKey(ValueError):
     """A key set has keys, but none that verifies one of the algorithms."""
 
 
+with suppress(ValueError):  # A later PyJWT may have the name.
+    jwt.register_algorithm("Ed25519", jwt.get_algorithm_by_name("EdDSA"))
+
+
 class JwtVerifier:
     """Verifies tokens with one version of a provider's keys."""
 
