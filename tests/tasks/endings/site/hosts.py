@@ -2,6 +2,7 @@
 
 import sys
 from contextlib import nullcontext
+from select import select
 
 from django.conf import settings
 
@@ -36,5 +37,7 @@ def flask_app():
 
 if __name__ == "__main__":
     with nullcontext(block().start()) if "start" in sys.argv else block():
-        sys.stdin.readline()
+        # As the manual advises: Python does not wake it for a signal that another thread receives.
+        while not select([sys.stdin], [], [], 1)[0]:
+            pass
         print("leaving", flush=True)
