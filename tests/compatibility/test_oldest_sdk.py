@@ -20,7 +20,7 @@ FIXTURE_AND_DEV = [
     "testing/test_calls.py",
     "testing/test_sdk_clock.py",
     "streams/test_text_that_counts.py",
-    "dev/test_dev_sessions.py::test_an_hour_of_work",
+    "tools/dev/test_dev_sessions.py::test_an_hour_of_work",
 ]
 EMBEDDING = """
 import asyncio, threading, restate

@@ -44,6 +44,7 @@ LEFT_OUT = {
     "test_cancel_reaches_a_replaced_worker": "it patches that timeout, too",
     "test_an_error_at_the_end_of_a_block": "it sets an internal field of a step",
     "test_a_site_that_is_its_own_worker": "it expects the former text of an error",
+    "test_no_daily_rate_during_an_upgrade": "it patches the format to that of 0.2.0",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
@@ -73,6 +74,7 @@ def follow_moves(tree: Path) -> None:
     """The helpers of the release's tests import internal modules."""
     for path in (tree / "tests").rglob("*.py"):
         text = re.sub(r"(?<=restate_node\.)(?=(?:ctl|dev|ingest)\b)", "tools.", path.read_text())
+        text = re.sub(r"from \S+ import UpgradeRequired\n", "", text)
         path.write_text(text.replace("restate_node.sdk", "restate_node.client.sdk"))
 
 

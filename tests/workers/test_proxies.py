@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from restate_node.client.connection import cluster_sockets
 from restate_node.client.connection.cluster_dialer import ClusterDialer
 from restate_node.embedding import ConfigurationError, EmbeddingError, NotSentError
 from restate_node.installation import Extra
@@ -133,6 +134,8 @@ async def test_a_forward_proxy(site: Site, monkeypatch: pytest.MonkeyPatch) -> N
     hidden = f"https://{HOST}:{closed}"
     monkeypatch.setenv("no_proxy", "")
     monkeypatch.setenv("https_proxy", f"http://ada:p%40ss@{HOST}:{port}")
+    # Loopback needs no proxy, but here it stands for another machine.
+    monkeypatch.setattr(cluster_sockets, "needs_no_proxy", lambda *_: False)
     async with await asyncio.start_server(tunnel, HOST, port):
         await serves(site, f"{hidden}/restate")
         async with site.connect(None, address=hidden):
