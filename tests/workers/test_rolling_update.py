@@ -136,7 +136,7 @@ class Site:
         assert self.calls[phase][-1].version == version
 
     async def crash_loop(self, phase: str, *, with_watchdog: bool) -> None:
-        """Its pods never become ready, so the old ones stay."""
+        """Its pods never become ready, so the old ones stay. Objects wait for the operator."""
         self.phase = phase
         for _ in range(4):
             pods = await asyncio.gather(*(self.pod(phase) for _ in range(SURGE)))
@@ -148,6 +148,8 @@ class Site:
                 pod.kill()
             await self.progress(100)
         assert "is in a crash loop" in (await asyncio.to_thread(self.node.ctl, "doctor")).out
+        kept = re.findall(r"release rolled back .*version=(\w+)", self.node.log.read_text())[-1]
+        assert (await asyncio.to_thread(self.node.ctl, "workers", "use", "shop", kept)).code == 0
 
     async def outage(self) -> None:
         """A worker of an older version runs, too. It may reconnect first."""
