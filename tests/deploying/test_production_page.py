@@ -16,11 +16,12 @@ from tests.ports import free_ports
 from tests.process.node_processes import HOST, Outcome, eventually, http, run
 from tests.waiting import whole_lines
 
-PAGE = section(manual_page("cluster"), "Three machines")
+PAGE = section(manual_page("cluster"), "Three machines").partition("In production,")[2]
 
 
 def block(language: str) -> str:
-    return re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)[0]
+    (only,) = re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)
+    return only
 
 
 @pytest.mark.slow
