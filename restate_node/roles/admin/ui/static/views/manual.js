@@ -6,7 +6,8 @@ import { h } from "../dom.js";
 import { empty, link, loading, pre, table } from "../widgets.js";
 
 const BLOCK = /^ *```.*\n([^]*?)^ *```$|^(#+) (.+)|^((?:.+\n(?! *```))*.+)/gm;
-const INLINE = /`([^`]+)`|\[([^\]]+)\]\(([^)]+)\)|\*\*(.+?)\*\*|\*(\w[^*]*)\*|<(http[^>]+)>/gs;
+const INLINE =
+  /`([^`]+)`|\[((?:`[^`]+`|[^\]`])+)\]\(([^)]+)\)|\*\*(.+?)\*\*|\*(\w[^*]*)\*|<(http[^>]+)>/gs;
 const ITEM = /^(?:-|\d+\.) /m;
 
 const anchorOf = (title) =>
