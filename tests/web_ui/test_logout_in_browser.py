@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -105,10 +106,18 @@ def test_login_and_logout_without_the_metadata_store(page: Page, nodes: list[Nod
 
 @pytest.mark.slow
 def test_a_logout_beside_a_former_release(page: Page, nodes: list[NodeProcess], tmp_path: Path):
-    """Goal: the page names the node that does not know of logouts."""
+    """Goal: the page names the node that does not know of logouts. How: the former release founds
+    the cluster anew, and one node is upgraded.
+    """
     main, side = nodes
-    side.release = unpack_release(tmp_path / "release")
-    side.start().wait_ready()
+    main.kill()
+    shutil.rmtree(main.data)
+    main.release = side.release = unpack_release(tmp_path / "release")
+    for node in nodes:
+        node.start().wait_ready()
+    main.terminate()
+    main.release = None
+    main.start().wait_ready()
     log_in(page, main)
     see(page, "0.13.0")
     press(page, "Log out")
