@@ -68,10 +68,11 @@ def test_the_last_release_cannot_join_a_new_cluster(tmp_path: Path) -> None:
     """Goal: a new cluster has the new format at once, and the older node names the remedy.
     How: this release founds it.
     """
-    founder, older, _ = nodes = trio(tmp_path)
+    founder, older, third = nodes = trio(tmp_path)
     older.release = unpack_release(tmp_path / "release")
     try:
         founder.start()
+        third.start()
         assert older.start().ended() == 1
         assert f"start restate-node {__version__} or newer" in older.last_lines().splitlines()[-1]
     finally:
