@@ -45,6 +45,8 @@ LEFT_OUT = {
     "test_an_error_at_the_end_of_a_block": "it sets an internal field of a step",
     "test_a_site_that_is_its_own_worker": "it expects the former text of an error",
     "test_no_daily_rate_during_an_upgrade": "it patches the format to that of 0.2.0",
+    "test_during_an_upgrade": "it patches the format, too",
+    "test_no_update_during_an_upgrade": "it patches the format, too",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
@@ -55,6 +57,7 @@ CHANGED = {
     "test_a_header_beyond_its_limit": "`delay` refuses what would stay behind",
     "test_a_model_decides_on_a_new_field": "the job waits for its field",
     "test_a_rollback_ends_the_newer_schedule": "the schedule stays for 15 minutes",
+    "test_the_shop_survives_kills_and_grows": "`config set` finds two copies already",
     "test_a_site_whose_cluster_is_down": "Django's `connect` needs `service`",
     "(test_a_job_ends_as_the_manual_says and connected_worker)": "the same",
     "(test_ten_deploys and three)": "the same",
@@ -63,7 +66,11 @@ CHANGED = {
 
 
 def take_upgrade_steps(tree: Path) -> None:
-    """The guide starts one of three listed nodes, and expects one copy. See the changelog."""
+    """The guide starts one of three listed nodes, and expects one copy. A node has tokens only for
+    its workers. See the changelog.
+    """
+    test, key = tree / "tests/workers/test_real_workers.py", "'workers.tls-mode = \"require\"',"
+    test.write_text(test.read_text().replace(key, f"{key} 'auth.mode = \"off\"',"))
     page, start = tree / "docs/cluster.md", "cluster.sh\nstart_node 1;"
     provision = " until restatectl provision --yes > provision.txt 2>&1; do sleep 1; done;"
     text = page.read_text().replace(start, start + provision)
