@@ -11,6 +11,7 @@ from restate_node import testing
 from restate_node.protocol.invocation.handover import ANSWER_TIMEOUT_S, POLL_S, UNASKED_S_MAX
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.roles.worker.leader.handover.incoming import Takeover
+from restate_node.roles.worker.leader.handover.outgoing import FormerTerms
 from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.types.messages.fabric import Swimlane
@@ -243,6 +244,30 @@ def test_a_step_that_writes_to_its_stream_finishes(event: str, when: str, after_
         assert text_of(await reading) == text_of(expected) and expected[-1] == (await reading)[-1]
         assert not moving.ledger.repeated() and moving.outcomes() == {"finished": 1}
         await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_a_write_waits_for_the_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the former leader gets no write before it has been asked, and the writer retries.
+    How: the takeover begins a second late, among the step's writes.
+    """
+    delay_takeover(monkeypatch, 1)
+    write_stream, were_asked = FormerTerms.write_stream, []
+
+    def noting(terms: FormerTerms, late: LateWrite, reply) -> None:
+        were_asked.append(terms._terms[late.request.partition, late.epoch].deadline.is_asked)
+        write_stream(terms, late, reply)
+
+    monkeypatch.setattr(FormerTerms, "write_stream", noting)
+
+    async def scenario(moving: MovingCluster) -> None:
+        expected = await read(await moving.begin("control/writes", "late"))
+        call = await moving.begin("a/writes", "late")
+        await run_for(3.5)
+        await moving.move()
+        assert text_of(await read(call)) == text_of(expected) and not moving.ledger.repeated()
+        assert were_asked and all(were_asked)
 
     run(scenario)
 

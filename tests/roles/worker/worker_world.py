@@ -347,8 +347,12 @@ class Worker:
             Watch(self.world.options),
             LeadershipListeners(self._announced, self._leads, self._follows),
             self._services(),
-            self._repository(),
-            PeerClient(self._ask_neighbour, lambda: len(self.world.workers)),
+            self.repository(),
+            PeerClient(
+                self._ask_neighbour,
+                lambda: len(self.world.workers),
+                second_host=self.world.second_host,
+            ),
             RecordLimit(self.world.record_bytes_max),
             lacks_space=lambda: self.lacks_space,
             needs_trim=lambda: self.needs_trim,
@@ -387,7 +391,7 @@ class Worker:
             secret_bytes=bytes,
         )
 
-    def _repository(self) -> SnapshotRepository | None:
+    def repository(self) -> SnapshotRepository | None:
         loop, bucket = self.world.loop, self.world.bucket
         if bucket is None:
             return None
@@ -472,6 +476,7 @@ class World:
         self.record_bytes_max = RECORD_BYTES_MAX
         self.bucket: SimBucket | None = None
         """Where workers that boot from now on have their snapshots."""
+        self.second_host = None
         self.context_fields: dict[str, Any] = {}
         """Further fields of their `WorkerContext`."""
 

@@ -11,6 +11,7 @@ import structlog
 from restate_node.roles.worker.leader.log_trimmer import LogTrimmer
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots import snapshotter
+from restate_node.roles.worker.snapshots.second_host import SecondHost, find_snapshots
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.types.diagnosis.facts import NO_SNAPSHOT_INTERVAL
 from restate_node.types.options.choices import DurabilityMode
@@ -89,6 +90,33 @@ def test_a_cluster_trims_to_its_snapshot(lacks_space: bool) -> None:
         assert bool(world.log.trimmed) == lacks_space
         await asyncio.sleep(300)
         assert world.log.trimmed == snapshot.min_applied_lsn
+
+    run(main, options=options(None))
+
+
+def test_a_snapshot_replaces_the_log_only_if_a_second_host_reads_it() -> None:
+    """Goal: a directory that each machine has for itself loses no data. How: the other host finds
+    nothing at first, and then the same bucket.
+    """
+
+    class OtherHost:
+        repository = None
+
+        async def call(self, _node, request, _reply, timeout_s):
+            return await find_snapshots(self.repository, None, request)
+
+    async def main(world: World) -> None:
+        world.add_bucket()
+        world.second_host = SecondHost(other := OtherHost(), lambda: [2])
+        one, two = await world.add_workers(2)
+        await world.elect(one)
+        await write(one, 10)
+        snapshot = await one.snapshot()
+        await asyncio.sleep(600)
+        assert world.log.trimmed == 0 and world.second_host.unshared == {P0}
+        other.repository = two.repository()
+        await asyncio.sleep(600)
+        assert world.log.trimmed == snapshot.min_applied_lsn and not world.second_host.unshared
 
     run(main, options=options(None))
 
