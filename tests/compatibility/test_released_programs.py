@@ -78,10 +78,12 @@ def take_upgrade_steps(tree: Path) -> None:
 
 
 def follow_moves(tree: Path) -> None:
-    """The helpers of the release's tests import internal modules."""
+    """The release's tests import internal modules, and wait for a line of a worker's log."""
     for path in (tree / "tests").rglob("*.py"):
         text = re.sub(r"(?<=restate_node\.)(?=(?:ctl|dev|ingest)\b)", "tools.", path.read_text())
         text = re.sub(r"from \S+ import UpgradeRequired\n", "", text)
+        if path.name in ("test_on_a_node.py", "test_site_ledger.py"):
+            text = re.sub('"delays( the end)?"', '"the stop waits"', text)
         path.write_text(text.replace("restate_node.sdk", "restate_node.client.sdk"))
 
 

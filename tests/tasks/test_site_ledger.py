@@ -170,6 +170,6 @@ async def test_ten_deploys(node: dict[str, str], tmp_path: Path) -> None:
         "no worker has the task",
         "cannot be imported",
         "unexpected keyword",
-        "delays the end",
+        "the stop waits",
     ):
         assert met in logs, "the deploys have missed a case"
