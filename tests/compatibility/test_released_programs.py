@@ -47,6 +47,8 @@ LEFT_OUT = {
     "test_no_daily_rate_during_an_upgrade": "it patches the format to that of 0.2.0",
     "test_during_an_upgrade": "it patches the format, too",
     "test_no_update_during_an_upgrade": "it patches the format, too",
+    "test_on_a_node_without_declarations": "it patches the node to answer as 0.9.0 does",
+    "test_a_job_before_any_worker": "it patches an internal gate for older nodes",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
