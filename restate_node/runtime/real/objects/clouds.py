@@ -64,7 +64,8 @@ REASON_CHARACTERS_MAX: Final = 800
 CLIENT_VARIABLES: Final = ("ALLOW_HTTP", "PROXY_URL", "PROXY_CA_CERTIFICATE", "PROXY_EXCLUDES")
 
 _NO_BUCKET: Final = re.compile(r"NoSuchBucket|ContainerNotFound")
-_NO_OBJECT: Final = re.compile(r"NoSuchKey|NoSuchUpload|BlobNotFound")
+_NO_OBJECT: Final = re.compile(r"NoSuchKey|NoSuchUpload|BlobNotFound|specified blob does not exist")
+"""For a deletion in Azure, the library reports the error's message, and not its code."""
 _ARCHIVED: Final = re.compile(r"BlobArchived|BlobBeingRehydrated")
 _CLIENT_ERROR: Final = re.compile(r"status code: 4(?!08|29)\d\d")
 _MARKUP: Final = re.compile(r"<[^<>]*>")
