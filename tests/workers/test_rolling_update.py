@@ -95,6 +95,7 @@ class Site:
         self.phase: str | None = "steady"
         self.calls = defaultdict[str, list[Call]](list)
         """Those that began in each phase."""
+        self.open_calls = set[asyncio.Task[None]]()
         self.returned_s = 0.0
 
     async def pod(self, version: str) -> subprocess.Popen[bytes]:
@@ -150,6 +151,8 @@ class Site:
         assert "is in a crash loop" in (await asyncio.to_thread(self.node.ctl, "doctor")).out
         kept = re.findall(r"release rolled back .*version=(\w+)", self.node.log.read_text())[-1]
         assert (await asyncio.to_thread(self.node.ctl, "workers", "use", "shop", kept)).code == 0
+        waiting = set(self.open_calls)
+        await until(lambda: all(call.done() for call in waiting), WITHIN_S)
 
     async def outage(self) -> None:
         """A worker of an older version runs, too. It may reconnect first."""
@@ -185,7 +188,9 @@ class Site:
             number = 0
             while self.phase is not None:
                 if self.returned_s < time.monotonic():
-                    group.create_task(self._call(client, number := number + 1, self.phase))
+                    call = group.create_task(self._call(client, number := number + 1, self.phase))
+                    self.open_calls.add(call)
+                    call.add_done_callback(self.open_calls.discard)
                 await asyncio.sleep(CALL_PAUSE_S)
 
     async def _call(self, client: httpx.AsyncClient, number: int, phase: str) -> None:
