@@ -104,7 +104,7 @@ class MetadataSync:
                 differs = await self._differs_from_store(kind)
             except Exception as error:
                 logger.debug("metadata fetch from store failed", kind=kind.name, reason=str(error))
-                return  # Announced versions would wait for the timeout of each other kind, too.
+                return  # Each further kind would time out, too, and delay the announced versions.
             if differs:
                 await self._fetch_from_store(kind)
 
@@ -128,7 +128,8 @@ class MetadataSync:
         if self._cache.version_of(kind) >= newer.version:
             return True
         if not await self._fetch_from_store(kind):
-            # The peer may lead the store, and have a new address that only this version tells.
+            # Ask another peer next. The first one may be the store's leader at a new address,
+            # which this node learns only from the version that it is fetching.
             newer.peers.rotate(-1)
             return False
         if (

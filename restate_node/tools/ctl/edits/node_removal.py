@@ -184,7 +184,7 @@ async def _partitions_on(
 async def commands_to_remove_votes(
     cluster: ClusterClient, gone: Collection[PlainNodeId]
 ) -> list[str]:
-    """One for each removed node that the Raft leader has as a voter. None if it does not answer."""
+    """A command for each removed node that still votes. Empty if the Raft leader is silent."""
     servers = [
         node
         for node in (await cluster.nodes_configuration()).with_role(Role.METADATA_SERVER)
