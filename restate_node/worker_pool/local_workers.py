@@ -65,7 +65,6 @@ class LocalWorkers:
         self._queues: dict[str, _Queue] = {}
         self._slotless: dict[LocalClaim, None] = {}
         """Claims that need no slot, and have arrived between one worker and the next."""
-        self._counts = Counter[tuple[str, frozenset[str]]]()
         self.groups: tuple[WorkerGroup, ...] = ()
         self._departed = deque[WorkerDisconnect](maxlen=DEPARTURES_MAX)
         self._draining: dict[Worker, WorkerDisconnect] = {}
@@ -96,7 +95,7 @@ class LocalWorkers:
         if not worker.is_in_pool:
             worker.is_in_pool = True
             self._queues.setdefault(worker.uri, SlotQueue()).workers.append(worker)
-            self._count(worker, 1)
+            self._regroup()
             self._grant_slotless(worker)
             self.offer(worker)
 
@@ -106,7 +105,7 @@ class LocalWorkers:
             worker.is_in_pool = False
             self._queues[worker.uri].workers.remove(worker)
             self._note_departure(worker)
-            self._count(worker, -1)
+            self._regroup()
             self._forget_if_empty(worker.uri)
 
     def offer(self, worker: Worker) -> None:
@@ -237,10 +236,11 @@ class LocalWorkers:
                 worker.uri, worker.services, WorkerState.DRAINING
             )
 
-    def _count(self, worker: Worker, change: int) -> None:
-        self._counts[worker.uri, worker.services] += change
-        self._counts = +self._counts
-        self.groups = tuple(WorkerGroup(*key, count) for key, count in self._counts.items())
+    def _regroup(self) -> None:
+        starts: dict[tuple[str, frozenset[str]], list[int]] = {}
+        for worker in self:
+            starts.setdefault((worker.uri, worker.services), []).append(worker.started_ms)
+        self.groups = tuple(WorkerGroup(*key, len(one), max(one)) for key, one in starts.items())
         self._on_change()
 
     def _forget_if_empty(self, uri: str) -> None:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.runtime.ports import Disk
+from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.services import (
     EndpointAddress,
     Exchange,
@@ -68,6 +68,7 @@ class WorkerPool:
         others: ServiceTransport | None,
         schema: Watch[Schema],
         tasks: TaskCenter,
+        clock: Clock,
         may_overflow: Callable[[], bool] = bool,
     ) -> None:
         self._others = others
@@ -79,7 +80,7 @@ class WorkerPool:
         self.leases: LeaseManager | None = None
         self.throttle: StartThrottle | None = None
         """The throttle of starts. Each attempt needs a token, except for some cancelled ones."""
-        self.versions = VersionStates(schema, may_overflow)
+        self.versions = VersionStates(schema, clock, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
         self._pipes: FabricPipes | None = None

@@ -119,3 +119,25 @@ def test_a_removed_version_is_forgotten() -> None:
     for now_s, kept in ((60, [("b", ANY)]), (700, [])):
         availability.observe([], {}, now_s)
         assert list(availability.statuses) == kept
+
+
+@pytest.mark.parametrize(
+    ("reports", "released_s", "started_s", "is_anew"),
+    [
+        ({0: "++"}, 10, 30, True),
+        ({0: "++"}, 10, 20, False),
+        ({0: "++"}, 10, None, False),
+        ({0: "++"}, 30, None, True),
+        ({0: "++", 29: "L+", 30: "++"}, 10, None, True),
+        ({0: "++", 29: "C+", 30: "++"}, 10, None, False),
+    ],
+)
+def test_which_workers_have_started_anew(
+    reports: dict[float, str], released_s: float, started_s: float | None, is_anew: bool
+) -> None:
+    """Goal: a rollback shows also with tunnels, which tell no start. How: b is released at 20."""
+    _, availability = played(released("ab"), reports, LINK)
+    availability.set_times({"a": released_s, "b": 20}, {"a": started_s} if started_s else {})
+    assert availability.has_started_anew("a", "b", 29) == is_anew
+    assert availability.has_started_anew("a", "b", 0) == is_anew
+    assert not availability.has_started_anew("a", "b", 30)
