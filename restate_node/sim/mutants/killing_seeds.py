@@ -17,7 +17,7 @@ FIRST_SEEDS: Final = {
     "batch-overtakes-backlog": 4,
     "damaged-store-stays": 15,
     "full-backlog-acknowledges": 4,
-    "hasty-founder": 92,
+    "hasty-founder": 21,
     "highest-offset-is-new": 4,
     "hook-calls-itself": 4,
     "journal-entry-overwritten": 69,
