@@ -9,13 +9,13 @@ import sys
 import pytest
 
 PROGRAM = """
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.run import RunOptions, run_seed
-from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy
+from restate_node.sim.scenario import DataLossKind, Scenario, SnapshotPolicy
 from restate_node.sim.world import WorldOptions
-scenario = Scenario(SnapshotPolicy(every_records=3), has_operator=True, losses=Losses.STORE)
+scenario = Scenario(SnapshotPolicy(every_records=3), has_operator=True, losses=DataLossKind.STORE)
 for world in (None, WorldOptions(scenario=scenario)):
-    budget = Budget(5.0, 3, 5, down_seconds_max=2.0)
+    budget = FaultBudget(5.0, 3, 5, down_seconds_max=2.0)
     report = run_seed(RunOptions(11, world=world, budget=budget))
     print(report.trace_hash, report.steps, len(report.findings))
 """
