@@ -68,7 +68,6 @@ class WorkerPool:
         others: ServiceTransport | None,
         schema: Watch[Schema],
         tasks: TaskCenter,
-        clock: Clock,
         may_overflow: Callable[[], bool] = bool,
     ) -> None:
         self._others = others
@@ -80,8 +79,9 @@ class WorkerPool:
         self.leases: LeaseManager | None = None
         self.throttle: StartThrottle | None = None
         """The throttle of starts. Each attempt needs a token, except for some cancelled ones."""
-        self.versions = VersionStates(schema, clock, may_overflow)
+        self.versions = VersionStates(schema, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
+        self._clock: Clock | None = None
         self._presence: Presence | None = None
         self._pipes: FabricPipes | None = None
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
@@ -100,8 +100,10 @@ class WorkerPool:
         fabric: Fabric,
         alive: Watch[frozenset[GenerationalNodeId]],
         disk: Disk,
+        clock: Clock,
     ) -> None:
-        """Share workers with the other nodes."""
+        """Share workers with the other nodes. `clock` MUST have the cluster's time."""
+        self._clock = clock
         self._presence = Presence(me, fabric, alive, self._tasks, self._refresh)
         self._pipes = FabricPipes(fabric, partial(LinkConnection, self._serve_relay))
         self.leases = LeaseManager(
@@ -327,8 +329,8 @@ class WorkerPool:
         if self.leases is not None:
             self.leases.refresh()
         self._notice_first_worker()
-        if self._presence is not None and self._pipes is not None:
-            self.versions.observe(self._presence)
+        if self._presence is not None and self._pipes is not None and self._clock is not None:
+            self.versions.observe(self._presence, self._clock.unix_ms())
             self._pipes.close(is_kept=self._presence.alive.value.__contains__)
         self._queues = {wanted: queue for wanted, queue in self._queues.items() if queue}
         used = {wanted.uri for wanted in self._queues}

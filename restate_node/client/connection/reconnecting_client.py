@@ -121,6 +121,7 @@ class ReconnectingClient:
         self._assigned = handlers and handlers.offer.assigned
         self._offer_count = handlers.offer.connection if handlers else 0
         self._first_offer_s: float | None = None
+        """Stays None in a `successor`, which is no new process."""
         self._reported_limits: dict[str, int] = {}
         self._reported_abandoned: dict[str, int] = {}
         self._reported_slots: int | None = None

@@ -63,7 +63,7 @@ def test_going_back() -> None:
     fallen = route(schema, application_named(schema, "shop"), ANY, "v1").schema
     for back, order in (
         (fallen, ("v1", "v2")),
-        (use(schema, "shop", "v1", {}).schema, ("v2", "v1")),
+        (use(schema, "shop", "v1", {}, 0).schema, ("v2", "v1")),
     ):
         assert latest(after(back, "v2")) == "connect://shop/v1"
         assert application_named(back, "shop").history.order == order
@@ -146,7 +146,7 @@ def test_a_pin_outlasts_releases() -> None:
     assert pin(pinned, "shop", "v1").schema is pinned
     schema = after(pinned, "v3")
     assert latest(schema) == "connect://shop/v1"
-    assert "is pinned" in refused(use(schema, "shop", "v3", {}), RejectionKind.CONFLICT)
+    assert "is pinned" in refused(use(schema, "shop", "v3", {}, 0), RejectionKind.CONFLICT)
     assert "not registered" in refused(pin(schema, "shop", "v9"), RejectionKind.NOT_FOUND)
     history = application_named(pin(schema, "shop", None).schema, "shop").history
     assert (history.order, history.is_pinned) == (("v1", "v2", "v3"), False)

@@ -125,7 +125,7 @@ def test_overflow(case: str, report: str, expected: str | None) -> None:
     if case == "pinned":
         schema = pin(schema, "shop", "v3").schema
     elif case == "overruled":
-        schema = use(schema, "shop", "v2", {}).schema
+        schema = use(schema, "shop", "v2", {}, 0).schema
     found = rollout(schema, {0: report}).overflow("S", "h")
     assert (found and found.uri[-2:]) == expected
 
@@ -177,7 +177,7 @@ def test_only_an_operator_drops_what_an_undone_release_has_added() -> None:
     fallen = route(schema, application_named(schema, "shop"), ANY, "v1").schema
     reports = {0: "v1+A", 30: "v1+A"}
     assert not rollout(fallen, reports).is_abandoned("v2")
-    assert rollout(use(fallen, "shop", "v1", {}).schema, reports).is_abandoned("v2")
+    assert rollout(use(fallen, "shop", "v1", {}, 0).schema, reports).is_abandoned("v2")
 
 
 def test_runnable_calls_get_further_passes() -> None:

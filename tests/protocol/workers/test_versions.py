@@ -127,7 +127,7 @@ def test_a_removed_version_is_forgotten() -> None:
         ({0: "++"}, 10, 30, True),
         ({0: "++"}, 10, 20, False),
         ({0: "++"}, 10, None, False),
-        ({0: "++"}, 30, None, True),
+        ({0: "++"}, 30, None, False),
         ({0: "++", 29: "L+", 30: "++"}, 10, None, True),
         ({0: "++", 29: "C+", 30: "++"}, 10, None, False),
     ],
@@ -135,7 +135,7 @@ def test_a_removed_version_is_forgotten() -> None:
 def test_which_workers_have_started_anew(
     reports: dict[float, str], released_s: float, started_s: float | None, is_anew: bool
 ) -> None:
-    """Goal: a rollback shows also with tunnels, which tell no start. How: b is released at 20."""
+    """Goal: only a start counts, or a return after an orderly stop. How: b is released at 20."""
     _, availability = played(released("ab"), reports, LINK)
     availability.set_times({"a": released_s, "b": 20}, {"a": started_s} if started_s else {})
     assert availability.has_started_anew("a", "b", 29) == is_anew

@@ -16,7 +16,6 @@ import zstandard
 
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
-from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.services.lambda_clients import LambdaOptions
 from restate_node.runtime.real.services.lambda_transport import LambdaTransport
 from restate_node.runtime.real.services.transport import RealServiceTransport
@@ -180,7 +179,7 @@ async def link_site() -> AsyncIterator[Site]:
     ends = [await loop.create_unix_connection(new_link, sock=end) for end in socket.socketpair()]
     (_, near), (_, far) = ends
     centre = TaskCenter()
-    transport = WorkerPool(None, Watch(Schema(Version(0))), centre, RealClock())
+    transport = WorkerPool(None, Watch(Schema(Version(0))), centre)
     address = EndpointAddress("connect://site")
     transport.local.add(Worker(LinkedProcess(near, NullSigner()), address.uri, frozenset(), None))
     yield Site(transport, address, address, services)
