@@ -29,6 +29,9 @@ EXCEPTIONS = {
     # No connection opens in time, so the link is lost, and one of its ends is given up. Only calls
     # during the fault may fail, and each running step may repeat once.
     ("links are slow", "reset link"): (135, 15),
+    # The link is lost here, too. Demotion saves most of the calls that would fail, and the steps
+    # that run on the demoted node repeat once.
+    ("certificates expire", "reset link"): (9, 7),
 }
 """The incidents in which G5 does not hold, with the most failed calls and repeated steps."""
 
