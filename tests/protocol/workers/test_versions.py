@@ -129,15 +129,17 @@ def test_a_removed_version_is_forgotten() -> None:
         ({0: "++"}, 10, None, False),
         ({0: "++"}, 30, None, False),
         ({0: "++", 29: "L+", 30: "++"}, 10, None, True),
+        ({0: "++", 29: "L+", 30: "++"}, 10, 15, False),
         ({0: "++", 29: "C+", 30: "++"}, 10, None, False),
     ],
 )
 def test_which_workers_have_started_anew(
     reports: dict[float, str], released_s: float, started_s: float | None, is_anew: bool
 ) -> None:
-    """Goal: only a start counts, or a return after an orderly stop. How: b is released at 20."""
+    """Goal: a start counts; if it is unknown, a return after a stop. How: b is released at 20."""
     _, availability = played(released("ab"), reports, LINK)
-    availability.set_times({"a": released_s, "b": 20}, {"a": started_s} if started_s else {})
-    assert availability.has_started_anew("a", "b", 29) == is_anew
-    assert availability.has_started_anew("a", "b", 0) == is_anew
-    assert not availability.has_started_anew("a", "b", 30)
+    old = "a", ANY
+    availability.set_times({"a": released_s, "b": 20}, {old: started_s} if started_s else {})
+    assert availability.has_started_anew(old, "b", 29) == is_anew
+    assert availability.has_started_anew(old, "b", 0) == is_anew
+    assert not availability.has_started_anew(old, "b", 30)
