@@ -350,6 +350,22 @@ def test_everything_of_format_11_is_there(tmp_path: Path, without: str) -> None:
             assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
 
 
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
+@pytest.mark.parametrize("without", ["", "data/one/db"])
+def test_everything_of_format_12_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.14.0. How: as above, with the rows that never expire."""
+    held = "worker.disable-scheduler = true"
+    with started("format-12-killed", tmp_path, held, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        assert {id for id, row in rows.items() if row["status"] != "completed"} == {
+            *expected["open"]
+        }
+        assert rows[expected["ids"]["refused"]]["completion_result"] == "failure"
+        assert rows[expected["ids"]["large"]]["completion_result"] == "success"
+
+
 def test_each_released_format_has_a_directory() -> None:
     """Goal: no release is left without the tests above. How: compare releases and archives."""
     stored = {int(path.name.split("-")[1]) for path in STORED.glob("format-*-killed.tar.gz")}

@@ -7,7 +7,6 @@ else is opened, and written once the node has joined.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -18,7 +17,7 @@ from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Disk
 from restate_node.types.data_format import Format, objection
 from restate_node.types.texts.decoding import UNDECODABLE
-from restate_node.version import RESTATE_VERSION, __version__
+from restate_node.version import RESTATE_VERSION, __version__, release_numbers
 
 MARKER_FILE: Final = ".cluster-marker"
 STORE_OF_RESTATE: Final = "db/CURRENT"
@@ -99,13 +98,9 @@ def _written_by_restate(directory: str) -> MarkerError:
 
 def _too_new(marker: ClusterMarker) -> str | None:
     needed = marker.min_forward_compatible_version
-    if _numbers(needed) > _numbers(RESTATE_VERSION):
+    if release_numbers(needed) > release_numbers(RESTATE_VERSION):
         return f"data for releases from {needed} on: start one of them"
     return objection(marker.format, marker.release)
-
-
-def _numbers(version: str) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", version)[:3]]
 
 
 class NodeMarker:

@@ -4,7 +4,6 @@ they send it.
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Final
 
@@ -52,7 +51,7 @@ def read_bundle(path: Path) -> ClusterFacts:
             content = file.read(BYTES_MAX + 1)
         if len(content) > BYTES_MAX:
             raise ValueError(f"it is larger than {BYTES_MAX} bytes")
-        text = content.decode(json.detect_encoding(content))
+        text = content.decode("utf-8-sig")
         if msgspec.json.decode(text, type=_BundleHeader).bundle_version > VERSION:
             raise CtlError(f"{path} was written by a newer release: use its restatectl")
         facts = msgspec.json.decode(text, type=_Bundle).facts

@@ -1,4 +1,4 @@
-"""Messages about backups: between worker nodes, and from a node to `restatectl`. Since format 3."""
+"""Messages about backups: between worker nodes, and from a node to `restatectl`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class BackupCorruption(msgspec.Struct, frozen=True):
 
 
 class VerificationRecord(msgspec.Struct, frozen=True):
-    """The last verification of a destination's backup, and known corruption. Since format 4."""
+    """The last verification of a destination's backup, and known corruption."""
 
     version: int = 0
     destination: str = ""
@@ -121,7 +121,7 @@ class StoreCopied(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HashStore(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a leader for the hashes of its rows, for a drill (a trial restore). Since format 4.
+    """Asks a leader for the hashes of its rows, for a drill (a trial restore).
 
     A retry joins the first request.
     """

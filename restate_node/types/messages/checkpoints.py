@@ -1,4 +1,4 @@
-"""The messages with which a replica gets its store from another one. Since format 3.
+"""The messages with which a replica gets its store from another one.
 
 receiver ─ OpenCheckpoint ─▶ source makes a checkpoint, and lists its files
          ─ ReadCheckpoint 0, 1, 2 … ─▶ the pieces of each file in order, and then its SHA-256

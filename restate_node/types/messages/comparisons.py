@@ -1,4 +1,4 @@
-"""The messages with which a leader compares the replicas of its partition. Since format 3.
+"""The messages with which a leader compares the replicas of its partition.
 
 leader ─ `wal.CompareRows` ─▶ each replica keeps a copy of its rows at the LSN of that record
        ─ HashRows ─▶ one sum for each bucket of keys; asked again until the replica has them

@@ -55,7 +55,7 @@ class Heartbeat(Message, frozen=True):
     broken_links: tuple[BrokenLink, ...] = ()
     """The broken links that begin at the node. With its beat, they reach their other end, too."""
     is_demoted: bool = False
-    """Whether broken links separate the node from the majority. Since format 9."""
+    """Whether broken links separate the node from the majority."""
 
 
 class Leadership(Message, frozen=True):

@@ -111,7 +111,7 @@ OffsetCall: TypeAlias = tuple[int, Invocation]
 
 
 class IngestBatch(msgspec.Struct, frozen=True, array_like=True):
-    """Calls of one producer for one partition, by rising offset. Safe to repeat. Since format 2."""
+    """Calls of one producer for one partition, by rising offset. Safe to repeat."""
 
     partition: PartitionId
     producer: bytes
@@ -137,7 +137,7 @@ class LastRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadLastRecords(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a leader for the last record of each of these producers. Since format 3.
+    """Asks a leader for the last record of each of these producers.
 
     The answer includes all batches that were acknowledged before.
     """

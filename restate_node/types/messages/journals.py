@@ -4,7 +4,7 @@
     MoveInvocation           pin the invocation to another deployment, if it is still as it was read
     PauseStrandedInvocation  pause it, because it cannot move and its deployment has no worker
 
-All go to the leader of the partition, and may be repeated. Since format 4.
+All go to the leader of the partition, and may be repeated.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ class PauseStrandedInvocation(msgspec.Struct, frozen=True, array_like=True):
     """Pause an invocation whose deployment has no worker.
 
     The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED if it has moved, or
-    PIN_FIXED while a worker runs it. Since format 5.
+    PIN_FIXED while a worker runs it.
     """
 
     partition: PartitionId
     change: StrandedReason
     by: str = RECONCILER
     """Who pauses the invocation. A name other than the default makes it a `wal.PauseIncompatible`,
-    which also ends an attempt. Since format 6."""
+    which also ends an attempt."""

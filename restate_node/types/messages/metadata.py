@@ -241,6 +241,6 @@ class MetadataServerStatus(msgspec.Struct, frozen=True, array_like=True):
     snapshot_index: Index = Index(0)
     snapshot_bytes: int = 0
     stalled: tuple[PlainNodeId, ...] = ()
-    """The followers that answer this leader, but stay behind. Since format 9."""
+    """The followers that answer this leader, but stay behind."""
     recovered_at_millis: int = 0
-    """When its group was recovered from one voter, if it was. Since format 9."""
+    """When its group was recovered from one voter, if it was."""

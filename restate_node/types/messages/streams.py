@@ -1,4 +1,4 @@
-"""The requests about streams that nodes send to the leader of a partition. Since format 5.
+"""The requests about streams that nodes send to the leader of a partition.
 
 Both are safe to repeat.
 """
@@ -23,8 +23,7 @@ class SubmitWrite(Message, frozen=True):
     write: StreamWrite
     amendment: Amendment | None = None
     is_cancellable: bool = False
-    """Whether the sender understands `CANCELLED`. Leaders before format 6 ignore this field and
-    `amendment`."""
+    """Whether the sender understands `CANCELLED`."""
 
 
 class StoredStream(Message, frozen=True):

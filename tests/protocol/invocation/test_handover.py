@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from restate_node.protocol.invocation.handover import (
@@ -118,14 +117,6 @@ def test_what_the_former_leader_answers():
     page = tuple(reports[:ANSWER_REPORTS_MAX])
     assert answers.answer(first, (A,), reports) == LateReports(page, (A, B), A_RUNS.kept)
     assert answers.answer(second, (), reports[64:]) == LateReports(page[:1])
-
-
-def test_both_releases_read_a_kept_run():
-    """Goal: the field `entries_seen` is optional, and release 0.13.0 skips it."""
-    former = msgspec.defstruct("KeptRun", ["invocation", "run", "random_seed"], array_like=True)
-    encode, decode = msgspec.msgpack.encode, msgspec.msgpack.decode
-    assert decode(encode(KeptRun(A, 1, 7, 3)), type=former) == former(A, 1, 7)
-    assert decode(encode(former(A, 1, 7)), type=KeptRun) == KeptRun(A, 1, 7, None)
 
 
 @pytest.mark.parametrize(
