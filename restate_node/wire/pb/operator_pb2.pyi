@@ -441,14 +441,16 @@ class LogStretch(_message.Message):
     def __init__(self, first_lsn: _Optional[int] = ..., last_lsn: _Optional[int] = ..., body: _Optional[bytes] = ..., is_trimmed: _Optional[bool] = ..., omitted_bytes: _Optional[int] = ...) -> None: ...
 
 class AdminApiRequest(_message.Message):
-    __slots__ = ("method", "path", "json")
+    __slots__ = ("method", "path", "json", "idempotency_key")
     METHOD_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     JSON_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
     method: str
     path: str
     json: bytes
-    def __init__(self, method: _Optional[str] = ..., path: _Optional[str] = ..., json: _Optional[bytes] = ...) -> None: ...
+    idempotency_key: str
+    def __init__(self, method: _Optional[str] = ..., path: _Optional[str] = ..., json: _Optional[bytes] = ..., idempotency_key: _Optional[str] = ...) -> None: ...
 
 class AdminApiResponse(_message.Message):
     __slots__ = ("status", "piece")

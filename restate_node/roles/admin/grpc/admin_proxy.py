@@ -11,11 +11,11 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final
 from urllib.parse import unquote
 
-from restate_node.runtime.asgi import AsgiApplication, Message, ResponseAborted
-from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
+from restate_node.runtime.asgi import AsgiApplication, Message, ResponseAborted, Scope
+from restate_node.runtime.task_center import TaskCenter, TaskKind
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.operator_pb2 import AdminApiRequest, AdminApiResponse
 
-ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
 PIECE_BYTES: Final = 256 * 1024
 _HEADERS: Final = ((b"content-type", b"application/json"), (b"accept", b"application/json"))
 
@@ -26,46 +26,73 @@ class AdminProxy:
     `caller` returns the entries of the ASGI scope that identify the current sender.
     """
 
-    def __init__(self, application: AsgiApplication, caller: Callable[[], dict[str, Any]]) -> None:
+    def __init__(
+        self, application: AsgiApplication, caller: Callable[[], dict[str, Any]], tasks: TaskCenter
+    ) -> None:
         self._application = application
         self._caller = caller
+        self._tasks = tasks
 
     async def call_admin_api(self, request: AdminApiRequest) -> AsyncGenerator[AdminApiResponse]:
         exchange = _ProxiedRequest(request.json)
         path, _, query = request.path.partition("?")
+        key = request.idempotency_key.encode()
         scope = {
             "type": "http",
             "method": request.method,
             "path": unquote(path),
             "raw_path": path.encode(),
             "query_string": query.encode(),
-            "headers": list(_HEADERS),
+            "headers": [*_HEADERS, *([(b"idempotency-key", key)] if key else ())],
             **self._caller(),
         }
-        with as_status(StatusCode.ABORTED, ResponseAborted):  # after the first rows of a query
-            await self._application(scope, exchange.receive, exchange.send)
-        for first in range(0, max(1, len(exchange.answer)), PIECE_BYTES):
-            piece = bytes(exchange.answer[first : first + PIECE_BYTES])
-            yield AdminApiResponse(status=exchange.status, piece=piece)
+        serving = self._tasks.spawn(
+            TaskKind.REQUEST,
+            "relay to the admin API",
+            exchange.serve(self._application, scope),
+            lambda _: exchange.pieces.put_nowait(None),
+        )
+        try:
+            while (piece := await exchange.pieces.get()) is not None:
+                yield piece
+                exchange.pieces.task_done()
+        finally:
+            serving.cancel()
+        if exchange.error is not None:
+            raise exchange.error
 
 
 class _ProxiedRequest:
-    """One request and its answer, in memory."""
+    """One request, and the pieces of its answer. The route waits until the client has each."""
 
     def __init__(self, body: bytes) -> None:
         self._body: bytes | None = body
-        self.status = 0
-        self.answer = bytearray()
+        self._status = 0
+        self.pieces = asyncio.Queue[AdminApiResponse | None]()
+        self.error: GrpcError | None = GrpcError(StatusCode.UNAVAILABLE, "the request was cut off")
+        """None once the answer is complete."""
 
-    async def receive(self) -> Message:
+    async def serve(self, application: AsgiApplication, scope: Scope) -> None:
+        try:
+            await application(scope, self._receive, self._send)
+        except ResponseAborted as error:  # after the first rows of a query
+            self.error = GrpcError(StatusCode.ABORTED, str(error))
+
+    async def _receive(self) -> Message:
         if self._body is None:
             await asyncio.Event().wait()  # A client that leaves cancels the call.
         body, self._body = self._body, None
         return {"type": "http.request", "body": body}
 
-    async def send(self, message: Message) -> None:
-        self.status = message.get("status", self.status)
-        self.answer += message.get("body", b"")
-        if len(self.answer) > ANSWER_BYTES_MAX:
-            text = f"the answer is larger than {ANSWER_BYTES_MAX} bytes: ask for less"
-            raise GrpcError(StatusCode.OUT_OF_RANGE, text)
+    async def _send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self._status = message["status"]
+            return
+        body = message.get("body", b"")
+        for first in range(0, max(1, len(body)), PIECE_BYTES):
+            piece = bytes(body[first : first + PIECE_BYTES])
+            self.pieces.put_nowait(AdminApiResponse(status=self._status, piece=piece))
+        if message.get("more_body"):
+            await self.pieces.join()
+        else:
+            self.error = None

@@ -1,6 +1,7 @@
-"""Serves `restatectl deployments` and `invocations export`, which know only the fabric port. The
-messages carry the JSON of the admin API. Its modules load starlette, so a node imports them only
-when it needs them.
+"""Serves `deployments` and `invocations export` of `restatectl` 0.14.0; others use the relay.
+
+The messages carry the JSON of the admin API. Its modules load starlette, so a node imports them
+only when it needs them.
 """
 
 from __future__ import annotations

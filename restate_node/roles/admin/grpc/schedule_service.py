@@ -1,5 +1,5 @@
-"""Schedules for `restatectl`, which knows only the fabric port. The messages carry the JSON of the
-admin API.
+"""Schedules for `restatectl` 0.14.0; later ones use `admin_proxy`. The messages carry the JSON of
+the admin API.
 """
 
 from __future__ import annotations

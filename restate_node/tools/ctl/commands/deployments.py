@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.tools.ctl.bounds import bounds
-from restate_node.tools.ctl.client.deployments import ask
+from restate_node.tools.ctl.client.admin_api import REPLAY_TIMEOUT_MS, call_admin_api, path_of
 from restate_node.tools.ctl.command import Session, command, noun
-from restate_node.tools.ctl.errors import UsageError
+from restate_node.tools.ctl.errors import CtlError, UsageError
 from restate_node.tools.ctl.output.columns import Column, Columns
 from restate_node.tools.ctl.output.mismatch_report import check_lines, move_lines, staying
 from restate_node.tools.ctl.output.progress import ProgressBar
@@ -28,13 +28,7 @@ from restate_node.types.execution.replay_models import (
     DeploymentUsageList,
     MoveInvocations,
 )
-from restate_node.wire.pb.deployments_pb2 import (
-    CheckRequest,
-    ListRequest,
-    MoveRequest,
-    PointRequest,
-)
-from restate_node.wire.pb.methods import DeploymentsSvc
+from restate_node.types.execution.schema import CONNECTED
 
 Skip = Annotated[
     list[str] | None,
@@ -75,8 +69,7 @@ async def list_deployments(session: Session) -> Report:
     JSON:
       {"deployments": [{{columns}}]}
     """
-    answer = await ask(session.cluster, DeploymentsSvc.List, ListRequest())
-    uses = msgspec.json.decode(answer, type=DeploymentUsageList).deployments
+    uses = await _uses(session)
     table = COLUMNS.table(uses) if uses else "There are no deployments."
     return Report({"deployments": COLUMNS.documents(uses)}, (table,))
 
@@ -125,12 +118,8 @@ async def check(
         completed=completed,
         skip=tuple(skip or ()),
     )
-
-    def page(after: str | None) -> Awaitable[bytes]:
-        body = msgspec.json.encode(replace(wanted, after=after, **{field: url}))
-        return ask(session.cluster, DeploymentsSvc.Check, CheckRequest(json=body))
-
-    result = await _all_pages(page, "Checking")
+    wanted = replace(wanted, **{field: url})
+    result = await _all_pages(session, "POST /deployments/check", wanted, "Checking")
     lines = check_lines(result, with_completed=completed > 0)
     fails = any(not (accept_unproven and group.misfit.doubt) for group in result.misfits)
     document = {"fit": result.fit, "completed_fit": result.completed_fit, **_not_fitting(result)}
@@ -158,12 +147,9 @@ async def move(
     JSON:
       {"moved", "misfits", "unproven", "skipped"}, the last three as in `deployments check`
     """
-
-    def page(after: str | None) -> Awaitable[bytes]:
-        body = msgspec.json.encode(MoveInvocations(to, tuple(skip or ()), after, accept_unproven))
-        return ask(session.cluster, DeploymentsSvc.Move, MoveRequest(deployment=old, json=body))
-
-    result = await _all_pages(page, "Moving")
+    route = path_of("POST /deployments/{}/move", await _id_of(session, old))
+    wanted = MoveInvocations(to, tuple(skip or ()), None, accept_unproven)
+    result = await _all_pages(session, route, wanted, "Moving")
     document = {"moved": result.fit, **_not_fitting(result)}
     return Report(document, tuple(move_lines(result, old)), exit_code=int(staying(result) > 0))
 
@@ -187,17 +173,37 @@ async def point(
     JSON:
       {"id", "address"}
     """
-    request = PointRequest(deployment=deployment, uri=url, use_http_11=use_http_11)
-    await ask(session.cluster, DeploymentsSvc.Point, request)
+    route = path_of("PATCH /deployments/{}", deployment)
+    change = {"uri": url, "use_http_11": use_http_11}
+    await call_admin_api(session.cluster, route, change, msgspec.Raw, REPLAY_TIMEOUT_MS)
     shown = without_credentials(url)
     return Report({"id": deployment, "address": shown}, (f"{deployment} is now at {shown}.",))
 
 
-async def _all_pages(page_after: Callable[[str | None], Awaitable[bytes]], title: str) -> CheckPage:
+async def _uses(session: Session) -> Sequence[DeploymentUsage]:
+    route, shape = "GET /deployments/uses", DeploymentUsageList
+    found = await call_admin_api(session.cluster, route, None, shape, REPLAY_TIMEOUT_MS)
+    return found.deployments
+
+
+async def _id_of(session: Session, deployment: str) -> str:
+    """The id of a deployment that is named by its id, or by the address of its workers."""
+    if not deployment.startswith(CONNECTED):
+        return deployment
+    for use in await _uses(session):
+        if use.address.rstrip("/") == deployment.rstrip("/"):
+            return use.id
+    raise CtlError(f"there is no deployment {deployment!r}: see `restatectl deployments list`")
+
+
+async def _all_pages(
+    session: Session, route: str, wanted: CheckDeployment | MoveInvocations, title: str
+) -> CheckPage:
     report, bar, after, others = CheckReport(), ProgressBar(), None, 0
     try:
         while True:
-            page = msgspec.json.decode(await page_after(after), type=CheckPage)
+            body = replace(wanted, after=after)
+            page = await call_admin_api(session.cluster, route, body, CheckPage, REPLAY_TIMEOUT_MS)
             report.add(page)
             if (after := page.next) is None:
                 return report.page()

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Annotated, Any, TypeVar
+from http import HTTPStatus
+from typing import Annotated, Any
+from urllib.parse import urlencode
 
 import msgspec
 import typer
 
-from restate_node.tools.ctl.client.failures import CallsFailed
+from restate_node.tools.ctl.client.admin_api import Refused, call_admin_api, path_of
 from restate_node.tools.ctl.command import Session, command, noun
 from restate_node.tools.ctl.edits.compare_and_swap import EDIT_ATTEMPTS_MAX
-from restate_node.tools.ctl.errors import CallFailed, CtlError, UsageError
+from restate_node.tools.ctl.errors import UsageError
 from restate_node.tools.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.tools.ctl.output.render import Report
 from restate_node.types.execution.schedule_models import (
@@ -23,26 +26,10 @@ from restate_node.types.execution.schedule_models import (
     fields_in,
     revised,
 )
-from restate_node.types.execution.schedules import TICKET_BITS, CatchUp, Overlap, unix_ms_of
-from restate_node.types.messages.grpc_methods import Request, UnaryMethod
-from restate_node.types.nodes import Role
+from restate_node.types.execution.schedules import CatchUp, Overlap, unix_ms_of
 from restate_node.types.texts.decoding import UNDECODABLE
-from restate_node.wire.pb.methods import SchedulesSvc
-from restate_node.wire.pb.schedules_pb2 import Document, Named
 
-Answer = TypeVar("Answer")
 Name = Annotated[str, typer.Argument(metavar="NAME")]
-
-_REFUSALS = ("INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION")
-
-
-class ScheduleRefused(CtlError):
-    """An admin node has refused the request."""
-
-    def __init__(self, failed: CallsFailed, refusal: CallFailed) -> None:
-        super().__init__(refusal.reason)
-        is_repeated = any(one.has_lost_answer for one in failed.failures)
-        self.is_gone_after_lost_answer = is_repeated and refusal.status == "NOT_FOUND"
 
 
 def _when(view: ScheduleView) -> str:
@@ -98,7 +85,8 @@ async def list_schedules(session: Session) -> Report:
     views: list[ScheduleView] = []
     first = ""
     while first is not None:
-        page = await _ask(session, SchedulesSvc.List, Named(name=first), SchedulePage)
+        route = f"GET /schedules?{urlencode({'from': first})}"
+        page = await call_admin_api(session.cluster, route, None, SchedulePage)
         views += page.schedules
         first = page.next
     notes = [f"{view.name} is paused: {view.problem}" for view in views if view.problem]
@@ -141,8 +129,9 @@ async def create(
     timing = {"cron": cron, "every": every, "time_zone": time_zone, "start": start, "end": end}
     policies = {"overlap": overlap, "catch_up": catch_up, "jitter": jitter}
     given = {field: value for field, value in (timing | policies).items() if value is not None}
-    request = Document(json=msgspec.json.encode({"name": name, **call, **given}))
-    return _report(session, await _ask(session, SchedulesSvc.Create, request, ScheduleView))
+    new = {"name": name, **call, **given}
+    view = await call_admin_api(session.cluster, "POST /schedules", new, ScheduleView)
+    return _report(session, view)
 
 
 @command(app, "update")
@@ -190,7 +179,8 @@ async def pause(session: Session, name: Name) -> Report:
     JSON:
       as `schedules create`
     """
-    return _report(session, await _ask(session, SchedulesSvc.Pause, Named(name=name), ScheduleView))
+    route = path_of("POST /schedules/{}/pause", name)
+    return _report(session, await call_admin_api(session.cluster, route, None, ScheduleView))
 
 
 @command(app, "resume")
@@ -203,8 +193,8 @@ async def resume(session: Session, name: Name) -> Report:
     JSON:
       as `schedules create`
     """
-    view = await _ask(session, SchedulesSvc.Resume, Named(name=name), ScheduleView)
-    return _report(session, view)
+    route = path_of("POST /schedules/{}/resume", name)
+    return _report(session, await call_admin_api(session.cluster, route, None, ScheduleView))
 
 
 @command(app, "delete")
@@ -218,10 +208,11 @@ async def delete(session: Session, name: Name) -> Report:
       {"deleted"}
     """
     session.require(f"Delete schedule {name}?")
+    route, lost = path_of("DELETE /schedules/{}", name), asyncio.Event()
     try:
-        await _ask(session, SchedulesSvc.Delete, Named(name=name), type(None))
-    except ScheduleRefused as refused:
-        if not refused.is_gone_after_lost_answer:
+        await call_admin_api(session.cluster, route, None, type(None), on_lost=lost.set)
+    except Refused as refused:
+        if not (lost.is_set() and refused.status == HTTPStatus.NOT_FOUND):
             raise
     return Report({"deleted": name}, (f"Deleted schedule {name}",))
 
@@ -236,8 +227,8 @@ async def run_now(session: Session, name: Name) -> Report:
     JSON:
       {"moment", "invocation_id"}
     """
-    request = Named(name=name, ticket=secrets.randbits(TICKET_BITS))
-    run = await _ask(session, SchedulesSvc.RunNow, request, ScheduleRun)
+    route, key = path_of("POST /schedules/{}/run-now", name), secrets.token_hex()
+    run = await call_admin_api(session.cluster, route, None, ScheduleRun, idempotency_key=key)
     return Report(msgspec.to_builtins(run), (f"Added run {run.invocation_id}",))
 
 
@@ -247,28 +238,23 @@ async def _updated(session: Session, name: str, changes: Mapping[str, object]) -
     After a concurrent update, the schedule is read again, and the changes are applied to that.
     """
     view, tries_left = await _read(session, name), EDIT_ATTEMPTS_MAX
+    route = path_of("PUT /internal/schedules/{}", name)
     while True:
         expected = msgspec.json.encode(revised(view, {}))
-        request = Document(json=msgspec.json.encode(revised(view, changes)), expected=expected)
+        change = {"expected": msgspec.Raw(expected), "wanted": revised(view, changes)}
         try:
-            return await _ask(session, SchedulesSvc.Update, request, ScheduleView)
-        except ScheduleRefused:
+            return await call_admin_api(session.cluster, route, change, ScheduleView)
+        except Refused:
             view, tries_left = await _read(session, name), tries_left - 1
             if msgspec.json.encode(revised(view, {})) == expected or not tries_left:
                 raise
 
 
-class _RawPage(msgspec.Struct):
-    schedules: list[msgspec.Raw]
-
-
 async def _read(session: Session, name: str) -> ScheduleView:
     """A schedule with its body as it is stored."""
-    page = await _ask(session, SchedulesSvc.List, Named(name=name), _RawPage)
-    views = [msgspec.convert(fields_in(one), ScheduleView) for one in page.schedules[:1]]
-    if not views or views[0].name != name:
-        raise CtlError(f"there is no schedule {name!r}")
-    return views[0]
+    route = path_of("GET /schedules/{}", name)
+    stored = await call_admin_api(session.cluster, route, None, msgspec.Raw)
+    return msgspec.convert(fields_in(stored), ScheduleView)
 
 
 def _body(text: str | None) -> dict[str, Any]:
@@ -280,16 +266,3 @@ def _body(text: str | None) -> dict[str, Any]:
 
 def _report(session: Session, view: ScheduleView) -> Report:
     return Report(msgspec.to_builtins(view), (COLUMNS.table([view], session.times),))
-
-
-async def _ask(
-    session: Session, method: UnaryMethod[Request, Document], request: Request, shape: type[Answer]
-) -> Answer:
-    try:
-        answer = await session.cluster.try_each(method, request, Role.ADMIN)
-    except CallsFailed as failed:
-        for failure in failed.failures:
-            if failure.status in _REFUSALS:
-                raise ScheduleRefused(failed, failure) from None
-        raise
-    return msgspec.json.decode(answer.json, type=shape)

@@ -175,7 +175,7 @@ class _SimulatedClient:
 
 def _writes(method, request):
     if method is OperatorSvc.CallAdminApi:
-        return request.method != "GET" and not request.path.endswith(("/plan", "/list"))
+        return request.method != "GET" and not request.path.endswith(("/plan", "/list", "/query"))
     return not READING_METHOD.match(method.name) and not getattr(request, "dry_run", False)
 
 

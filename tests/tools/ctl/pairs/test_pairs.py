@@ -45,8 +45,8 @@ IN_EACH_RUN = {
     ("schedules update nightly --jitter 5s", "schedules update nightly --cron '0 4 * * *'"),
 }
 REPEATED_REQUESTS = {
-    *("Put", "SetConfiguration", "RetireNode", "RemoveNode", "CallAdminApi", "Point", "TrimLog"),
-    *("SealAndExtendChain", "SealChain", "Create", "Update", "Delete", "Pause", "Resume", "RunNow"),
+    *("Put", "SetConfiguration", "RetireNode", "RemoveNode", "CallAdminApi", "TrimLog"),
+    *("SealAndExtendChain", "SealChain"),
 }
 """After a lost answer, a command sends these requests to the next node."""
 assert set(PAIRS) >= IN_EACH_RUN

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from typing import Annotated
 
+import msgspec
 import typer
 
 from restate_node.runtime.terminal import visible
-from restate_node.tools.ctl.client.deployments import ask
+from restate_node.tools.ctl.client.admin_api import REPLAY_TIMEOUT_MS, call_admin_api
 from restate_node.tools.ctl.command import Session, command, emit, part
 from restate_node.tools.ctl.errors import parsing
 from restate_node.tools.ctl.output.render import PRINTED, Report
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.wire.pb.deployments_pb2 import ExportRequest
-from restate_node.wire.pb.methods import DeploymentsSvc
 
 app = part()
 
@@ -35,6 +34,7 @@ async def export(
         for text in ids:
             parse_id_text(text)
     for text in dict.fromkeys(ids):
-        line = await ask(session.cluster, DeploymentsSvc.Export, ExportRequest(invocation=text))
-        emit(visible(line.decode().rstrip("\n")) + "\n")
+        route = f"GET /invocations/{text}/journal"
+        line = await call_admin_api(session.cluster, route, None, msgspec.Raw, REPLAY_TIMEOUT_MS)
+        emit(visible(bytes(line).decode()) + "\n")
     return PRINTED

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import wraps
@@ -11,15 +10,13 @@ from typing import Annotated, Any, Concatenate, Final, TypeAlias
 
 from typer import Argument, Option
 
+from restate_node.tools.ctl.client.admin_api import Refused, call_admin_api
 from restate_node.tools.ctl.command import Session
 from restate_node.tools.ctl.errors import CallFailed, CtlError, parsing
 from restate_node.tools.ctl.output.render import Report
 from restate_node.types.execution.invocation_filters import TIME_MS_MAX, Selection, Status
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.types.nodes import Role
 from restate_node.types.texts.time_parsing import parse_moment_ms
-from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
-from restate_node.wire.pb.methods import InvocationsSvc
 
 Row: TypeAlias = dict[str, Any]
 
@@ -77,13 +74,13 @@ async def query(
     session: Session, sql: str, what: str = "cannot select the invocations"
 ) -> list[Row]:
     """The rows of a query over the tables of the admin API. Raises CtlError."""
+    timeout_ms = session.settings.long_request_timeout_ms
     try:
-        pieces = await session.cluster.collect_from_any(
-            InvocationsSvc.Query,
-            QueryRequest(query=sql),
-            Role.ADMIN,
-            session.settings.long_request_timeout_ms,
+        found = await call_admin_api(
+            session.cluster, "POST /query", {"query": sql}, dict[str, list[Row]], timeout_ms
         )
     except CallFailed as failed:
         raise CtlError(f"{what}: {failed.reason}") from None
-    return json.loads(b"".join(piece.encoded for piece in pieces))["rows"]
+    except Refused as refused:
+        raise CtlError(f"{what}: {str(refused).removeprefix('Datafusion error: ')}") from None
+    return found["rows"]
