@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import re
 from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Any, Final
-
-import restate
 
 from restate_node.tasks.records import Json, Limits, TaskName
 from restate_node.types.execution.jobs import rule_of, scope_of
@@ -68,13 +65,9 @@ class TaskOptions:
         return _given(limits=limits, cron=str(self.cron), time_zone=zone)
 
     def limits_of(self, task: TaskName) -> Limits | None:
-        """The limits of a task; None if it has none. Raises ValueError if the SDK has no scopes."""
+        """The limits of a task; None if it has none."""
         if self.concurrency is None and self.rate is None:
             return None
-        if "scope" not in inspect.signature(restate.RestateClient.generic_send).parameters:
-            raise ValueError(
-                "concurrency= and rate= need scopes: pip install --upgrade restate-sdk"
-            )
         return Limits(scope_of(*task), rule_of(*task, self.declaration["limits"]))
 
 

@@ -46,6 +46,12 @@ except EmbeddingError as error:
     print(error)
 """
 """Its end cancels an attempt."""
+OVER_HTTP = """
+import restate_node
+from restate.vm import VMWrapper
+
+print(VMWrapper.sys_run.__module__)
+"""
 WITHIN_S = 300
 """A fault of an SDK may block the event loop."""
 
@@ -71,17 +77,22 @@ def python_with(release: str, directory: Path, *arguments: str | Path) -> str:
 def test_the_oldest_sdk_works(tmp_path: Path) -> None:
     """Goal: it works with the fixture, streams and `dev`. How: tests of each, with it."""
     tests = (ROOT / "tests" / name for name in FIXTURE_AND_DEV)
-    assert " passed" in python_with(".".join(map(str, OLDEST)), tmp_path, "-m", "pytest", *tests)
+    assert " passed" in python_with(OLDEST, tmp_path, "-m", "pytest", *tests)
 
 
 @pytest.mark.parametrize(
     ("release", "printed"),
     [
-        ("0.18.0", "at Tür 1"),
-        ("0.17.1", "restate-sdk 0.17.1 is too old: pip install 'restate-sdk[client]>=0.18'"),
+        (OLDEST, "at Tür 1"),
+        ("0.18.1", "restate-sdk 0.18.1 is too old: pip install 'restate-sdk[client]>=1.0.1'"),
     ],
     ids=["oldest", "older"],
 )
 def test_an_embedded_node(tmp_path: Path, release: str, printed: str) -> None:
     """Goal: it works, or one line says what to install. How: a program with each release."""
     assert python_with(release, tmp_path, "-c", EMBEDDING) == f"{printed}\n"
+
+
+def test_an_older_sdk_is_left_alone(tmp_path: Path) -> None:
+    """Goal: its services still work over HTTP. How: importing our package patches nothing."""
+    assert python_with("0.18.1", tmp_path, "-c", OVER_HTTP) == "restate.vm\n"

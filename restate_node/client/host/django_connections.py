@@ -8,6 +8,16 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from typing import Any
+
+
+def thread_connections() -> list[Any]:
+    """The connections that the calling thread has used. Empty in a program without Django."""
+    if "django.db.backends.base.base" not in sys.modules:
+        return []
+    if not sys.modules["django.conf"].settings.configured:
+        return []
+    return sys.modules["django.db"].connections.all(initialized_only=True)
 
 
 def check_connections() -> None:
@@ -15,10 +25,8 @@ def check_connections() -> None:
 
     A working connection stays open, and so does a transaction.
     """
-    if "django.db.backends.base.base" not in sys.modules:
-        return
     with suppress(Exception):  # The job's own query reports it.
-        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+        for connection in thread_connections():
             if connection.connection is None or connection.in_atomic_block:
                 continue
             if connection.autocommit:

@@ -18,7 +18,6 @@ Under `embedded`, `connect`, `restate-node dev` and the fixture:
     LazyFuture.__await__              notices concurrent coroutines, whose order a replay must keep
     do_progress, of such an attempt   ends a poll that no longer covers all their waits
     sleep, do_raw_call                a negative delay would fail each attempt
-    VMWrapper.take_output             before SDK 1.0, a cancelled attempt would spin
     post, of our own client           keeps a slot and a thread for the callee of a step; takes
                                       numbers as keys, and a negative delay as none
     a filter on the SDK's logger      a failed step is logged once, with the user's traceback

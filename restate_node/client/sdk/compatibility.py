@@ -16,7 +16,7 @@ _CONTEXT: Final = "ServerInvocationContext."
 _NEEDS: Final = {
     NUMBERS: {
         "VMWrapper.__init__": "headers",
-        "VMWrapper.sys_run": "name",
+        "VMWrapper.sys_run": "name replayed handle",
         _CONTEXT + "run_typed": "sys_run create_run_coroutine",
         _CONTEXT + "create_run_coroutine": "handle action serde serialize vm",
     },

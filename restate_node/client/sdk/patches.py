@@ -88,8 +88,6 @@ def install() -> None:
     _replace(contexts, sleep=_sleep, do_raw_call=_call)
     _replace(_sdk, invoke_handler=_invoke)
     _replace(_sdk.ServerTeardownEvent, is_set=_has_attempt_finished)
-    if not hasattr(_sdk, "SingleUnresolvedFuture"):
-        _replace(_sdk.VMWrapper, take_output=_take_output)
     logging.getLogger(MODULE).addFilter(_is_news)
     if ORDER not in lost:
         _replace(_sdk.LazyFuture, __await__=_await_future)
@@ -114,12 +112,9 @@ def _begin_attempt(machine: Any, *arguments: Any, **named: Any) -> None:
 def _add_step(machine: Any, name: str, *more: Any) -> Any:
     step, attempt = _plain.sys_run(machine, name, *more), machine.hooked
     position = len(attempt.steps) if attempt.has_positions else None
-    if type(step) is int:  # Before SDK 1.0, it is only the handle.
-        attempt.steps[step] = position, name
-    else:
-        attempt.steps[step.handle] = position, name
-        if step.replayed and attempt.host:
-            attempt.host.forget_step(position)
+    attempt.steps[step.handle] = position, name
+    if step.replayed and attempt.host:
+        attempt.host.forget_step(position)
     return step
 
 
@@ -292,14 +287,6 @@ def _unless_negative(value: object) -> object:
     return None if isinstance(value, timedelta) and value < timedelta() else value
 
 
-def _take_output(machine: Any) -> bytes | None:
-    """Replace `VMWrapper.take_output`.
-
-    After a cancelled attempt, an SDK before 1.0 would send empty output without end.
-    """
-    return _plain.take_output(machine) or None
-
-
 # ---------------------------------------------------------------- concurrent coroutines
 
 
@@ -317,10 +304,7 @@ def _await_future(future: Any) -> Any:
 
 
 class _SdkPoller:
-    """The `Poller` of the real SDK.
-
-    Before SDK 1.0, a target is a list of handles, of which any one suffices.
-    """
+    """The `Poller` of the real SDK."""
 
     def __init__(self, context: Any, attempt: HookedAttempt) -> None:
         self._context = context
@@ -335,11 +319,8 @@ class _SdkPoller:
             raise WaitsChanged
         self._attempt.has_ordered_polls = True
         self._is_interrupted = False
-        if not hasattr(_sdk, "SingleUnresolvedFuture"):
-            first = [handle for target in targets for handle in target]
-        else:
-            combine = sys.modules["restate.vm"].FirstCompletedUnresolvedFuture
-            first = combine(targets) if len(targets) > 1 else targets[0]
+        combine = sys.modules["restate.vm"].FirstCompletedUnresolvedFuture
+        first = combine(targets) if len(targets) > 1 else targets[0]
         await _poll(self._context, self._attempt, first)
 
     def is_complete(self, target: Any) -> bool:
@@ -364,4 +345,4 @@ class _SdkPoller:
 def _handles(target: Any) -> list[int]:
     if hasattr(target, "children"):
         return [handle for child in target.children for handle in _handles(child)]
-    return [target.handle] if hasattr(target, "handle") else target
+    return [target.handle]

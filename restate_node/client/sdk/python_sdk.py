@@ -9,7 +9,6 @@ Applications import this module, so it MUST need only the standard library.
 
 from __future__ import annotations
 
-import re
 import sys
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
@@ -23,8 +22,10 @@ from uuid import UUID
 
 from restate_node.client.sdk import patches, step_context
 from restate_node.client.sdk.endpoint import endpoint_of, is_codec_defined
+from restate_node.version import release_numbers
 
-OLDEST: Final = (0, 18)
+OLDEST: Final = "1.0.1"
+"""The first release of SDK 1."""
 LOGGERS: Final = (
     "restate.server",
     "restate.server_context",
@@ -89,11 +90,10 @@ def prepare() -> str | None:
     if "restate" not in sys.modules:
         return None
     release = _loaded_release()
-    if release is None or tuple(map(int, re.findall(r"\d+", release))) >= OLDEST:
+    if release is None or release_numbers(release) >= release_numbers(OLDEST):
         patches.install()
         return None
-    oldest = ".".join(map(str, OLDEST))
-    return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
+    return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={OLDEST}'"
 
 
 async def new_client(
