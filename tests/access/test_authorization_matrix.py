@@ -18,7 +18,8 @@ from restate_node.protocol.access.unknown_credentials import (
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
 from restate_node.types.cluster.access import AccessRole, hash_of, parse_tokens, tokens_text
-from restate_node.types.options.auth import AuthOptions, JwtOptions
+from restate_node.types.options.auth import AuthOptions, JwtOptions, NetworkOptions
+from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 from tests.access.guarded_node import entry, token
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
@@ -136,3 +137,27 @@ def test_unknown_credentials_are_bounded() -> None:
     unknown = UnknownCredentialCache()
     assert all(unknown.may_arrive(b"%d" % number, 0, 1) for number in range(CREDENTIALS_MAX + 1))
     assert [unknown.may_arrive(digest, 1, 1) for digest in (b"1", b"0")] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("proxy", "named", "trusted", "roles"),
+    [
+        ("10.0.0.5", None, (), {"read", "operate"}),
+        ("10.0.0.5", "192.0.2.9", (), set()),
+        ("10.0.0.5", "unknown", (), set()),
+        ("10.0.0.5", "10.0.0.9", (), {"read", "operate"}),
+        ("10.0.0.5", "10.1.0.9", (), {"read"}),
+        ("10.0.0.5", "192.0.2.9", ("127.0.0.1",), {"read", "operate"}),
+        ("127.0.0.1", "10.0.0.9", (), set()),
+        ("10.0.0.9", "192.0.2.9", (), {"read", "operate"}),
+    ],
+)
+def test_roles_of_networks_behind_a_local_proxy(proxy, named, trusted, roles) -> None:
+    """Goal: its clients do not get the roles of its network, and a header adds none."""
+    networks = NetworkOptions(read=("10.1.0.0/24",), operate=("10.0.0.0/24",))
+    auth = AuthOptions(mode=AuthMode.REQUIRE, networks=networks)
+    live = LiveSettings(NodeOptions(auth=auth, trusted_networks=trusted), RealClock(), Meters())
+    headers = [(b"x-forwarded-for", named.encode())] if named else []
+    scope = {"client": (proxy, 1), "server": ("10.0.0.5", 2), "headers": headers, "method": "GET"}
+    caller = live.authenticators.admin.authenticate(scope)
+    assert {role.value for role in AccessRole if caller.may(role)} == roles

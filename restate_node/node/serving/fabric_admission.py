@@ -24,7 +24,7 @@ class FabricAdmission:
         self._node = node
         self._security = security
         self._data_plane = data_plane
-        self._trust = node.live.part(partial(Trust, port="fabric"))
+        self._trust = node.live.part(partial(Trust, port="fabric", is_own=data_plane.is_own))
         self._refusals = DenialLog("fabric", node.ports.clock, node.ports.meters)
 
     def objection(self, caller: RequestSender, scope: Scope) -> str | None:

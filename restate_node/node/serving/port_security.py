@@ -110,9 +110,9 @@ class PortSecurity:
     ) -> str | None:
         """Why a caller may not use the control plane, or None."""
         secret = self._secret
-        if caller.is_local or self.has_certificate(has_tls=caller.has_tls):
+        if self.has_certificate(has_tls=caller.has_tls):
             return None
-        if secret is None or not secret.is_required:
+        if caller.is_local or secret is None or not secret.is_required:
             return trust.objection(scope)
         is_known = secret.is_operator(caller.authorization, caller.path, int(now_s)) or (
             caller.path in MONITORED and secret.is_monitoring(caller.authorization)

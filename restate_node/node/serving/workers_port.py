@@ -17,6 +17,7 @@ from restate_node.node.node import Node
 from restate_node.node.worker_gateway.link_handler import LinkHandler
 from restate_node.node.worker_gateway.port import CLIENTS_MAX, UNAUTHENTICATED_MAX, WorkersPort
 from restate_node.node.worker_gateway.tunnel_handler import TunnelContext, TunnelHandler
+from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.websocket import WebSocketPipe
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.http2_codes import ErrorCode, FrameType
@@ -58,7 +59,12 @@ def _accept_other(
     tunnels: TunnelContext, transport: asyncio.Transport, head: bytes
 ) -> asyncio.Protocol:
     if head.startswith(b"GET "):
-        link = LinkHandler(tunnels.port, transport.get_extra_info("peername")[0]).link
+        client, server = map(transport.get_extra_info, ("peername", "sockname"))
+
+        def upgrade() -> Scope:
+            return {"client": client, "server": server, "headers": pipe.headers}
+
+        link = LinkHandler(tunnels.port, client[0], upgrade).link
         pipe = WebSocketPipe(transport, link, _wrong_port(head))
         pipe.data_received(head)
         return pipe

@@ -81,6 +81,8 @@ class Credentials:
 
     address: str
     authorization: str | None
+    upgrade: Callable[[], Scope] | None = None
+    """For a link within a WebSocket: returns the request that has opened it."""
 
 
 class LinkSession:

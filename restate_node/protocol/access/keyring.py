@@ -124,6 +124,18 @@ class Keyring:
         self._verified[digest] = found
         return found
 
+    def behind_proxy(self, proxy: Principal, clients: Iterable[str]) -> Principal | Unauthenticated:
+        """The principal of a proxy's address, with only the roles that its clients have, too."""
+        for client in clients:
+            try:
+                named = self.by_address(client)
+            except ValueError:
+                return NO_TOKEN
+            if not isinstance(named, Principal):
+                return named
+            proxy = Principal(named.name, named.roles & proxy.roles)
+        return proxy
+
     def _by_address(self, host: str) -> Principal | Unauthenticated:
         """Identify a client by its IP address.
 

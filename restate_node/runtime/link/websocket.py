@@ -49,6 +49,8 @@ class WebSocket:
     def __init__(self, *, is_client: bool) -> None:
         self._state = WSConnection(ConnectionType.CLIENT if is_client else ConnectionType.SERVER)
         self.is_upgraded = False
+        self.headers: list[tuple[bytes, bytes]] = []
+        """Those of the upgrade request that the server has accepted."""
 
     def upgrade_request(self, host: str, path: str) -> bytes:
         return self._send(events.Request(host, path, extra_headers=[LINK_HEADER, USER_AGENT]))
@@ -78,7 +80,7 @@ class WebSocket:
                     pass
                 case events.Request() if _is_from_worker(event):
                     reply(self._send(events.AcceptConnection()))
-                    self.is_upgraded = True
+                    self.is_upgraded, self.headers = True, list(event.extra_headers)
                 case events.AcceptConnection():
                     self.is_upgraded = True
                 case events.RejectConnection():
@@ -113,6 +115,11 @@ class WebSocketPipe(asyncio.Protocol):
         self._websocket = WebSocket(is_client=False)
         self._received_bytes = 0
         link.attach(self)
+
+    @property
+    def headers(self) -> list[tuple[bytes, bytes]]:
+        """The headers of the upgrade request. They are known before the link gets any data."""
+        return self._websocket.headers
 
     def write(self, data: bytes) -> None:
         self._transport.write(self._websocket.encode(data))

@@ -297,6 +297,9 @@ class SimTransport:
         hosts = {authority(one).rpartition(":")[0] for one in await self.resolve(address)}
         return Route(self.me.host, is_local=hosts == {self.me.host})
 
+    def is_own(self, ip: str) -> bool:
+        return ip == self.me.host
+
     async def connect(
         self, address: str, lane: Swimlane, receiver: FrameReceiver
     ) -> FrameConnection:

@@ -8,11 +8,13 @@ from restate_node.node.config.loading import load_config
 from restate_node.protocol.access.trust import Trust
 
 OPTIONS = """
-trusted-networks = ["10.0.0.0/24", "fd00::/64", "127.0.0.2"]
+trusted-networks = ["10.0.0.0/24", "fd00::/64", "127.0.0.2", "172.16.0.0/24"]
 admin.allowed-hosts = ["admin.example.com"]
 ingress.allowed-hosts = ["*.shop.example"]
 """
 HERE, PEER, STRANGER, SOCKET = "127.0.0.1", "10.0.0.7", "192.0.2.9", "ingress.sock"
+SERVER, OWN = "172.16.0.1", "10.0.0.5"
+NODE_26 = {"host": "restate.prod.svc", "accept-language": "*", "user-agent": "node"}
 ADDRESS, NAME, PAGE = "RESTATE_TRUSTED_NETWORKS=", "refuses the name", "refuses pages of"
 EVIL, PROXIED = "https://evil.example", "the clients of a proxy"
 BROWSER = {"user-agent": "Mozilla/5.0"}
@@ -38,6 +40,11 @@ TABLE = [
     ("admin", HERE, {"x-real-ip": "::1"}, None),
     ("admin", "127.0.0.2", {"x-forwarded-for": STRANGER}, None),
     ("admin", PEER, {"x-forwarded-for": STRANGER}, None),
+    ("admin", SERVER, {"x-forwarded-for": STRANGER}, "or 127.0.0.1 for all"),
+    ("admin", OWN, {"x-forwarded-for": STRANGER}, PROXIED),
+    ("admin", OWN, {"x-forwarded-for": PEER}, None),
+    ("admin", OWN, {"x-forwarded-for": SERVER}, None),
+    ("admin", HERE, {"x-forwarded-for": f"::ffff:{STRANGER}"}, f"add '{STRANGER}'"),
     ("ingress", SOCKET, {"host": "shop.example", "origin": EVIL}, None),
     ("ingress", SOCKET, {"x-forwarded-for": PEER}, None),
     ("admin", SOCKET, {"x-forwarded-for": STRANGER}, PROXIED),
@@ -53,6 +60,11 @@ TABLE = [
     ("admin", PEER, {"host": "restate.prod.svc"}, None),
     ("admin", PEER, {"host": "evil.example", "accept-language": "en"}, NAME),
     ("admin", PEER, {"host": "evil.example", "origin": "http://evil.example"}, NAME),
+    ("ingress", PEER, NODE_26 | {"method": "POST"}, None),
+    ("admin", PEER, NODE_26 | {"method": "DELETE"}, None),
+    ("ingress", PEER, NODE_26 | {"method": "POST", "origin": "null"}, NAME),
+    ("ingress", PEER, NODE_26 | {"method": "POST", "accept-language": "en"}, NAME),
+    ("admin", PEER, NODE_26, NAME),  # A page can send the same GET.
     # The page.
     ("ingress", HERE, {"origin": EVIL}, PAGE),
     ("ingress", PEER, {"origin": EVIL}, PAGE),
@@ -78,8 +90,9 @@ def test_requests(port: str, client: str, headers: dict[str, str], refusal: str 
     """Goal: this machine and trusted networks get in, but no stranger's page. How: the table."""
     options = load_config(["-c", "node.toml"], {}, lambda _: OPTIONS, "some-host").options
     fields = [(k.encode(), v.encode()) for k, v in ({"host": "localhost"} | headers).items()]
-    request = {"client": (client, 1), "server": ("172.16.0.1", 2), "headers": fields}
+    request = {"client": (client, 1), "server": (SERVER, 2), "headers": fields}
+    request["method"] = headers.get("method", "GET")
     if client == SOCKET:
         request |= {"client": None, "server": (SOCKET, None)}
-    objection = Trust(options, port).objection(request)
+    objection = Trust(options, port, OWN.__eq__).objection(request)
     assert objection is None if refusal is None else refusal in objection

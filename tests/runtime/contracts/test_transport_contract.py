@@ -156,3 +156,8 @@ async def test_an_address_resolves_to_what_can_be_connected(link: Link) -> None:
     for address in await link.client.resolve(link.address):
         connection = await link.client.connect(address, Swimlane.APPEND, Inbox())
         connection.close("done")
+
+
+async def test_an_address_of_another_machine_is_not_its_own(link: Link) -> None:
+    """Goal: only this machine's proxies are judged. How: addresses for documentation."""
+    assert not any(map(link.client.is_own, ("192.0.2.9", "2001:db8::9")))

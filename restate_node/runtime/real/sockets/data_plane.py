@@ -51,7 +51,7 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.real.resolver import connect_to_host, getaddrinfo
 from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
-from restate_node.runtime.real.sockets.routes import best_route
+from restate_node.runtime.real.sockets.routes import best_route, is_own_address
 from restate_node.runtime.real.sockets.tls import ClientTls
 from restate_node.runtime.waiters import Waiters
 
@@ -410,6 +410,10 @@ class DataPlane:
     async def route(self, address: str) -> Route | None:
         """How this machine reaches an address. See `Transport.route`."""
         return best_route(await self._look_up(address), DEFAULT_PORT)
+
+    def is_own(self, ip: str) -> bool:
+        """Implements `Transport.is_own`."""
+        return is_own_address(ip)
 
     async def _look_up(self, address: str) -> list[str]:
         """The IP addresses of the host; none for a unix socket. Raises Unreachable."""
