@@ -30,7 +30,7 @@ def start_problems(options: NodeOptions, *, asks_dns: bool = False) -> list[str]
     """One line for each reason why a node with these valid options would not start.
 
     Without `asks_dns`, peers that are listed by name are left out. A node checks those when it
-    joins, so that slow name servers delay no reload.
+    joins, and at a reload that changes its peers or its trust.
     """
     checks: tuple[Callable[[NodeOptions], object], ...] = (
         read_tokens,
