@@ -1,14 +1,13 @@
-"""Says how the services at an address differ from those that are registered for it.
-
-Called by `roles.admin.registry`, when a known address is registered again without `force`.
-"""
+"""Says how new services differ from the registered ones, in the answer to a registration."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from restate_node.types.execution.schema import Deployment, Service
+from restate_node.types.execution.handler_durations import written_durations
+from restate_node.types.execution.schema import Deployment, Schema, Service
+from restate_node.types.texts.durations import duration_text
 
 DIFFERENCES_MAX: Final = 20
 
@@ -33,6 +32,25 @@ def differences(known: Deployment, found: Deployment) -> list[str]:
     if len(phrases) > DIFFERENCES_MAX:
         phrases[DIFFERENCES_MAX:] = [f"{len(phrases) - DIFFERENCES_MAX} more"]
     return phrases
+
+
+def changed_settings(before: Schema, after: Schema, services: Iterable[str]) -> Iterator[str]:
+    """Describe each option that operators can set, and that has changed for one of the services."""
+    for name in services:
+        old, new = before.service(name), after.service(name)
+        if old is None or new is None or (old.public, old.overrides) == (new.public, new.overrides):
+            continue
+        former = _settings(old)
+        for option, value in _settings(new).items():
+            if value != former[option]:
+                yield f"{name}: {option} changes from {former[option]} to {value}"
+
+
+def _settings(service: Service) -> dict[str, str]:
+    def text(duration_ms: int | None) -> str:
+        return "the default" if duration_ms is None else duration_text(duration_ms)
+
+    return {"public": str(service.public).lower(), **written_durations(service.overrides, text)}
 
 
 def _of_deployment(known: Deployment, found: Deployment) -> Iterator[str]:

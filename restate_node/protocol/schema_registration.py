@@ -19,6 +19,8 @@ Rules:
   `breaking` and `force` allow the change.
 - Names that begin with `restate` are reserved (META0005).
 - The deployment and this server must support a common protocol version (META0012).
+- A service that an operator has made private stays private when another revision gets its calls,
+  unless that revision's code says that it is public. Other options are those of the revision.
 - A new revision may add and remove handlers: running calls stay on their revision.
 - After an update without `overwrite`, the deployment MUST still have every handler, because its
   running calls continue at the new address.
@@ -33,6 +35,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import TypeAlias
 
+from restate_node.protocol.schema_diff import changed_settings
 from restate_node.types.cooperative import Steps, at_once, mapped
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from restate_node.types.execution.handler_durations import Durations, first_durations
@@ -75,6 +78,8 @@ class RegistrationResult:
     """Says that nothing has changed, for an address that is registered again without `force`."""
     differences: tuple[str, ...] = ()
     """How the services at that address differ from the registered ones."""
+    changed_settings: tuple[str, ...] = ()
+    """The options of services that an operator can set, and that now have another value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +137,7 @@ def register_in_steps(
     placed = replace(discovered, services=(yield from _revised(schema, discovered, kept={})))
     if known is not None:
         placed = replace(placed, id=known.id)
-    return RegistrationResult(with_deployment(schema, placed), placed, is_new=known is None)
+    return stored(schema, placed)
 
 
 def update(schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool) -> Decision:
@@ -168,7 +173,7 @@ def update_in_steps(
         metadata=known.metadata,
         services=services,
     )
-    return RegistrationResult(with_deployment(schema, placed), placed, is_new=False)
+    return stored(schema, placed)
 
 
 def remove(schema: Schema, deployment: str) -> Schema | RegistrationRejection:
@@ -184,7 +189,7 @@ def without(schema: Schema, deployments: Set[str]) -> Schema:
     left = {name: known for name, known in schema.deployments.items() if name not in deployments}
     if len(left) == len(schema.deployments):
         return schema
-    return replace(schema, version=Version(schema.version + 1), deployments=left)
+    return _keeping_private(schema, _next(schema, left))
 
 
 def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | RegistrationRejection:
@@ -200,8 +205,7 @@ def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | Regi
     changed = _modified(known, change)
     if changed == known:
         return schema
-    placed = replace(deployment, services={**deployment.services, service: changed})
-    return with_deployment(schema, placed)
+    return _next(schema, _with_service(schema.deployments, deployment.id, changed))
 
 
 def objection(
@@ -215,11 +219,48 @@ def objection(
 
 def with_deployment(schema: Schema, deployment: Deployment) -> Schema:
     """The next version of the schema, with this deployment added or replaced."""
-    deployments: Mapping[str, Deployment] = {**schema.deployments, deployment.id: deployment}
-    return replace(schema, version=Version(schema.version + 1), deployments=deployments)
+    after = _next(schema, {**schema.deployments, deployment.id: deployment})
+    return _keeping_private(schema, after)
+
+
+def stored(schema: Schema, deployment: Deployment) -> RegistrationResult:
+    """The result of a registration that adds or replaces this deployment."""
+    after = with_deployment(schema, deployment)
+    return RegistrationResult(
+        after,
+        after.deployments[deployment.id],
+        is_new=deployment.id not in schema.deployments,
+        changed_settings=tuple(changed_settings(schema, after, deployment.services)),
+    )
 
 
 # ------------------------------------------------------------------------------ details
+
+
+def _next(schema: Schema, deployments: Mapping[str, Deployment]) -> Schema:
+    return replace(schema, version=Version(schema.version + 1), deployments=deployments)
+
+
+def _keeping_private(before: Schema, after: Schema) -> Schema:
+    """Each change of deployments passes here: a registration, a rollback and a removal."""
+    deployments = after.deployments
+    for name in before.derived(_made_private):
+        latest, service = after.latest_deployment(name), after.service(name)
+        if latest and service and service.public and service.declared_public is None:
+            deployments = _with_service(deployments, latest.id, replace(service, public=False))
+    return after if deployments is after.deployments else replace(after, deployments=deployments)
+
+
+def _made_private(schema: Schema) -> list[str]:
+    latest = map(schema.service, schema.service_names())
+    return [service.name for service in latest if service and service.is_made_private]
+
+
+def _with_service(
+    deployments: Mapping[str, Deployment], deployment: str, service: Service
+) -> Mapping[str, Deployment]:
+    services = {**deployments[deployment].services, service.name: service}
+    return {**deployments, deployment: replace(deployments[deployment], services=services)}
 
 
 def _next_revision(schema: Schema, service: str) -> int:
@@ -243,8 +284,9 @@ def _revised(
 
 def _modified(service: Service, change: ServiceChange) -> Service:
     given = first_durations(change, service.overrides)
-    public = service.public if change.public is None else change.public
-    return replace(service, public=public, overrides=replace(service.overrides, **given))
+    if change.public is not None:
+        service = replace(service, public=change.public, declared_public=None)
+    return replace(service, overrides=replace(service.overrides, **given))
 
 
 def _check_deployment(discovered: Deployment) -> RegistrationRejection | None:

@@ -232,6 +232,7 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
         type=kind,
         revision=0,
         public=not shape.ingress_private,
+        declared_public=None if shape.ingress_private is None else not shape.ingress_private,
         handlers=handlers,
         documentation=shape.documentation,
         metadata=shape.metadata or {},

@@ -145,6 +145,7 @@ class _StoredService(_CommonOptions, omit_defaults=True, kw_only=True):
     ty: str
     revision: U32
     public: bool
+    declared_public: bool | None = None
     handlers: list[_Handler]
     documentation: str | None = None
     metadata: _Words = {}
@@ -373,6 +374,7 @@ def _build_service(shape: _StoredService) -> Service:
         type=kind,
         revision=shape.revision,
         public=shape.public,
+        declared_public=shape.declared_public,
         handlers=_by("handler", {handler.name: handler for handler in handlers}, len(handlers)),
         documentation=shape.documentation,
         metadata=shape.metadata,
@@ -497,6 +499,7 @@ def _service_shape(service: Service) -> _StoredService:
         ty=service.type.label,
         revision=service.revision,
         public=service.public,
+        declared_public=service.declared_public,
         handlers=[_handler_shape(handler) for handler in service.handlers.values()],
         **_common_fields(service, _text),
     )

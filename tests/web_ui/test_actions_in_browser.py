@@ -80,6 +80,18 @@ def test_overwrite_keeps_headers(page: Page, node: NodeProcess) -> None:
     assert found["metadata"] == {"team": "a"}
 
 
+def test_a_registration_shows_the_settings_that_it_resets(page: Page, node: NodeProcess) -> None:
+    """Goal: an operator's retention does not vanish unnamed, and a private service stays so."""
+    register(node, serve_here(service("Vault", "read")))
+    change = {"public": False, "idempotency_retention": "30d"}
+    assert page.request.patch(f"{node.admin}/services/Vault", data=change).ok
+    check(page, node, serve_here(service("Vault", "read")))
+    see(page, "Vault: idempotency_retention changes from 30d to the default")
+    press(page, "Register")
+    see(page, "Registered Vault")
+    assert json.loads(http(f"{node.admin}/services/Vault")[1])["public"] is False
+
+
 def test_breaking_changes(page: Page, node: NodeProcess) -> None:
     """Goal: a removed handler gets a warning with its waiting calls. Another kind needs the option,
     also with Overwrite.

@@ -171,5 +171,5 @@ def test_the_body_of_a_schedule_stays_as_it_is_written(node: NodeProcess) -> Non
     assert create('[0.1234567890123456789, 1.5, 1, "ü"]')[0] == 200
     assert create('[0.1234567890123456788, 1.5, 1, "ü"]')[0] == 409
     assert create('[0.1234567890123456789, 1.5, true, "ü"]')[0] == 409
-    for unreadable in ("1e999", '"\\ud800"'):  # Nodes of 0.13.0 could not list it.
+    for unreadable in ("1e999", '"\\ud800"'):
         assert create(unreadable, "other")[0] in (400, 422)

@@ -190,6 +190,8 @@ class Service:
     type: ServiceType
     revision: int = 1
     public: bool = True
+    declared_public: bool | None = None
+    """What the code says of `public`. None if it says nothing, or an operator has set `public`."""
     handlers: Mapping[str, Handler]
     documentation: str | None = None
     metadata: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -199,6 +201,11 @@ class Service:
     def weight(self) -> int:
         """The cost of decoding, encoding or showing the service, in `types.cooperative` units."""
         return 1 + len(self.handlers)
+
+    @property
+    def is_made_private(self) -> bool:
+        """Whether an operator has made it private. Before 0.15.0, it may also be the code."""
+        return not self.public and self.declared_public is None
 
     @property
     def has_only_tasks(self) -> bool:

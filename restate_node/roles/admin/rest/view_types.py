@@ -114,6 +114,7 @@ class RegistrationView(_DiscoveryInfo, kw_only=True):
     services: list[ServiceView]
     message: str | None = None
     differences: list[str] | None = None
+    changed_settings: list[str] | None = None
 
 
 class _Deployment(_DiscoveryInfo, kw_only=True):
@@ -150,12 +151,14 @@ class DetailedHttpDeployment(_HttpFields, kw_only=True):
     """A deployment at a URI, with its services."""
 
     services: list[ServiceView]
+    changed_settings: list[str] | None = None
 
 
 class DetailedLambdaDeployment(_LambdaFields, kw_only=True):
     """A function on AWS Lambda, with its services."""
 
     services: list[ServiceView]
+    changed_settings: list[str] | None = None
 
 
 DeploymentView: TypeAlias = HttpDeployment | LambdaDeployment

@@ -14,7 +14,7 @@ export async function dryRun(form) {
   const known = deploymentOf(first.id) && (await readDeployment(first.id));
   const body = known ? overwriting(known, typed) : typed;
   const { differences } = known ? await ask({ ...body, force: false }) : first;
-  const { services } = known ? await ask(body) : first;
+  const { services, changed_settings } = known ? await ask(body) : first;
   // The node takes `force` as leave to change a kind, too.
   const changed = services.find(({ name, ty }) => (serviceNamed(name)?.ty ?? ty) !== ty);
   if (changed && !form.breaking)
@@ -28,6 +28,7 @@ export async function dryRun(form) {
     known,
     body,
     differences,
+    changedSettings: changed_settings ?? [],
     services,
     kept,
     stranded: await readStranded(services, known),

@@ -99,7 +99,7 @@ export function registerView({ address = "" }) {
         ),
     );
 
-  const preview = ({ body, differences, services, kept, stranded }) =>
+  const preview = ({ body, differences, changedSettings, services, kept, stranded }) =>
     card(
       `Found ${count(services.length, "service")}`,
       "Nothing has changed yet",
@@ -122,6 +122,7 @@ export function registerView({ address = "" }) {
               "New calls go to this deployment. Invocations that have begun stay where they are.",
             ),
         Object.keys(kept).map((name) => checkbox(`Keep the header ${name}`, kept, name)),
+        changedSettings.map((change) => notice("warn", `${change}.`)),
         stranded.map(strandedNotice),
         failure(registering.error),
         h(
