@@ -12,6 +12,7 @@ import pytest
 
 from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.protocol.formation import ABSENT_AFTER_S
+from restate_node.roles.admin.ui.logout_store import LogoutStore
 from restate_node.roles.worker.backup import record_files
 from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.backup.catalog import find_catalog
@@ -28,7 +29,7 @@ from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.execution.schema import Schema
 from restate_node.types.messages.backups import RestoreSpec, RestoreSummary
 from restate_node.types.texts.time_parsing import moment_text, parse_moment_ms
-from restate_node.wire.metadata_keys import SCHEMA_KEY
+from restate_node.wire.metadata_keys import LOGOUTS_KEY, SCHEMA_KEY
 from restate_node.wire.pb.backup_pb2 import BackupRequest
 from restate_node.wire.schema import encode_schema
 
@@ -114,6 +115,17 @@ def simulated(scenario: Callable[[Case], Awaitable[None]]) -> Callable[[], None]
 
     test.__doc__ = scenario.__doc__
     return test
+
+
+@simulated
+async def test_a_restore_ends_all_logins(case: Case) -> None:
+    """Goal: a login that had ended stays so, although a backup lacks the logouts."""
+    await case.begin()
+    now_ms = await case.transfer(case.old)
+    await case.restored(site := case.new(), NEWEST, now_ms)
+    ended_ms = await site.ask("m1", lambda node: LogoutStore(node.client, node.clock).ended_ms("a"))
+    assert ended_ms >= now_ms
+    assert await site.ask("m1", lambda node: node.client.get(LOGOUTS_KEY))
 
 
 @simulated

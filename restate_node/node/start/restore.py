@@ -25,6 +25,7 @@ from restate_node.cluster.formation import RestoreOrigin
 from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.context import NodeContext
 from restate_node.node.start.join import BootError, default_configuration, write_first
+from restate_node.protocol.access.logouts import Logouts
 from restate_node.protocol.backup.initial_metadata import (
     first_epoch,
     first_logs_after,
@@ -276,6 +277,8 @@ class Restorer:
         epoch = first_epoch(founder, now_ms)
         objects = {
             metadata_keys.RESTORE_KEY: encode_shape(RestoreRecord(FIRST_VERSION, summary)),
+            # A backup lacks the logouts, so all earlier logins end.
+            metadata_keys.LOGOUTS_KEY: encode_shape(Logouts(FIRST_VERSION, others_ms=now_ms)),
             metadata_keys.SCHEMA_KEY: restored.schema,
             metadata_keys.RULE_BOOK_KEY: restored.rule_book,
             metadata_keys.STREAM_SIGNING_KEY: restored.stream_signing_key,

@@ -160,5 +160,6 @@ async def _is_replicated(
     if not found.HasField("value"):
         return False
     epoch = decode_epoch_metadata(found.value.bytes)
-    is_placed = epoch.placed is not None and epoch.placed.replication == wanted
+    # The controller may raise a replication that nobody has chosen.
+    is_placed = epoch.placed is not None and epoch.placed.replication.survives_as_much_as(wanted)
     return is_placed and epoch.next is None and epoch.leader is not None
