@@ -366,6 +366,18 @@ def test_everything_of_format_12_is_there(tmp_path: Path, without: str) -> None:
         assert rows[expected["ids"]["large"]]["completion_result"] == "success"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(9, OLDEST_PEER_FORMAT + 1))
+def test_logs_are_printed_as_json(tmp_path: Path, number: int) -> None:
+    """Goal: `logs read` shows each record that a release has written. How: whole logs."""
+    held = "worker.disable-scheduler = true", 'worker.trim-delay-interval = "1h"'
+    with started(f"format-{number}-killed", tmp_path, *held, node_name="one") as node:
+        query(node, "SELECT count(*) FROM sys_invocation")
+        for log in "01":
+            records = node.ctl_json("logs", "read", log)["records"]
+            assert records and "unreadable" not in {record["type"] for record in records}
+
+
 def test_each_released_format_has_a_directory() -> None:
     """Goal: no release is left without the tests above. How: compare releases and archives."""
     stored = {int(path.name.split("-")[1]) for path in STORED.glob("format-*-killed.tar.gz")}

@@ -16,6 +16,7 @@ from restate_node.roles.admin.grpc import log_read_service
 from restate_node.tools.ctl.client import log_pages
 from restate_node.tools.ctl.output.record_rows import RecordFormatter, record_line
 from restate_node.tools.ctl.output.times import TimeFormat, TimeStyle
+from restate_node.types.execution.invocations import CappedRetention
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
@@ -93,6 +94,11 @@ def test_each_command_is_shown_without_its_bytes(kind: type[msgspec.Struct]) -> 
             shown = line + json.dumps(document)
             assert with_payloads or SECRET.decode() not in shown
             assert with_payloads or b64encode(SECRET).decode() not in shown
+
+
+def test_a_field_that_a_record_lacks_is_left_out() -> None:
+    """Goal: records of earlier formats are valid JSON, too. How: a retention without `key_ms`."""
+    assert "key_ms" not in json.dumps(RecordFormatter(False)._value("", CappedRetention(1, 2, 3)))
 
 
 def test_gaps_and_unreadable_records_stop_nothing(ctl: Ctl) -> None:

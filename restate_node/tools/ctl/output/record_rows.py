@@ -14,7 +14,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 from typing import Any, Final, TypeAlias, cast
@@ -124,7 +124,7 @@ class RecordFormatter:
             case GenerationalNodeId():
                 return str(value)
             case KeyRange() | CappedRetention():
-                return asdict(value)
+                return msgspec.to_builtins(value)
             case Piece(reference, number, content):
                 return {"of": _reference(reference), "number": number} | self._content(content)
             case msgspec.Struct():
