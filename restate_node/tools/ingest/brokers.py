@@ -60,6 +60,9 @@ _UNREACHABLE: Final = (
 )
 
 
+_DELIVERED: Final = "restate-ingest delivered="
+
+
 class Partition(NamedTuple):
     """A partition of a Kafka topic."""
 
@@ -71,6 +74,11 @@ class Partition(NamedTuple):
 
     def at(self, offset: int) -> TopicPartition:
         return TopicPartition(self.topic, self.number, offset)
+
+    def to_commit(self, offset: int, delivered: int | None) -> TopicPartition:
+        """The group's offset, with `Offsets.delivered` as its metadata."""
+        metadata = "" if delivered is None else f"{_DELIVERED}{delivered}"
+        return TopicPartition(self.topic, self.number, offset, metadata)
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,10 +216,12 @@ class BrokerClient:
         """Fetch each partition's oldest and end offsets, and the group's committed offset."""
 
         def ask(reader: Any) -> dict[Partition, Offsets]:
-            group = _by_partition(reader.committed([p.at(0) for p in partitions], TIMEOUT_S))
+            committed = reader.committed([p.at(0) for p in partitions], TIMEOUT_S)
+            group = _by_partition(committed)
+            delivered = {(one.topic, one.partition): _delivered(one.metadata) for one in committed}
             oldest, ends = _ranges(reader, partitions)
             return {
-                p: Offsets(oldest[p], ends[p], group[p] if group[p] >= 0 else None)
+                p: Offsets(oldest[p], ends[p], group[p] if group[p] >= 0 else None, delivered[p])
                 for p in partitions
             }
 
@@ -257,6 +267,11 @@ def is_end(message: Any) -> bool:
     """Whether the message only reports that the consumer has reached the end of a partition."""
     error = message.error()
     return error is not None and error.code() == _Code._PARTITION_EOF
+
+
+def _delivered(metadata: str | None) -> int | None:
+    found = re.fullmatch(f"{_DELIVERED}([0-9]{{1,19}})", metadata or "")
+    return found and int(found[1])
 
 
 def _ranges(

@@ -316,7 +316,9 @@ class _GroupConsumer:
             resume_points, seeks = {p: resume_points[p] for p in new if p not in seeks}, {}
         if seeks:
             # Commit first: once the cluster knows a series, consumers trust the group's offset.
-            offsets = [partition.at(offset) for partition, offset in seeks.items()]
+            offsets = [
+                p.to_commit(offset, resume_points[p].delivered) for p, offset in seeks.items()
+            ]
             await finish_in_thread(partial(_commit, context.consumer, offsets))
         for partition, offset in seeks.items():
             context.consumer.seek(partition.at(offset))

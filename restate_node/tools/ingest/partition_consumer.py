@@ -75,6 +75,7 @@ class PartitionConsumer:
         self._passed_below = resume_point.passed_below
         former = ProducerEpoch(resume_point.series.number - 1, resume_point.former_first_offset)
         self._begin(former if resume_point.is_former_unfinished else resume_point.series)
+        self._producer.delivered = resume_point.delivered
 
     @property
     def pending_bytes(self) -> int:
@@ -171,7 +172,9 @@ class PartitionConsumer:
     def _store_offset(self, offset: int) -> None:
         consumer = self._context.consumer
         with suppress(KafkaException):  # the partition is lost: its next owner repeats the records
-            consumer.store_offsets(offsets=[self._partition.at(offset)])
+            consumer.store_offsets(
+                offsets=[self._partition.to_commit(offset, self._producer.delivered)]
+            )
         if self._is_paused and self.pending_bytes <= PENDING_BYTES_MAX // 4:
             self._is_paused = False
             consumer.resume([TopicPartition(*self._partition)])

@@ -87,6 +87,8 @@ class Producer:
         self._end = 0
         self.pending_bytes = 0
         """The memory of the records that are not acknowledged."""
+        self.delivered: int | None = None
+        """The highest offset that the cluster is known to have."""
 
     @property
     def first_pending(self) -> int | None:
@@ -185,6 +187,7 @@ class Producer:
     async def _read(self, call: Call) -> str | None:
         async for response in call:
             if response.HasField("last_committed"):
+                self.delivered = max(response.last_committed, self.delivered or 0)
                 self._acknowledge(response.last_committed)
             if response.HasField("error"):
                 return self._failure(response.error)

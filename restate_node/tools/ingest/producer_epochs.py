@@ -95,6 +95,9 @@ class Offsets:
     oldest: int
     end: int
     group: int | None
+    delivered: int | None = None
+    """The cluster's last record when this program committed the group's offset. No offset between
+    the two needs a delivery. None if another program has committed, such as a tool that resets."""
 
     @property
     def is_group_valid(self) -> bool:
@@ -178,3 +181,17 @@ def resume_offset(
     if group is None:
         group = (bookmark and bookmark.acknowledged_below) or 0
     return max(offsets.oldest, delivered.series.first_offset, group)
+
+
+def first_unread(last: LastDelivered, offsets: Offsets, skips_bad_records: bool = False) -> int:
+    """The first offset that may have a record to deliver. Kafka has lost it if it is too old.
+
+    The group also passes markers, aborted records, skipped records and accepted losses. But after
+    a reset, or a restore of the cluster, it has passed records that the cluster lacks.
+    """
+    following, group = last.offset + 1, offsets.group or 0
+    if offsets.delivered is not None:
+        has_passed = offsets.delivered <= last.offset
+    else:  # Release 0.14.0 stored no such fact. A single offset is the marker of a transaction.
+        has_passed = skips_bad_records or group == following + 1
+    return max(following, group) if has_passed else following

@@ -25,6 +25,7 @@ from restate_node.tools.ingest.producer_epochs import (
     Offsets,
     ProducerEpoch,
     decide,
+    first_unread,
     resume_offset,
 )
 
@@ -62,6 +63,8 @@ class ResumePoint:
     """Whether the partition has never delivered a record. Its first record begins the series."""
     passed_below: int = 0
     """The group had passed the offsets below this one, so a bad record there stops nothing."""
+    delivered: int | None = None
+    """The last record of the series that the cluster has."""
 
 
 class ResumePointResolver:
@@ -125,7 +128,8 @@ class ResumePointResolver:
                 points[partition] = point
         if undecided := {p: verdict for p, verdict in verdicts.items() if p not in points}:
             raise FatalIngestError(await self._advice(undecided, delivered, offsets))
-        unread = {p: self._first_unread(last, offsets[p]) for p, last in same.items()}
+        skips = self._skips_bad_records
+        unread = {p: first_unread(last, offsets[p], skips) for p, last in same.items()}
         if self._reset is OffsetReset.EARLIEST:
             groups = ((p, offsets[p].group) for p in partitions if p not in delivered)
             unread |= {p: group for p, group in groups if group is not None}
@@ -136,12 +140,6 @@ class ResumePointResolver:
         """The resume point of a partition that has never delivered a record."""
         skips = self._reset is OffsetReset.LATEST and not offsets.is_group_valid
         return ResumePoint(ProducerEpoch(), offsets.end if skips else None, is_new=True)
-
-    def _first_unread(self, last: LastDelivered, offsets: Offsets) -> int:
-        """The offset after those that need no delivery. A single one is a transaction's marker."""
-        following, group = last.offset + 1, offsets.group or 0
-        is_passed = group == following + 1 or (self._skips_bad_records and group > following)
-        return group if is_passed else following
 
     def _check_not_deleted(
         self, unread: Mapping[Partition, int], offsets: Mapping[Partition, Offsets]
@@ -210,7 +208,12 @@ class ResumePointResolver:
             logger.warning("resuming at the bookmark", partition=name, offset=start, group=group)
         series = last.series if last.knows_first_offset else ProducerEpoch(0, start)
         passed = group if group is not None and offsets.is_group_valid else 0
-        return ResumePoint(series, None if start == group else start, passed_below=passed)
+        # A seek commits. That stores why the offsets before `start` need no delivery.
+        is_stored = start == group and (
+            start <= last.offset + 1 or offsets.delivered == last.offset
+        )
+        seek_to = None if is_stored else start
+        return ResumePoint(series, seek_to, passed_below=passed, delivered=last.offset)
 
     def _next_series(
         self, partition: Partition, last: LastDelivered, offsets: Offsets, verdict: LogContinuity

@@ -25,7 +25,7 @@ WRITE_PAUSE_S = 0.1
 
 def test_a_ledger_through_all_failures(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: each record runs once, in the order of its key. How: a writer never pauses. Two copies
-    take over from 0.13.0. Three brokers restart in turn; a broker, a copy and the node are killed.
+    replace an older one. Three brokers restart in turn; a broker, a copy and the node are killed.
     """
     brokers = [Broker(tmp_path / f"broker-{number}", number) for number in (1, 2, 3)]
     is_over = Event()

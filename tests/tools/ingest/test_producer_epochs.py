@@ -14,6 +14,7 @@ from restate_node.tools.ingest.producer_epochs import (
     ProducerEpoch,
     checksum_of,
     decide,
+    first_unread,
     resume_offset,
 )
 
@@ -133,3 +134,21 @@ def test_skipped_records_cause_no_repeat() -> None:
     """Goal: the route may change once there is no lag. How: the group has passed bad records."""
     delivered, offsets = LastDelivered(0, 50, OLD, CURRENT), Offsets(0, 100, 70)
     assert resume_offset(delivered, offsets, 51, skips_bad_records=True) == 51
+
+
+@pytest.mark.parametrize(
+    ("group", "delivered", "skips", "expected"),
+    [
+        (20, 10, False, 20),  # markers, aborted records, or an accepted loss
+        (5, 4, False, 11),
+        (20, 19, False, 11),  # The cluster was restored.
+        (12, 11, True, 11),
+        (20, None, False, 11),  # A tool has reset the group.
+        (12, None, False, 12),
+        (None, None, False, 11),
+    ],
+)
+def test_the_first_unread_offset(group, delivered, skips, expected) -> None:
+    """Goal: only offsets that the program has not passed count as lost. How: a bookmark at 10."""
+    last = LastDelivered(0, 10, 1, None)
+    assert first_unread(last, Offsets(0, 100, group, delivered), skips) == expected

@@ -196,3 +196,41 @@ def test_a_marker_takes_the_last_offset(topic: Topic, broker: Broker, tmp_path: 
     assert advice == ["--new-from", f"{topic.name}/0=6"]
     topic.ingest(*advice)
     topic.check_once_and_in_order(range(0, 54, 2))
+
+
+@pytest.mark.parametrize("ending", ["two markers", "aborted records"])
+def test_deleted_markers_are_no_loss(topic: Topic, ending: str) -> None:
+    """Goal: no alarm after all was delivered. How: retention empties a quiet partition."""
+    first, second = (topic.producer(**{"transactional.id": topic.name + n}) for n in "ab")
+    for number, writer in ((0, first), (2, second)):
+        writer.init_transactions(WITHIN_S)
+        writer.begin_transaction()
+        writer.produce(topic.name, str(number), f"{topic.name}-{number}", 0)
+        writer.flush(WITHIN_S)
+    first.commit_transaction(WITHIN_S)
+    (second.commit_transaction if ending == "two markers" else second.abort_transaction)(WITHIN_S)
+    deliver(topic, 4)
+    topic.remove_below(4)
+    topic.produce([4])
+    deliver(topic, 5)
+    topic.check_once_and_in_order([0, 2, 4] if ending == "two markers" else [0, 4])
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_a_loss_is_accepted_once(topic: Topic, is_reset: bool) -> None:
+    """Goal: later starts need no option, although no record has followed. How: the group may also
+    have been reset to the oldest offset already.
+    """
+    topic.produce([0])
+    deliver(topic, 1)
+    topic.produce([2, 4, 6])
+    topic.remove_below(4)
+    if is_reset:
+        topic.commit(4)
+    program = topic.ingest(*QUICK_COMMITS, *proposal(run(topic.command())))
+    topic.produce([1])
+    topic.wait(lambda: topic.committed() == 5, "both partitions are open")
+    topic.stop(program)
+    topic.produce([8])
+    deliver(topic, 6)
+    topic.check_once_and_in_order([0, 1, 8])
