@@ -25,6 +25,7 @@ tells worker nodes to lead.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TypeAlias
 
 import msgspec
@@ -106,11 +107,23 @@ def _why_complete(view: ClusterView, partition: PartitionId, epoch: EpochMetadat
     living = view.living()
     wanted = epoch.next.replica_set
     if all(node in living and view.has_caught_up(node, partition) for node in wanted):
+        if _would_repeat_steps(view, partition, wanted):
+            return None
         return f"all of {nodes_text(wanted)} have caught up"
     present = () if epoch.current is None else epoch.current.replica_set
     if all(_is_disabled(view, node) for node in present):
         return "every current replica is disabled"
     return None
+
+
+def _would_repeat_steps(
+    view: ClusterView, partition: PartitionId, wanted: Collection[PlainNodeId]
+) -> bool:
+    """Whether these replicas would replace a leader that could stay until its handover ends."""
+    if not view.is_handing_over(partition):
+        return False
+    replaced = view.leaders_of(partition).difference(wanted)
+    return any(node.id in replaced for node in view.eligible())
 
 
 def _is_disabled(view: ClusterView, node: PlainNodeId) -> bool:

@@ -278,7 +278,7 @@ def text_of(events: list[tuple[str, object]]) -> str:
 
 
 def test_a_former_leader_that_takes_no_writes_is_given_up() -> None:
-    """Goal: the refused write is not the step's result. How: no handler, as in release 0.13.0."""
+    """Goal: the refused write is not the step's result. How: its role has stopped."""
 
     async def scenario(moving: MovingCluster) -> None:
         call = await moving.begin("a/writes", "late")
@@ -433,3 +433,35 @@ def test_a_storm_of_moves(seed: int) -> None:
         await moving.check_nothing_is_left()
 
     run(scenario, partitions=2, seed=seed)
+
+
+@pytest.mark.medium
+@pytest.mark.slow_after(1)
+@pytest.mark.parametrize("pause_s", [5, 0.5, 15])
+@pytest.mark.parametrize("replication", [1, 2])
+def test_growth_repeats_no_step(replication: int, pause_s: float) -> None:
+    """Goal: neither leaders nor replicas are balanced during a handover. How: one node has all
+    partitions and long steps. A second one takes its share, and soon a third.
+    """
+
+    async def scenario(moving: MovingCluster) -> None:
+        await moving.ctl("config set --partition-replication 1 --yes")
+        others = [moving.id_of(name) for name in moving.cluster.nodes[1:]]
+        await moving.ctl(
+            f"nodes set-worker-state --nodes {','.join(others)} --worker-state draining"
+        )
+        await run_for(20)
+        calls = [await moving.cluster.send(f"Shop/{key}/one", 50) for key in range(30)]
+        await until(lambda: len(moving.ledger.starts) == len(calls))
+        for node in others:
+            await moving.ctl(f"nodes set-worker-state --nodes {node} --worker-state active")
+            await run_for(pause_s)
+        await moving.ctl(f"config set --partition-replication {replication} --yes")
+        for call in calls:
+            await call.attach()
+        assert moving.outcomes()["finished"] and not moving.ledger.repeated()
+        await run_for(20)
+        leaders = {moving.cluster._machines.leader_of(partition) for partition in range(12)}
+        assert leaders == {*moving.cluster.nodes}
+
+    run(scenario, partitions=12)

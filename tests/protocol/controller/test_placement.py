@@ -519,6 +519,9 @@ def test_frozen_placement_stays_but_completes() -> None:
     assert cluster.sets()[P0] == frozenset(pinned)
 
 
+CAUGHT_UP = {1: LEADER, 2: FOLLOWER, 3: FOLLOWER}
+
+
 def moving(next_set: tuple[int, ...], statuses: dict[int, ProcessorReport]) -> ClusterView:
     view = one_partition(statuses)
     nodes = tuple(PlainNodeId(n) for n in next_set)
@@ -537,6 +540,10 @@ def moving(next_set: tuple[int, ...], statuses: dict[int, ProcessorReport]) -> C
             replace(moving((3,), {1: LEADER, 3: FOLLOWER}), alive=frozenset((life(1), life(2)))),
             None,
         ),
+        # A second move of the leader would abort the steps of its predecessor.
+        (replace(moving((2, 3), CAUGHT_UP), handovers=frozenset([P0])), None),
+        (moving((2, 3), CAUGHT_UP | {2: LEADER}), None),
+        (replace(moving((1, 3), CAUGHT_UP), handovers=frozenset([P0])), "have caught up"),
         (moving((), {1: LEADER}), "is empty"),
         (
             replace(

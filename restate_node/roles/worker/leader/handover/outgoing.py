@@ -119,6 +119,10 @@ class FormerTerms:
         """The number of invocations whose steps may repeat if this node ends now."""
         return sum(len(term.unfinished()) for term in self._terms.values())
 
+    def partitions(self) -> tuple[PartitionId, ...]:
+        """The partitions whose next move would repeat a step."""
+        return tuple(partition for (partition, _), one in self._terms.items() if one.unfinished())
+
     def may_ask(self, node: GenerationalNodeId) -> bool:
         """Whether a new leader should wait for the answer of this former leader."""
         membership, entry = self._membership, self._nodes.value.node(node.id)
