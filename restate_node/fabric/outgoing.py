@@ -122,7 +122,7 @@ class OutgoingConnection:
                 self._connection = await connect(address, lane, self)
                 me = self._directory.identity()
                 own_address = me.node and self._directory.address_of(me.node.id)
-                greeting = hello(me, lane.value, own_address or "")
+                greeting = hello(me, lane.value, own_address or "", self._expected)
                 self._proofs = AuthInitiator(self._secret, self._rng, greeting)
                 self._connection.send(encode_handshake(self._proofs.first()))
                 self.peer = await self._welcomed

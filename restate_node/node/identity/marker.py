@@ -7,6 +7,7 @@ else is opened, and written once the node has joined.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -14,12 +15,15 @@ import msgspec
 
 from restate_node.protocol.cluster_format import binary_version_of
 from restate_node.runtime.full_disk import when_there_is_space
-from restate_node.runtime.ports import Disk
+from restate_node.runtime.ports import Disk, StoreError
 from restate_node.types.data_format import Format, objection
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.version import RESTATE_VERSION, __version__, release_numbers
 
 MARKER_FILE: Final = ".cluster-marker"
+SECOND_CLUSTER_FILE: Final = "SECOND_CLUSTER"
+"""Says why the node has stopped (`protocol.formation.why_second_cluster`). Without it, the node
+would serve after each restart, until the other cluster calls again."""
 STORE_OF_RESTATE: Final = "db/CURRENT"
 """A path that only the data of Restate's server has. It keeps all partitions in one database; we
 keep each in its own below `db`."""
@@ -62,6 +66,8 @@ def read_marker(
     """
     if disk.exists(STORE_OF_RESTATE):
         raise _written_by_restate(directory)
+    if (reason := disk.read_file(SECOND_CLUSTER_FILE)) is not None:
+        raise MarkerError(_with_way_out(reason.decode(errors="replace"), directory))
     raw = disk.read_file(MARKER_FILE)
     if raw is None:
         return None
@@ -74,8 +80,8 @@ def read_marker(
         ) from None
     if marker.node_name is None and not any(map(disk.exists, OWN_STORES)):
         raise _written_by_restate(directory)
-    if (reason := _too_new(marker)) is not None:
-        raise MarkerError(f"{directory} has {reason}")
+    if (too_new := _too_new(marker)) is not None:
+        raise MarkerError(f"{directory} has {too_new}")
     if marker.cluster_name != cluster_name:
         raise MarkerError(
             f"{directory} belongs to cluster '{marker.cluster_name}', not to '{cluster_name}': "
@@ -87,6 +93,20 @@ def read_marker(
             "correct node-name or base-dir"
         )
     return marker
+
+
+def mark_second_cluster(disk: Disk, reason: str, directory: str) -> str:
+    """Keep the node from starting again. Returns the line for the operator."""
+    with suppress(StoreError):  # The node stops all the same.
+        disk.write_file(SECOND_CLUSTER_FILE, reason.encode())
+    return _with_way_out(reason, directory)
+
+
+def _with_way_out(reason: str, directory: str) -> str:
+    return (
+        f"{reason}. To serve this data instead, stop the other cluster or remove its node at this "
+        f"address, and delete {directory}/{SECOND_CLUSTER_FILE}"
+    )
 
 
 def _written_by_restate(directory: str) -> MarkerError:
