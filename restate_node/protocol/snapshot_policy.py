@@ -34,6 +34,11 @@ class SnapshotPolicy:
     interval_ms: int | None
     records: int | None
 
+    @property
+    def is_manual(self) -> bool:
+        """Whether no snapshot is ever due. As in Restate, an interval of 0 says so."""
+        return self.interval_ms == 0 or (self.interval_ms is None and self.records is None)
+
 
 class NewestSnapshot(msgspec.Struct, frozen=True):
     """The newest snapshot of the partition in the repository."""
@@ -52,7 +57,7 @@ def is_due(
 ) -> bool:
     """Whether a snapshot is due. `jitter` is in 0…1 and constant between two snapshots."""
     assert 0.0 <= jitter <= 1.0, jitter
-    if policy.interval_ms is None and policy.records is None:
+    if policy.is_manual:
         return False
     since = INVALID_LSN if newest is None else newest.min_applied_lsn
     if applied <= since:

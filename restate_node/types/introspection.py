@@ -97,6 +97,9 @@ SYS_INVOCATION = _table(
     stop_reason  `cancelled` or `killed`.
     invoked_as  How a handler invoked it: `call`, `send`, or `event` for a hook.
     job_name  The dotted path of a Django task, while its journal is kept.
+    effective_status  As `status`, but new for pending, and succeeded, failed, killed or cancelled.
+    stage  One of inbox, running, suspended, paused, finished.
+    completed:bool  Whether it has ended.
     """,
     id_column="id",
     service_column="target_service_name",
@@ -118,6 +121,7 @@ SYS_INVOCATION_STATUS = _table(
     running_at completed_at completion_retention journal_retention suspended_waiting_for_completions
     suspended_waiting_for_signals suspended_waiting_future_json
     canonical_id  The id, and a number that distinguishes it from earlier invocations with that id.
+    effective_status stage completed
     """,
     id_column="id",
     service_column="target_service_name",

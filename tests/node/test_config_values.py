@@ -46,6 +46,8 @@ from restate_node.types.options.settings import ValueKind, of_kind
         ("10M", 600_000),
         ("1.5d", 129_600_000),
         ("30s 1m", 90_000),
+        ("0", 0),
+        (0, 0),
     ],
 )
 def test_durations(text: str, expected_ms: int) -> None:
@@ -53,7 +55,9 @@ def test_durations(text: str, expected_ms: int) -> None:
     assert parse_duration(text) == expected_ms
 
 
-@pytest.mark.parametrize("raw", ["", "5", "s", "5 s x", "-5s", "P1M", "5fortnights", 5, None])
+@pytest.mark.parametrize(
+    "raw", ["", "5", "s", "5 s x", "-5s", "P1M", "5fortnights", 5, False, None]
+)
 def test_bad_durations(raw: object) -> None:
     """Goal: nothing is guessed. How: no unit, wrong unit, negative, months, not text."""
     with pytest.raises(ValueError, match="write a duration"):

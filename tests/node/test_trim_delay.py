@@ -54,7 +54,7 @@ def test_other_nodes_wait(nodes, worker) -> None:
 
 
 def test_an_unset_delay_is_no_difference_for_doctor() -> None:
-    """Goal: no finding beside a node of 0.13.0, which reports 10m. How: ask for the facts."""
+    """Goal: no finding beside a node that reports 10m. How: ask for the facts."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, worker=DEFAULT)

@@ -23,6 +23,7 @@ BOTH = SnapshotPolicy(1000, 10)
     [
         (NEVER, 1000, None, 0, False),
         (NEVER, 1000, 1, 10**9, False),
+        (SnapshotPolicy(0, 10), 1000, 1, 10**9, False),
         (RECORDS, 9, None, 0, False),
         (RECORDS, 10, None, 0, True),
         (RECORDS, 29, 20, 10**9, False),

@@ -24,6 +24,7 @@ from restate_node.node.config.unused_keys import grouped, is_unused, matches
 RENAMED: Final = {
     "additional-request-headers": "worker.invoker.additional-request-headers",
     "admin.advertised-admin-endpoint": "admin.advertised-address",
+    "admin.reconfiguration-grace-period": "worker.replica-replacement-delay",
     "aws-assume-role-external-id": "worker.invoker.aws-assume-role-external-id",
     "aws-profile": "worker.invoker.aws-profile",
     "bifrost.read-retry-policy.interval": "bifrost.read-retry-policy.initial-interval",
@@ -60,7 +61,7 @@ FORMER_TABLES: Final = {"worker.invoker.retry-policy": "default-retry-policy"}
 because its values meant something else.
 """
 
-MISSED: Final = ("ingress.kafka-clusters",)
+MISSED: Final = ("advertised-addresses", "ctrl-advertised-*", "ingress.kafka-clusters")
 
 
 @dataclass(frozen=True, slots=True)

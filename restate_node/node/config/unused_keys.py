@@ -18,7 +18,7 @@ UNUSED: Final = {
     "logs are always replicated": ("bifrost.local.*",),
     "RocksDB is tuned by the node, within rocksdb-total-memory-size": (
         "*rocksdb-*",
-        "storage-*-priority-bg-threads",
+        "storage-*-bg-threads",
         "worker.storage.*",
         "worker.use-multi-db-layout",
     ),
@@ -66,7 +66,13 @@ UNUSED: Final = {
         "networking.fabric-memory-limit",
         "networking.http2-adaptive-window",
     ),
-    "a timer removes each invocation when its retention ends": ("worker.cleanup-interval",),
+    "a timer removes each invocation when its retention ends": ("worker.cleanup-*",),
+    "a leader moves only to a replica that has caught up": ("admin.leader-handover-*",),
+    "the node paces its appends and uploads itself": (
+        "worker.self-proposer-congestion-control.*",
+        "worker.snapshots.automatic-snapshot-concurrency-limit",
+        "worker.snapshots.upload-*",
+    ),
     "worker.trim-delay-interval and worker.durability-mode decide when logs are trimmed": (
         "admin.log-*",
     ),
@@ -93,6 +99,7 @@ UNUSED: Final = {
         "worker.invoker.http2-max-frame-size",
         "worker.invoker.max-awaited-future-depth",
         "worker.invoker.message-size-warning",
+        "worker.invoker.replay-timeout",
     ),
     "ingress.ingestion-api.max-window-size sizes the batches of a stream": ("ingress.ingestion.*",),
     "use-random-ports applies to all ports": (
@@ -102,7 +109,12 @@ UNUSED: Final = {
     "it belongs to a feature that is missing here": (
         "*experimental-*",
         "admin.storage-accounting-update-interval",
+        "admin.query-engine.batch-compression",
+        "admin.query-engine.disable-*",
+        "admin.query-engine.max-index-read-share",
         "disable-controlled-idempotent-sharding",
+        "schema-compression-level",
+        "worker.hot-key-threshold",
         "worker.rule-book-poll-interval",
     ),
     "the node traces only invocations, and only over OTLP": (

@@ -133,6 +133,8 @@ def parse_duration(raw: object) -> int:
 
     It takes both notations of Restate, and words in any case and order.
     """
+    if type(raw) is int and raw == 0:  # Only this number needs no unit.
+        return 0
     written = raw.strip() if isinstance(raw, str) else ""
     try:
         return parse_duration_ms(written.removeprefix("+"))

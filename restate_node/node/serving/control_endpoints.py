@@ -85,6 +85,9 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
         status = 503 if node.cannot_write() else 200
         return HttpReply(status, "application/json", handlers.health_json())
 
+    async def live() -> HttpReply:
+        return HttpReply(200, TEXT, b"live\n")
+
     async def ready() -> HttpReply:
         reason = _why_not_ready(node)
         return HttpReply(503 if reason else 200, TEXT, f"{reason or 'ready'}\n".encode())
@@ -93,7 +96,13 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
         render = await late_metrics.get()
         return await render()
 
-    return {"/health": health, "/ready": ready, "/metrics": metrics}
+    return {
+        "/health": health,
+        "/health/live": live,
+        "/health/ready": ready,
+        "/ready": ready,
+        "/metrics": metrics,
+    }
 
 
 def _why_not_ready(node: Node) -> str | None:

@@ -22,7 +22,12 @@ class SnapshotOptions(ObjectStoreOptions):
 
     snapshot_interval_ms: Annotated[
         int | None,
-        reloaded(duration("Minimum time between two snapshots. Unset: any time.", minimum=0)),
+        reloaded(
+            duration(
+                "Minimum time between two snapshots. Unset: any time. 0: only manual snapshots.",
+                minimum=0,
+            )
+        ),
     ] = None
     snapshot_interval_num_records: Annotated[
         int | None,

@@ -62,6 +62,7 @@ from restate_node.roles.admin.rest.replays import ReplayRoutes
 from restate_node.roles.admin.rest.routes import AdminRoute, describe, paths_of
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import ServiceHandlers, StatePatchSender
+from restate_node.roles.admin.rest.signals import SignalRoutes
 from restate_node.roles.admin.rest.workers import WorkerRoutes
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.admin.sql.result_types import ResultFormat, SqlQuery, SqlRows
@@ -94,6 +95,7 @@ class AdminContext:
     """Answers `POST /query`."""
     schedules: ScheduleControl | None = None
     replays: ReplayRoutes | None = None
+    signals: SignalRoutes | None = None
     listed: InvocationList | None = None
     batches: BatchRoutes | None = None
     workers: WorkerRoutes | None = None
@@ -168,6 +170,7 @@ def _pages(sources: AdminContext) -> list[AdminRoute]:
         *paths_of(services),
         *(paths_of(InvocationListRoute(sources.listed)) if sources.listed else ()),
         *invocations.paths(),
+        *(paths_of(sources.signals) if sources.signals else ()),
         *(sources.batches.paths() if sources.batches else ()),
         *(ScheduleRoutes(sources.schedules).paths() if sources.schedules else ()),
         *(paths_of(sources.workers) if sources.workers else ()),

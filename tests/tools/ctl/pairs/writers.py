@@ -168,6 +168,7 @@ ROUTES = (
     *(route(f"PATCH {ONE}/{verb}", IN_PARTITION, SUBJECTS.get(verb, "<done>"),
             f"/invocations/{SUBJECTS.get(verb, '<done>')}/{verb}") for verb in VERBS),
     *(Writer(f"POST {MANY}/{verb}", f"it runs `PATCH {ONE}/{verb}` for each id") for verb in VERBS),
+    Writer(f"POST {ONE}/signals/{{signal}}", BLIND),
     route(f"DELETE {ONE}", BLIND, "<open>", "/invocations/<open>?mode=kill"),
     Writer("POST /internal/batches/apply", "the second half of the commands `invocations …`"),
 )
