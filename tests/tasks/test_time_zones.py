@@ -56,7 +56,7 @@ def test_a_zone_arrives(hint: object, value: object) -> None:
 
 
 def test_the_json_has_only_the_offset() -> None:
-    """Goal: handlers, HTTP clients and 0.13.0 read it. How: encode without the headers."""
+    """Goal: handlers and HTTP clients read it. How: encode without the headers."""
     signature = Signature(echo_of(datetime).__wrapped__, "echo")
     assert json.loads(signature.encode([BERLIN], {}).text) == {"given": BERLIN.isoformat()}
     assert json.loads(signature.encode_result(BERLIN)) == BERLIN.isoformat()
