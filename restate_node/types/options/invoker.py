@@ -15,6 +15,7 @@ from restate_node.types.options.settings import (
     duration,
     flag,
     of_kind,
+    ratio,
     reloaded,
     size,
     table,
@@ -61,9 +62,18 @@ class InvokerOptions:
     http2_idle_connection_timeout_ms: Annotated[
         int, duration("A connection without exchanges is closed after this; 0s: never.", minimum=0)
     ] = 5 * MINUTE_MS
+    http2_max_connection_age_ms: Annotated[
+        int,
+        duration(
+            "An older connection takes no more exchanges; at least 30s; 0s: never.", minimum=0
+        ),
+    ] = 5 * MINUTE_MS
+    http2_max_connection_age_jitter: Annotated[
+        float, ratio("Each connection gets up to this fraction more time.", maximum=1.0)
+    ] = 0.1
     http2_streams_per_connection_limit: Annotated[
         int, count("Exchanges at a time on one connection; the service may want fewer.", minimum=1)
-    ] = 128
+    ] = 16
     http2_initial_stream_window_size_bytes: Annotated[
         int, size("What a service may send ahead in one exchange, at least 64KiB.")
     ] = 2 * MEBIBYTE

@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from random import random
 from time import monotonic
 from typing import Final, assert_never, cast
 
@@ -178,6 +179,8 @@ class Http2Connection(asyncio.Protocol):
         self._uncredited_bytes = 0
         self._window_bytes = options.connection_window_bytes
         self._opened_s = monotonic()
+        age_ms = options.age_ms_max * (1 + options.age_jitter * random())
+        self._old_at = self.loop.time() + age_ms / 1000
         self._round_trip_s: float | None = None
         self._ready: asyncio.Future[None] = self.loop.create_future()
         self._leaving = False
@@ -241,7 +244,8 @@ class Http2Connection(asyncio.Protocol):
 
     def _count_exchange(self) -> None:
         self._opened_count += 1
-        if self._opened_count >= self.options.exchanges_per_connection_max:
+        is_old = self.loop.time() >= self._old_at
+        if is_old or self._opened_count >= self.options.exchanges_per_connection_max:
             self._leaving = True
 
     def _begin(self, stream: Http2Stream, head: RequestHead, *, has_no_body: bool) -> None:

@@ -83,6 +83,9 @@ class ServicePool:
         http1 = peer.address.http_version is HttpVersion.HTTP_1_1
         self._capacity = 1 if http1 else options.streams_max
         """The expected number of exchanges on the next connection. The last one had this many."""
+        self._connections_max = (
+            not http1 and options.http2_connections_max
+        ) or options.connections_max
         self._exchange_count = 0
         self._closed = False
         self._silence_check: asyncio.TimerHandle | None = None
@@ -107,7 +110,7 @@ class ServicePool:
         while True:
             if self._closed:
                 raise self.peer.unreachable(FailureCause.CLOSED, "this node is stopping")
-            for connection in self._connections:
+            for connection in reversed(self._connections):  # The newest most likely has room.
                 if connection.room > 0:
                     # The next in line may find room here too: one wake-up each is enough.
                     stream = connection.open_stream(head)
@@ -170,7 +173,7 @@ class ServicePool:
         # A caller that opens a connection takes a slot on it, too.
         seeking = len(self._line) + self._opening_count
         enough = self._opening_count * self._capacity
-        has_room = count < self._options.connections_max and enough < SLOTS_OPENING_MAX
+        has_room = count < self._connections_max and enough < SLOTS_OPENING_MAX
         return has_room and seeking >= enough
 
     async def _open_connection(self) -> None:

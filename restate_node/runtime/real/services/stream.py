@@ -34,6 +34,8 @@ from restate_node.runtime.timeouts import Timeouts
 
 MEBIBYTE = 1024 * 1024
 SILENCE_MS_MAX = 5_000
+CONNECTIONS_MAX = 512
+NEVER_MS = 365 * 24 * 60 * 60 * 1000
 CHUNKS_MAX = 128
 """`receive` joins at most this many frames of a grown window."""
 
@@ -53,8 +55,15 @@ class ServiceTransportOptions:
     checks that at the same interval."""
     idle_timeout_ms: int = 300_000
     """A connection without exchanges is closed after this."""
-    connections_max: int = 512
+    connections_max: int = CONNECTIONS_MAX
     """The most connections to one address."""
+    http2_connections_max: int | None = None
+    """That limit for HTTP/2, if it differs."""
+    age_ms_max: int = NEVER_MS
+    """After this, a new HTTP/2 connection takes over, and running exchanges go on. A TCP load
+    balancer can only give a new connection to a new process of the service."""
+    age_jitter: float = 0.0
+    """Each connection adds up to this fraction to its age."""
     waiting_exchanges_max: int = 32_000
     """The most exchanges that wait for a slot on a connection, for each address. It exceeds the
     number of invocations that a node runs at a time, so no attempt fails because others wait."""

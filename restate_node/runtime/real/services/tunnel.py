@@ -16,6 +16,7 @@ from typing import Final
 from restate_node.runtime.real.services.http2 import Http2Connection, Http2Stream
 from restate_node.runtime.real.services.http2_client import STREAMS_MAX, Goaway
 from restate_node.runtime.real.services.stream import (
+    NEVER_MS,
     Peer,
     ServiceConnection,
     ServiceTransportOptions,
@@ -52,6 +53,7 @@ def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOpti
     return replace(
         of_services,
         streams_max=STREAMS_MAX,
+        age_ms_max=NEVER_MS,
         exchanges_per_connection_max=EXCHANGES_MAX,
         resets_per_connection_max=EXCHANGES_MAX,
         keep_alive_interval_ms=int(PING_S * 1000),
