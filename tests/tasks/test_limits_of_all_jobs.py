@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -11,6 +12,7 @@ import restate
 
 from restate_node import Tasks
 from restate_node.client.api.open_nodes import offered
+from restate_node.roles.worker.invoker.turn_client import WAITING_RUNS_MAX
 from restate_node.tasks import JobCancelledError, node_calls
 from tests.tasks.test_deploys import both_forms as both_forms
 from tests.tasks.test_deploys import deploy, with_caller
@@ -90,6 +92,31 @@ async def test_a_first_limit_holds_for_the_backlog(world, node):
         await waiting[-1].aresult(1)
     await deploy(world, worker, old, "v3")
     await until(lambda: bookings.ended == 19, 5)
+
+
+@pytest.mark.parametrize("event", ["none", "restart", "no limit"])
+@with_caller
+async def test_a_backlog_stays_queued(world, node, event):
+    """Goal: few of its jobs have a run, the others still say why and can be cancelled, and each
+    runs once. How: 120 sends over HTTP, which lack the scope.
+    """
+    bookings = Bookings()
+    (limited, _), (plain, _) = bookings.release(concurrency=1), bookings.release()
+    worker = await world.connect(limited)
+    send = partial(node.request, "POST", "/Jobs/book/send", {"seconds": 0.2})
+    *_, last = [(await send())["invocationId"] for _ in range(120)]
+    runs = world.nodes["node-1"].partitions._context.services.slots.shares
+    assert runs.taken <= len(world.nodes["node-1"].partitions.statuses()) * (WAITING_RUNS_MAX + 2)
+    assert "Jobs.book" in str(await Shop(world, None).why(last))
+    await node.admin("PATCH", f"/invocations/{last}/cancel")
+    if event == "restart":
+        world.kill("node-1")
+        await world.restart("node-1")
+    elif event == "no limit":
+        await deploy(world, worker, plain, "v2")
+    await until(lambda: bookings.ended == 119, 60)
+    await asyncio.sleep(5)
+    assert len(bookings.starts) == 119 and (bookings.running_max == 1 or event == "no limit")
 
 
 @with_caller

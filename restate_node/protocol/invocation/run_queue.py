@@ -27,6 +27,7 @@ NAMED_LINES_MAX: Final = 1024
 """The most lines for named jobs, since callers choose the names. Beyond that, new names share the
 line of their handler."""
 NAME_CHARACTERS_MAX: Final = 256
+_PACED: Final = "/paced"
 
 HandlerName: TypeAlias = tuple[str, str]
 """Service and handler."""
@@ -39,6 +40,19 @@ def resumed_line(name: HandlerName) -> HandlerName:
     """
     service, handler = name
     return service, f"{handler}/resumed"
+
+
+def paced_line(name: HandlerName) -> HandlerName:
+    """The name of a task's separate queue for jobs that wait for a turn under its limits."""
+    service, handler = name
+    return service, f"{handler}{_PACED}"
+
+
+def task_of_paced(name: HandlerName) -> HandlerName | None:
+    """The task of a `paced_line`. None for other lines."""
+    service, handler = name
+    task = handler.removesuffix(_PACED)
+    return None if task == handler or ":" in task else (service, task)
 
 
 def cancelled_line(name: HandlerName) -> HandlerName:
@@ -97,6 +111,10 @@ class RunQueue:
     def find(self, invocation: RawInvocationId) -> QueuedRun | None:
         """The waiting run of an invocation."""
         return next((line[invocation] for line in self._lines.values() if invocation in line), None)
+
+    def is_in(self, name: HandlerName, invocation: RawInvocationId) -> bool:
+        """Whether the invocation waits in this line."""
+        return invocation in self._lines.get(name, ())
 
     def services(self) -> Iterator[tuple[str, int, int]]:
         """For each handler's queue, yield its service, its length, and since when runs wait."""

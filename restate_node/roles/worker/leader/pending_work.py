@@ -155,7 +155,7 @@ class PendingWorkCollector:
             if (record := read_invocation(store.summaries, retry)) is None:
                 continue
             target = record.target
-            cause = invoker.awaited_limit(retry, target.scope) or waits_for(store, retry, record)
+            cause = invoker.awaited_limit(retry, target) or waits_for(store, retry, record)
             if rate := rate_in(cause or ""):
                 handler = f"{target.service}/{target.handler}"
                 found = RateLimitedRetry(handler, id_text(retry), rate)
