@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import restate as sdk
+from restate.exceptions import RetryableError
 
 from restate_node import testing
 from restate_node.testing import Cluster, NotPossible, StuckError, cluster_handle, timer_tracker
@@ -95,3 +96,23 @@ def test_a_wrong_option_is_refused(options: dict[str, Any]) -> None:
     """Goal: one line with the remedy. How: a value out of range for each."""
     with pytest.raises(NotPossible, match=": use "):
         testing.run(lambda: outcome(polling(200), **options))
+
+
+async def test_an_expected_retry_logs_one_line(restate: Cluster, caplog) -> None:
+    """Goal: a provider's 429 fills no log. How: a step asks for three retries."""
+    model, answers = sdk.Service("Model"), [429, 429, 429, 200]
+
+    async def request() -> None:
+        if answers.pop(0) != 200:
+            raise RetryableError("busy\nsays the provider", retry_after=PAUSE)
+
+    @model.handler()
+    async def ask(ctx: sdk.Context) -> None:
+        await ctx.run_typed("request", request)
+
+    await restate.register(sdk.app([model]))
+    await restate.call("Model/ask")
+    assert [message.partition(" asks")[2] for message in caplog.messages] == [
+        " for a retry: busy"
+    ] * 3
+    assert "Traceback" not in caplog.text

@@ -28,6 +28,7 @@ from restate_node.types.execution.step_codes import (
 )
 
 REPORTED_CHARACTERS_MAX: Final = 4096
+REASON_CHARACTERS_MAX: Final = 300
 on_last_attempt: Final[list[Callable[[Exception], None]]] = []
 """Callbacks that get the error of a step that has no attempt left."""
 
@@ -138,12 +139,18 @@ def _serialized(step: RunningStep, result: object, serde: Any) -> bytes:
 
 
 def _log_failure(step: RunningStep, error: Exception) -> None:
-    """Log a failed step. A terminal error is the handler's own answer, so its level is INFO."""
+    """Log a failed step. A terminal error is the handler's own answer, so its level is INFO. A
+    `RetryableError` asks for a retry, so it gets one line.
+    """
     is_meant = isinstance(error, _errors().TerminalError) or should_stop()
     if is_meant and is_task(step.context.handler):
         return  # A job logs its own end.
     level = logging.INFO if is_meant else logging.ERROR
     invocation = step.context.invocation.invocation_id
+    if (reason := _reason_for_retry(error)) is not None:
+        if not is_task(step.context.handler):
+            logger.warning("the step %r of %s asks for a retry: %s", step.name, invocation, reason)
+        return
     frames = error.__traceback__
     while frames and frames.tb_next and is_own_file(frames.tb_frame.f_code.co_filename):
         frames = frames.tb_next
@@ -151,6 +158,16 @@ def _log_failure(step: RunningStep, error: Exception) -> None:
     logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=shown)
     if not is_meant and (sentry := sys.modules.get("sentry_sdk")) is not None:
         sentry.capture_exception(error)  # From release 3 on, it ignores the log by default.
+
+
+def _reason_for_retry(error: Any) -> str | None:
+    """The first line of a `RetryableError` that the user has raised. None for other errors."""
+    if (
+        not isinstance(error, _errors().RetryableError)
+        or error.status_code == UNSERIALIZABLE_RESULT
+    ):
+        return None
+    return str(error.message)[:REASON_CHARACTERS_MAX].partition("\n")[0]
 
 
 def escape_surrogates(error: Exception) -> None:

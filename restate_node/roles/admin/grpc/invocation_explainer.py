@@ -37,7 +37,7 @@ from restate_node.wire.pb.operator_pb2 import (
 
 CHAIN_MAX: Final = 8
 WAITS_MAX: Final = 20
-ENTRIES_MAX: Final = 50_000
+ENTRIES_MAX: Final = 64_000
 """The most journal entries that are read. For a longer journal, the answer names no step."""
 FAILURE_CHARACTERS_MAX: Final = 4096
 FOLLOWING_S_MAX: Final = 5.0
@@ -98,16 +98,19 @@ class InvocationExplainer:
         """The id of the invocation that blocks this one, or None.
 
         That is the holder of its key, else a callee that is failing or paused, else its first
-        callee.
+        open callee. Callees may have ended since the journal was read.
         """
         if standing.HasField("held_key"):
             return standing.blocker
-        callees = [wait.invocation for wait in standing.waits if wait.invocation]
-        for callee in callees if len(callees) > 1 else ():
+        first_open = None
+        for callee in (wait.invocation for wait in standing.waits if wait.invocation):
             row = await self._row(SYS_INVOCATION, callee, ("status", "last_failure"))
-            if row and (row["last_failure"] or row["status"] == "paused"):
+            if row is None or row["status"] == "completed":
+                continue
+            if row["last_failure"] or row["status"] == "paused":
                 return callee
-        return next(iter(callees), None)
+            first_open = first_open or callee
+        return first_open
 
     async def _standing(self, invocation: str, queued: Row) -> Standing | None:
         row = await self._row(SYS_INVOCATION, invocation, SYS_INVOCATION.names)
@@ -170,8 +173,10 @@ class InvocationExplainer:
         if standing.status in ("running", "suspended"):
             future_json = next(filter(None, map(row.get, _FUTURES)), None)
             waits = steps.awaited(parse_id_text(standing.id), future_json)
-            standing.waits.extend(waits[:WAITS_MAX])
             standing.waits_total = len(waits)
+            # The first calls of a fan-out end soonest, so the last ones are shown, too.
+            del waits[WAITS_MAX // 2 : -WAITS_MAX // 2]
+            standing.waits.extend(waits)
 
     async def _row(self, table: SqlTable, invocation: str, columns: Sequence[str]) -> Row | None:
         async with aclosing(self._rows(table, invocation, columns)) as rows:
