@@ -24,7 +24,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from enum import Enum
-from typing import TypeAlias
+from itertools import chain, zip_longest
+from typing import TypeAlias, TypeVar
 
 from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
@@ -47,6 +48,8 @@ class NotificationState(Enum):
 
 
 Known: TypeAlias = Callable[[NotificationId], NotificationState]
+_LeafStates: TypeAlias = Callable[[AwaitPoint], Iterator[NotificationState]]
+_Leaf = TypeVar("_Leaf", int, str)
 
 
 class _RaceResolved(Exception):
@@ -55,15 +58,23 @@ class _RaceResolved(Exception):
 
 def is_runnable(point: AwaitPoint, known: Known) -> bool:
     """Whether the handler can resume with the known notifications."""
-    try:
-        return _state(point, known) is not NotificationState.PENDING
-    except _RaceResolved:
-        return True
+    return _is_decided(point, lambda node: map(known, _leaves(node)))
 
 
 def wakes(point: AwaitPoint, arrived: NotificationId, known: Known) -> bool:
-    """Whether a notification that has just arrived ends the wait. `known` already includes it."""
-    return arrived == SignalIndex(CANCEL_SIGNAL) or is_runnable(point, known)
+    """Whether a notification that has just arrived ends the wait. `known` already includes it.
+
+    The point MUST not have been runnable before. Then no other leaf decides a race, so each node is
+    searched only up to its first pending leaf.
+    """
+
+    def up_to_pending(node: AwaitPoint) -> Iterator[NotificationState]:
+        for state in map(known, chain(_outwards(node, arrived), _leaves(node))):
+            yield state
+            if state is NotificationState.PENDING:
+                return
+
+    return arrived == SignalIndex(CANCEL_SIGNAL) or _is_decided(point, up_to_pending)
 
 
 def is_hopeless(point: AwaitPoint) -> bool:
@@ -104,14 +115,39 @@ def _leaves(point: AwaitPoint) -> Iterator[NotificationId]:
     yield from map(SignalName, point.named_signals)
 
 
-def _children(point: AwaitPoint, known: Known) -> Iterator[NotificationState]:
-    yield from map(known, _leaves(point))
-    for nested in point.nested:
-        yield _state(nested, known)
+def _outwards(point: AwaitPoint, start: NotificationId) -> Iterator[NotificationId]:
+    """The node's leaves of one kind, from `start` to both sides. Nothing if it lacks `start`.
+
+    In any order of arrival, a search from there finds a pending one after about log n look-ups on
+    average. A search from the first leaf would need n.
+    """
+    match start:
+        case CompletionId(number):
+            return map(CompletionId, _around(point.completions, number))
+        case SignalIndex(number):
+            return map(SignalIndex, _around(point.signals, number))
+        case SignalName(name):
+            return map(SignalName, _around(point.named_signals, name))
 
 
-def _state(point: AwaitPoint, known: Known) -> NotificationState:
-    children = set(_children(point, known))
+def _around(values: tuple[_Leaf, ...], start: _Leaf) -> Iterator[_Leaf]:
+    try:
+        at = values.index(start)
+    except ValueError:
+        return
+    for pair in zip_longest(range(at, -1, -1), range(at + 1, len(values))):
+        yield from (values[index] for index in pair if index is not None)
+
+
+def _is_decided(point: AwaitPoint, leaves: _LeafStates) -> bool:
+    try:
+        return _state(point, leaves) is not NotificationState.PENDING
+    except _RaceResolved:
+        return True
+
+
+def _state(point: AwaitPoint, leaves: _LeafStates) -> NotificationState:
+    children = {*leaves(point), *(_state(nested, leaves) for nested in point.nested)}
     if children & _DECIDES[point.combinator]:
         raise _RaceResolved
     if NotificationState.PENDING in children or point.combinator is Combinator.FIRST_COMPLETED:

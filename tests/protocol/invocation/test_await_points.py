@@ -119,6 +119,42 @@ def test_news_never_puts_to_sleep(
         assert runnable(point, " ".join(f"{number}{sign}" for number, sign in more.items()))
 
 
+@given(POINTS, st.permutations(range(1, 10)), st.sets(st.integers(1, 9)))
+def test_an_arrival_wakes_exactly_a_runnable_point(
+    point: AwaitPoint, order: list[int], failed: set[int]
+) -> None:
+    """Goal: replicas of all releases wake at the same record. How: any tree, in any order."""
+    there: dict[NotificationId, NotificationState] = {}
+
+    def look_up(identity: NotificationId) -> NotificationState:
+        return there.get(identity, NotificationState.PENDING)
+
+    for number in order:
+        if is_runnable(point, look_up):
+            return
+        state = NotificationState.FAILURE if number in failed else NotificationState.SUCCESS
+        there[CompletionId(number)] = state
+        assert wakes(point, CompletionId(number), look_up) is is_runnable(point, look_up)
+
+
+@pytest.mark.parametrize("combinator", [EACH, ALL])
+@pytest.mark.parametrize("stride", [1, -1, 389])
+def test_a_fan_out_needs_few_look_ups(combinator: Combinator, stride: int) -> None:
+    """Goal: a suspended fan-out is not quadratic. How: count the look-ups for 1,000 results."""
+    calls = AwaitPoint(tuple(range(1000)), combinator=combinator)
+    point = AwaitPoint(signals=(CANCEL.number,), nested=(calls,))
+    there, asked = set[NotificationId](), list[NotificationId]()
+
+    def look_up(identity: NotificationId) -> NotificationState:
+        asked.append(identity)
+        return NotificationState.SUCCESS if identity in there else NotificationState.PENDING
+
+    for count in range(1, 1001):
+        there.add(arrived := CompletionId(count * stride % 1000))
+        assert wakes(point, arrived, look_up) is (count == 1000)
+    assert len(asked) < 20_000
+
+
 def has_empty_race(point: AwaitPoint) -> bool:
     """A race without runners, anywhere in the tree."""
     runners = (*notifications(point), *point.nested)
