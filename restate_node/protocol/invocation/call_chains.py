@@ -27,6 +27,9 @@ from restate_node.types.execution.journal_commands import WorkflowTarget
 DEPTH_MAX: Final = 64
 """The most callers that are followed upwards. A handler that sends to itself makes a chain of any
 length."""
+WAITING: Final = ("scheduled", "pending", "ready")
+"""The statuses in which an invocation waits for its time, a key, a slot or a worker."""
+_STOP_RANKS: Final = {status: rank for rank, status in enumerate(WAITING)}
 _REACHED: Final[Mapping[BatchAction, tuple[str, ...]]] = {
     BatchAction.CANCEL: ("call",),
     BatchAction.KILL: ("call",),
@@ -115,6 +118,25 @@ def _had(row: ChainRow, action: BatchAction) -> bool:
     if action is BatchAction.RESTART:
         return row.restarted_as is not None
     return action is BatchAction.CANCEL and row.stop_reason is not None
+
+
+def in_stop_order(rows: list[ChainRow]) -> list[ChainRow]:
+    """Order rows for a cancel or a kill, so that no invocation ends before those that wait for it.
+
+    `rows` are oldest first. Those that wait come first, and among equals the newest.
+    """
+    newest_first = reversed(rows)
+    return sorted(newest_first, key=lambda row: _STOP_RANKS.get(row.status, len(WAITING)))
+
+
+def callers_among(
+    candidates: list[ChainRow], rows: list[ChainRow], action: BatchAction
+) -> list[ChainRow]:
+    """The candidates that are callers of the rows, directly or through other candidates."""
+    left = {row.id: row for row in candidates}
+    while rows:
+        rows = [above for row in rows if (above := left.pop(row.caller(action) or "", None))]
+    return [row for row in candidates if row.id not in left]
 
 
 def held_back(callees: Iterable[ChainRow], known: Mapping[str, ChainRow]) -> Iterator[str]:

@@ -37,7 +37,7 @@ def late_report_counts(
     return record.with_(stage=Stage.INVOKED, run=record.run - 1)
 
 
-@mutant(invocation_control, "stop")
+@mutant(invocation_control, "stop_run")
 def pause_is_only_said(*arguments: Any) -> InvocationRecord:
     """An operator gets the answer that an invocation is paused, but it continues (P13)."""
     *_, record, _stage = arguments

@@ -28,3 +28,5 @@ class TimerKind(IntEnum):
     """The scheduler of flow control continues. The id is that of a counter, or zero."""
     RETRY = 10
     """An invocation in a scope has backed off for long enough."""
+    RELEASE = 11
+    """A reservation is renewed or ends; `invocation` is its id. Since format 13."""

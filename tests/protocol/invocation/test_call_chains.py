@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.invocation.call_chains import ChainRow, callers, held_back, is_covered
+from restate_node.protocol.invocation.call_chains import (
+    ChainRow,
+    callers,
+    callers_among,
+    held_back,
+    in_stop_order,
+    is_covered,
+)
 from restate_node.types.execution.batches import BatchAction
 
 STATES = {
@@ -74,3 +81,21 @@ def test_a_circle_ends() -> None:
     """Goal: an id that was used again does not make an invocation its own caller."""
     rows = {id: ChainRow(id, "running", above, "call") for id, above in ("ab", "ba")}
     assert [row.id for row in callers(rows["a"], BatchAction.KILL, rows)] == ["b"]
+
+
+def test_a_stop_begins_with_the_newest_that_wait() -> None:
+    """Goal: no invocation ends before one that could get its key, its slot or its worker."""
+    statuses = ["running", "pending", "ready", "suspended", "pending", "scheduled"]
+    rows = [ChainRow(str(age), status) for age, status in enumerate(statuses)]
+    assert "".join(row.id for row in in_stop_order(rows)) == "541230"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("open call open call open", "ab"), ("open send open call open", "b")],
+)
+def test_callers_among_candidates(text: str, expected: str) -> None:
+    """Goal: a batch that takes only some calls still takes each by way of its caller."""
+    *candidates, last = chain(text).values()
+    found = callers_among(candidates, [last], BatchAction.CANCEL)
+    assert "".join(row.id for row in found) == expected

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import assert_never
 
 from restate_node.protocol.partition.apply_context import ApplyContext
+from restate_node.protocol.partition.invocations.reservations import stop_of_callees
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.journal_table import read_stop
 from restate_node.types.execution.invocations import (
     Caller,
     Invocation,
@@ -14,7 +16,7 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.journal import CANCEL_SIGNAL, Entry, SignalIndex
 from restate_node.types.execution.journal_commands import (
     Attach,
     Call,
@@ -32,7 +34,7 @@ from restate_node.types.partition_keys import (
     partition_key_of_scope,
 )
 from restate_node.types.texts import textual_ids
-from restate_node.types.wal import AttachTo, Invoke, Notify
+from restate_node.types.wal import AttachTo, CancelCall, Invoke, Notify
 
 
 def call(
@@ -69,11 +71,19 @@ def seed_of(callee: RawInvocationId, caller: RawInvocationId, number: int) -> in
     return digest & 0xFFFF_FFFF_FFFF_FFFF
 
 
-def send_signal(context: ApplyContext, meaning: SendSignal) -> None:
+def send_signal(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    meaning: SendSignal,
+) -> None:
     """Send a signal. The sender gets no answer."""
     signal = context.codec.signal(meaning.signal, meaning.outcome)
-    key = partition_key_of_id(meaning.invocation)
-    context.send(key, Notify(meaning.invocation, signal))
+    command = Notify(meaning.invocation, signal)
+    is_cancellation = meaning.signal == SignalIndex(CANCEL_SIGNAL)
+    if is_cancellation and (cancelled := read_stop(context.rows, invocation)):
+        command = CancelCall(meaning.invocation, signal, stop_of_callees(cancelled.stop, record))
+    context.send(partition_key_of_id(meaning.invocation), command)
 
 
 def attach(

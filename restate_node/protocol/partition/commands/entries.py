@@ -59,7 +59,7 @@ def perform(
         case does.Call():
             return record, call(context, invocation, record, meaning, callee)
         case does.SendSignal():
-            send_signal(context, meaning)
+            send_signal(context, invocation, record, meaning)
             return record, []
         case does.Attach():
             attach(context, invocation, record, meaning)

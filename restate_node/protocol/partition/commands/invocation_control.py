@@ -23,16 +23,25 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     delete_journal,
     forget,
     notify,
+    owner_of,
     run,
-    stop,
     update,
 )
+from restate_node.protocol.partition.invocations.lifecycle import stop as stop_run
 from restate_node.protocol.partition.invocations.operations import (
     is_restarted,
     note_operation,
     note_restart,
     paused_by,
     restarted_as,
+)
+from restate_node.protocol.partition.invocations.reservations import (
+    SINGLE_REQUESTS,
+    note_progress,
+    reserve_key,
+    reserve_slot,
+    stop_of_callees,
+    stop_of_run,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.invocations.termination import ended_by, marked, stop_of
@@ -44,10 +53,13 @@ from restate_node.protocol.partition.rows.invocation_table import (
     write_invocation,
 )
 from restate_node.protocol.partition.rows.journal_table import (
+    CancellingStop,
     journal_of,
     read_notification,
     write_event,
+    write_stop,
 )
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECKS
 from restate_node.types.execution.invocations import (
     CANCELLED,
@@ -73,16 +85,20 @@ from restate_node.types.wal import (
     ApplyControl,
     ApplyControlAs,
     EndCancelledJob,
+    KillCall,
     Restart,
     Terminate,
 )
 
+KILLED_AT_ONCE_MAX: Final = 32
+"""With more open calls, each is killed by a record of its own, also on the caller's partition. All
+replicas MUST use the same value."""
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
 def operate(context: ApplyContext, command: ApplyControl) -> None:
     """Execute or refuse an operator's request, such as a kill, and send the caller the result."""
-    _execute(context, command)
+    _execute(context, command, SINGLE_REQUESTS)
 
 
 def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
@@ -97,7 +113,7 @@ def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
     if record is not None and (status := _repetition(context, command, record)) is not None:
         context.effects.append(OperationApplied(request.ticket, status, restarted_as(record)))
         return
-    status = _execute(context, request)
+    status = _execute(context, request, command.batch)
     if status in _CHANGED and (record := find_invocation(context.rows, invocation)) is not None:
         record = marked(context.rows, invocation, record).with_(batch=command.batch)
         is_awaited = record.caller is not None and record.caller.completion is not None
@@ -127,11 +143,11 @@ def _repetition(
     return ControlStatus.DONE if is_own else ControlStatus.ALREADY
 
 
-def _execute(context: ApplyContext, command: ApplyControl) -> ControlStatus:
+def _execute(context: ApplyContext, command: ApplyControl, stop: int) -> ControlStatus:
     record = find_invocation(context.rows, command.invocation)
     wanted = command.new_invocation if command.control is ControlAction.RESTART_AS_NEW else None
     is_repeated = wanted is not None and read_invocation(context.rows, wanted) is not None
-    status = ControlStatus.NOT_FOUND if record is None else _operate(context, command, record)
+    status = ControlStatus.NOT_FOUND if record is None else _operate(context, command, record, stop)
     if isinstance(command, Restart) and status is ControlStatus.ACCEPTED:
         return status  # The partition of the workflow's new key decides.
     new = wanted if status is ControlStatus.DONE else None
@@ -148,7 +164,8 @@ def terminated(context: ApplyContext, command: Terminate) -> None:
     """Kill an invocation because its caller was killed."""
     record = read_invocation(context.rows, command.invocation)
     if record is not None and record.stage is not Stage.COMPLETED:
-        terminate(context, command.invocation, record, KILLED)
+        stop = command.stop if isinstance(command, KillCall) else None
+        terminate(context, command.invocation, record, KILLED, stop)
 
 
 def end_cancelled_job(context: ApplyContext, command: EndCancelledJob) -> None:
@@ -162,25 +179,58 @@ def end_cancelled_job(context: ApplyContext, command: EndCancelledJob) -> None:
 
 
 def terminate(
-    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    failure: Failure,
+    stop: int | None = None,
 ) -> None:
     """End the invocation at once, and kill the calls that it waits for.
 
-    An invocation that has not begun is also deleted, so that its key can be used again.
+    An invocation that has not begun is also deleted, so that its key can be used again. `stop`
+    is as in `invocations.reservations`.
     """
+    if not context.has(Feature.RESERVATIONS):
+        stop = None
     if not record.has_begun:
         record = record.with_(retention=Retention(0, 0))
     if record.stage is Stage.INVOKED:
         context.effects.append(StopRun(invocation))
     # Most invocations of a backlog have only their input, so they need no scan.
-    for callee in _open_calls(context, invocation) if record.entries > 1 else ():
-        context.send(partition_key_of_id(callee), Terminate(callee))
+    if record.entries > 1:
+        _kill_calls(context, invocation, record, stop)
+    if stop is not None:
+        note_progress(context, invocation, stop)
+        if record.target.kind.is_exclusive:
+            reserve_key(context, invocation, owner_of(invocation, record), stop)
+        is_running = record.target.scope and record.stage is Stage.INVOKED
+        # Otherwise `complete` would reserve the slots a second time.
+        if is_running and stop_of_run(context, invocation, record) is None:
+            reserve_slot(context, invocation, stop)
     reason = TerminationKind.KILLED if failure is KILLED else TerminationKind.CANCELLED
     complete(context, invocation, ended_by(context, invocation, record, reason), failure)
 
 
+def _kill_calls(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int | None
+) -> None:
+    callees = _open_calls(context, invocation)
+    if stop is None:
+        for callee in callees:
+            context.send(partition_key_of_id(callee), Terminate(callee))
+        return
+    send = context.send if len(callees) <= KILLED_AT_ONCE_MAX else context.send_later
+    # The newest calls are those that wait, also for a worker, whose slots cannot be reserved.
+    for callee in reversed(callees):
+        send(partition_key_of_id(callee), KillCall(callee, stop_of_callees(stop, record)))
+
+
 def cancel(
-    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, signal: Entry
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    signal: Entry,
+    stop: int | None,
 ) -> ControlStatus:
     """Cancel an invocation.
 
@@ -188,8 +238,11 @@ def cancel(
     work. A paused invocation is resumed for that.
     """
     if not record.has_begun:
-        terminate(context, invocation, record, CANCELLED)
+        terminate(context, invocation, record, CANCELLED, stop)
         return ControlStatus.DONE
+    if stop is not None and context.has(Feature.RESERVATIONS):
+        note_progress(context, invocation, stop)
+        context.put(write_stop(invocation, CancellingStop(stop, record.run)))
     context.put(*write_retry_time(context.rows, invocation, record, None))
     record = notify(context, invocation, record, signal)
     if record.stage in (Stage.PAUSED, Stage.READY):
@@ -200,7 +253,7 @@ def cancel(
 
 
 def _operate(
-    context: ApplyContext, command: ApplyControl, record: InvocationRecord
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord, stop: int
 ) -> ControlStatus:
     invocation, has_ended = command.invocation, record.stage is Stage.COMPLETED
     match command.control:
@@ -217,11 +270,11 @@ def _operate(
         ) if has_ended:
             return ControlStatus.NOT_RUNNING
         case ControlAction.KILL:
-            terminate(context, invocation, record, KILLED)
+            terminate(context, invocation, record, KILLED, stop)
             return ControlStatus.DONE
         case ControlAction.CANCEL:
             signal = context.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
-            return cancel(context, invocation, record, signal)
+            return cancel(context, invocation, record, signal, stop)
         case ControlAction.PAUSE:
             return _pause(context, invocation, record)
         case ControlAction.RESUME:
@@ -248,7 +301,7 @@ def _pause(
             event = paused_by_hand(context.rows, invocation, record, context.now_ms)
             context.put(write_event(invocation, record.events, event))
             noted = record.with_(events=record.events + 1)
-            stop(context, invocation, noted, Stage.PAUSED)
+            stop_run(context, invocation, noted, Stage.PAUSED)
             return ControlStatus.DONE
         case _:
             return ControlStatus.NOT_RUNNING
@@ -326,5 +379,6 @@ COMMANDS: Final[Commands] = {
     Restart: operate,
     ApplyBatchControl: operate_in_batch,
     Terminate: terminated,
+    KillCall: terminated,
     EndCancelledJob: end_cancelled_job,
 }

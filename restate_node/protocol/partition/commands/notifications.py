@@ -7,6 +7,7 @@ from typing import Final, assert_never
 from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.flow import retry
 from restate_node.protocol.partition.commands.invocation_control import cancel
+from restate_node.protocol.partition.commands.reservations import renew_or_release
 from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value, has_pieces
 from restate_node.protocol.partition.effects import OperationApplied
@@ -34,6 +35,7 @@ from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
     AttachTo,
+    CancelCall,
     FireTimer,
     JoinCall,
     Notify,
@@ -55,7 +57,8 @@ def take_signal(context: ApplyContext, command: Notify) -> None:
     elif isinstance(record, ExtendedRecord) and record.ignores_cancellation:
         update(context, command.invocation, record, ignores_cancellation=False)
     else:
-        cancel(context, command.invocation, record, command.signal)
+        stop = command.stop if isinstance(command, CancelCall) else None
+        cancel(context, command.invocation, record, command.signal, stop)
 
 
 def take_signal_in_pieces(context: ApplyContext, command: NotifyInPieces) -> None:
@@ -124,6 +127,8 @@ def fire_timer(context: ApplyContext, command: FireTimer) -> None:
             context.flow.timer_fired(timer)
         case TimerKind.RETRY:
             retry(context, timer)
+        case TimerKind.RELEASE:
+            renew_or_release(context, timer)
         case TimerKind.SLEEP:
             kind = MessageType.SLEEP_COMPLETION
             response = Respond(timer.invocation, timer.number, kind, None, timer.waiter_seed)
@@ -176,6 +181,7 @@ def _forget(context: ApplyContext, timer: Timer) -> None:
 COMMANDS: Final[Commands] = {
     Respond: take_response,
     Notify: take_signal,
+    CancelCall: take_signal,
     NotifyInPieces: take_signal_in_pieces,
     FireTimer: fire_timer,
     AttachTo: attach_to,

@@ -122,6 +122,25 @@ class Scheduler:
             self._leave(queue, ticket)
         self._update_queue(queue, slots=(phase is Phase.RUNNING) - (former is Phase.RUNNING))
 
+    def reserve(self, invocation: RawInvocationId) -> bytes | None:
+        """Count the slots of a running invocation once more, so that they stay taken after it.
+
+        Returns the counter to `release`. If nothing waits in the scope, returns None instead.
+        """
+        counters = self._tree.counters(self._tree.get(Queue, self.ticket(invocation).queue))
+        if not counters[0].waiting_queues:
+            return None
+        for counter in counters:
+            counter.running += 1
+        return counters[-1].key
+
+    def release(self, counter_key: bytes, slots: int) -> None:
+        """Free slots that `reserve` has taken."""
+        counters = self._tree.counters(self._tree.get(Counter, counter_key))
+        for counter in counters:
+            counter.running -= slots
+        self._update(counters)
+
     def pause(self, queue_id: bytes, is_paused: bool) -> None:
         """Pause or resume a queue, if it exists."""
         if (queue := self._tree.find(Queue, QUEUE + queue_id)) is not None:

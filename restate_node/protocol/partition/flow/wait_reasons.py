@@ -12,6 +12,7 @@ from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.reservation_table import is_reservation
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.execution.attempts import CONCURRENCY_LIMITED, RATE_LIMITED
 from restate_node.types.execution.invocations import RawInvocationId, id_text
@@ -71,7 +72,8 @@ def waits_for(
             owner = owner_of(invocation, record)
             holder = read_lock(tables, owner)
             assert holder is not None, "an inbox is empty while its key is free"
-            return f"object `{owner.service}/{owner.key}`: {id_text(holder)} holds it"
+            name = "a kill or cancellation" if is_reservation(holder) else id_text(holder)
+            return f"object `{owner.service}/{owner.key}`: {name} holds it"
         case Stage.INBOXED | Stage.READY:
             return _in_queue(tables, invocation)
         case Stage.INVOKED | Stage.COMPLETED:

@@ -20,6 +20,11 @@ from restate_node.protocol.partition.effects import (
     RunInvocation,
     StopRun,
 )
+from restate_node.protocol.partition.invocations.reservations import (
+    reserve_key,
+    reserve_slot,
+    stop_of_run,
+)
 from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.invocations.stream_commits import end_stream
 from restate_node.protocol.partition.invocations.termination import with_final_stop
@@ -38,6 +43,7 @@ from restate_node.protocol.partition.rows.journal_table import (
     NOTIFICATION,
     read_entry,
     read_notification,
+    read_stop,
     without_entries,
     write_entry,
     write_notification,
@@ -110,6 +116,8 @@ def move(
     assert stage in STAGES[record.stage].successors, f"{stage.name} after {record.stage.name}"
     assert phase in STAGES[stage].phases, f"{phase.name} while {stage.name}"
     if record.target.scope and phase is not Phase.RUNNING:  # only the scheduler gives out slots
+        if (cancelling := stop_of_run(context, invocation, record)) is not None:
+            reserve_slot(context, invocation, cancelling)
         context.flow.move(invocation, phase, due_ms)
     changed = replace(record, stage=stage, modified_at_ms=context.now_ms, **changes)
     context.put(write_invocation(invocation, changed))
@@ -373,8 +381,14 @@ def _pass_on(
     """Remove the invocation from its object's inbox, or pass its lock to the next one waiting."""
     if record.inbox_number is not None and record.stage is Stage.INBOXED:
         context.put(write_inbox(owner, record.inbox_number, None))
-    if read_lock(context.rows, owner) != invocation:
-        return
+    if record.entries > record.commands and (cancelled := read_stop(context.rows, invocation)):
+        reserve_key(context, invocation, owner, cancelled.stop)
+    if read_lock(context.rows, owner) == invocation:
+        pass_key_on(context, owner)
+
+
+def pass_key_on(context: ApplyContext, owner: StateOwner) -> None:
+    """Give an object's key to the first invocation in its inbox, or free it."""
     following = _take_next(context, owner)
     context.put(write_lock(owner, following))
     if following is not None:

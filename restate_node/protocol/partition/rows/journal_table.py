@@ -43,6 +43,7 @@ HEAD_BYTES: Final = _HEAD.size
 """What the row of an entry has before its payload."""
 _COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
 _PASSED_EVENT: Final = b"\x03"
+_STOP: Final = b"\x04"
 
 
 class JournalRow(msgspec.Struct, frozen=True, gc=False):
@@ -69,6 +70,14 @@ class CountedEvent(EventRecord, frozen=True):
     """
 
     counts: FailureCounts | None = None
+
+
+class CancellingStop(msgspec.Struct, frozen=True, array_like=True):
+    """The stop that has cancelled an invocation (`invocations.reservations`). Since format 13."""
+
+    stop: int
+    run: int
+    """The invocation's run at that time."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -157,6 +166,20 @@ def read_passed_event(tables: TableReader, invocation: RawInvocationId) -> Invoc
         return None if raw is None else msgspec.msgpack.decode(raw, type=Invocation)
     except UNDECODABLE as error:
         raise CorruptTable(f"the event kept for {id_text(invocation)}: {error}") from None
+
+
+def write_stop(invocation: RawInvocationId, cancelled: CancellingStop) -> Mutation:
+    """Store which stop has cancelled an invocation. The row is deleted with its notifications."""
+    return Mutation(NOTIFICATION + invocation + _STOP, _encode(cancelled))
+
+
+def read_stop(tables: TableReader, invocation: RawInvocationId) -> CancellingStop | None:
+    """The last stop that has cancelled the invocation, if any. Raises CorruptTable."""
+    raw = tables.get(NOTIFICATION + invocation + _STOP)
+    try:
+        return None if raw is None else msgspec.msgpack.decode(raw, type=CancellingStop)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"the stop of {id_text(invocation)}: {error}") from None
 
 
 def write_event(invocation: RawInvocationId, number: int, event: EventRecord) -> Mutation:

@@ -19,6 +19,7 @@ from restate_node.protocol.partition.rows.queue_table import (
     decode_waiting,
     read_patch,
 )
+from restate_node.protocol.partition.rows.reservation_table import is_reservation
 from restate_node.protocol.partition.rows.tables import STATE, StateOwner, owner_in
 from restate_node.roles.worker.queries.fields import (
     KEY,
@@ -93,6 +94,7 @@ _INBOX_COLUMNS: Final[Columns] = {
 }
 
 _HOLDER_COLUMNS: Final[Columns] = {**_OWNER_COLUMNS, "invocation_id": HOLDER.map(id_text)}
+_IS_INVOCATION: Final = HOLDER.map(lambda holder: not is_reservation(holder))
 
 _OUTCOME: Final = VALUE.map(lambda row: decode_promise(row).outcome)
 _SUCCESS: Final = _OUTCOME.map(lambda one: one.value if isinstance(one, Success) else None)
@@ -111,7 +113,7 @@ _by_owner: Final = partial(TableLayout, by_invocation=False)
 LAYOUTS: Final = (
     _by_owner(sql.STATE, STATE, _STATE_COLUMNS, contents=frozenset(["value", "value_utf8"])),
     _by_owner(sql.SYS_INBOX, INBOX, _INBOX_COLUMNS),
-    _by_owner(sql.SYS_KEYED_SERVICE_STATUS, LOCK, _HOLDER_COLUMNS),
+    _by_owner(sql.SYS_KEYED_SERVICE_STATUS, LOCK, _HOLDER_COLUMNS, is_row=_IS_INVOCATION),
     _by_owner(
         sql.SYS_PROMISE,
         PROMISE,

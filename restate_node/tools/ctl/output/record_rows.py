@@ -59,7 +59,12 @@ _OTHER_IDS: Final = frozenset(["ticket", "producer"])
 _ONLY_IN_JSON: Final = re.compile(
     "ticket|.*_seed|created_at_ms|retention|trace|key_range|ty|error_stacktrace|.*_id_completion_id"
 )
-_TIMERS_OF_OTHERS: Final = (TimerKind.FORGET_VALUE, TimerKind.SCHEDULE, TimerKind.ADMIT)
+_TIMERS_OF_OTHERS: Final = (
+    TimerKind.FORGET_VALUE,
+    TimerKind.SCHEDULE,
+    TimerKind.ADMIT,
+    TimerKind.RELEASE,
+)
 _TIME_MS_MAX: Final = 253_402_300_800_000
 """The year 10000, where Python's dates end."""
 _TIME_WIDTHS: Final = {TimeFormat.HUMAN: 14, TimeFormat.ISO8601: 29, TimeFormat.RFC2822: 31}

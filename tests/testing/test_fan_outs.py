@@ -1,0 +1,86 @@
+"""The controls of large fan-outs, with a real SDK on whole clusters in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+import restate as sdk
+
+from restate_node.testing import Cluster, HandlerFailed
+
+pytestmark = pytest.mark.medium
+
+CALLS = 150
+HOUR = timedelta(hours=1)
+
+payroll = sdk.Service("Payroll")
+account = sdk.VirtualObject("Account")
+model = sdk.Service("Model")
+begun: list[int] = []
+
+
+@pytest.fixture(autouse=True)
+def no_earlier_calls() -> None:
+    begun.clear()
+
+
+async def work(number: int) -> None:
+    begun.append(number)
+    await asyncio.sleep(30)
+
+
+@account.handler()
+async def debit(ctx: sdk.ObjectContext, number: int) -> None:
+    await ctx.run_typed("debit", lambda: begun.append(number))
+    await ctx.sleep(HOUR)
+
+
+@model.handler()
+async def ask(ctx: sdk.Context, number: int) -> None:
+    await ctx.run_typed("ask", work, number=number)
+
+
+@payroll.handler()
+async def through(ctx: sdk.Context, number: int) -> None:
+    await ctx.object_call(debit, "firm", number)
+
+
+@payroll.handler()
+async def pay(ctx: sdk.Context, line: str) -> None:
+    def call(number: int) -> sdk.RestateDurableFuture[None]:
+        if line == "key":
+            return ctx.object_call(debit, "firm", number)
+        if line == "slot":
+            return ctx.scope("model").service_call(ask, number)
+        return ctx.service_call(through, number)
+
+    await sdk.gather(*map(call, range(CALLS)))
+
+
+APP = sdk.app([payroll, account, model])
+
+
+async def open_calls(restate: Cluster) -> int:
+    return sum(one.status != "completed" for one in await restate.invocations())
+
+
+@pytest.mark.restate(app=APP, partitions=4)
+@pytest.mark.parametrize("line", ["key", "slot", "key of grandchildren"])
+@pytest.mark.parametrize("action", ["cancel", "kill"])
+async def test_the_end_of_a_caller_starts_nothing(restate: Cluster, action: str, line: str) -> None:
+    """Goal: none of its waiting calls begins, and a call of somebody else runs afterwards."""
+    await restate.set_rule("model", concurrency=1)
+    caller = await restate.send("Payroll/pay", line)
+    await restate.time.advance(5)
+    if line == "slot":
+        await restate.send("Model/ask", -1, scope="model")
+    else:
+        await restate.send("Account/firm/debit", -1)
+    [holder] = begun
+    await (caller.kill() if action == "kill" else caller.cancel())
+    with pytest.raises(HandlerFailed):
+        await caller.attach()
+    await restate.time.advance(10)
+    assert (begun, await open_calls(restate)) == ([holder, -1], 1)
