@@ -62,6 +62,7 @@ _BY_ID: Final = (
     journal_table.EVENT,
     workflow_transfer_table.CARRIED,
     stream_table.STREAM,
+    promise_table.EXPIRY,
     reservation_table.RESERVATION,
     tree.COUNTER,
     tree.QUEUE,

@@ -41,6 +41,7 @@ RECORDS: Final[dict[bytes, Any]] = {
     journal_table.EVENT: journal_table.EventRecord,
     outbox_table.OUTBOX: outbox_table.OutboxMessage,
     promise_table.PROMISE: promise_table.PromiseRecord,
+    promise_table.EXPIRY: promise_table.PromisesExpiry,
     queue_table.STATE_PATCH: queue_table.StatePatch,
     schedule_table.SCHEDULE: ScheduleRecord,
     value_table.VALUE: value_table.ValueRecord,

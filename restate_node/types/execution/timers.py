@@ -22,6 +22,9 @@ class TimerKind(IntEnum):
     FORGET_JOURNAL = 3
     FORGET_VALUE = 4
     """A large value without holders is deleted; `invocation` is its reference."""
+    FORGET_PROMISES = 5
+    """The promises of a workflow without a run are deleted; `invocation` is the id that its run
+    would have. Since format 13."""
     SCHEDULE = 8
     """The next moment of a schedule; `invocation` is the schedule's address. Since format 2."""
     ADMIT = 9

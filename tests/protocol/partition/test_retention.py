@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.protocol.partition.rows.tables import write_format
 from restate_node.types import wal
-from restate_node.types.data_format import HIGHEST_FORMAT
+from restate_node.types.data_format import HIGHEST_FORMAT, Format
 from restate_node.types.execution.invocations import (
     ANSWER_KEPT_MS,
     CANCELLED,
@@ -16,6 +16,7 @@ from restate_node.types.execution.invocations import (
     Retention,
     raw_id,
 )
+from restate_node.types.execution.journal import MessageType
 from restate_node.types.execution.progress import Callee, ProposedEntry
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.messages.invocations import ControlAction
@@ -123,3 +124,16 @@ def test_a_repeated_request_revives_no_cancelled_call(book: Ledger) -> None:
     wait(book, ANSWER_KEPT_MS - 1)
     book.call(sdk.service(), seed=1, invocation=call)
     assert book.outcome(call) == CANCELLED
+
+
+@pytest.mark.parametrize("written", [Format.TWELFTH, Format.THIRTEENTH])
+def test_only_format_13_answers_the_waiters_of_deleted_promises(written: Format) -> None:
+    """Goal: replicas of the former release compute the same rows. How: a purge."""
+    book = Ledger()
+    book.rows.write([write_format(book.partition.id, written)])
+    workflow, waiter = book.call(sdk.workflow()), book.call(sdk.workflow_shared())
+    book.report(waiter, sdk.get_promise("link", 1))
+    book.finish(workflow)
+    book.write(0, wal.ApplyControl(b"", workflow, ControlAction.PURGE))
+    is_answered = MessageType.GET_PROMISE_COMPLETION in book.kinds(waiter)
+    assert is_answered is (written is Format.THIRTEENTH)

@@ -7,6 +7,7 @@ from typing import Final, assert_never
 from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.flow import retry
 from restate_node.protocol.partition.commands.invocation_control import cancel
+from restate_node.protocol.partition.commands.promises import forget_promises
 from restate_node.protocol.partition.commands.reservations import renew_or_release
 from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value, has_pieces
@@ -135,6 +136,8 @@ def fire_timer(context: ApplyContext, command: FireTimer) -> None:
             take_response(context, response)
         case TimerKind.FORGET | TimerKind.FORGET_JOURNAL:
             _forget(context, timer)
+        case TimerKind.FORGET_PROMISES:
+            forget_promises(context, timer)
         case TimerKind.FORGET_VALUE:
             forget_value(context, timer)
         case TimerKind.SCHEDULE:

@@ -1,21 +1,36 @@
-"""Promises of a workflow: completed once, by any of its handlers, and awaited by any."""
+"""Promises of a workflow: completed once, by any of its handlers, and awaited by any.
+
+Promises are deleted with their workflow's run. Handlers may also use them while there is no run:
+before it begins, or after it was removed. Such promises expire a retention after the last of them
+was completed, so that a late answer does not count for a later run with the same key. The leader
+supplies the retention (`roles.worker.leader.promise_expiry`).
+"""
 
 from __future__ import annotations
 
-from restate_node.protocol.partition.apply_context import ApplyContext
+import sys
+from typing import Final
+
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.calls import resolve
-from restate_node.protocol.partition.invocations.lifecycle import owner_of, respond
+from restate_node.protocol.partition.effects import PromisesWithoutRun
+from restate_node.protocol.partition.invocations.lifecycle import delete_promises, owner_of, respond
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
 from restate_node.protocol.partition.rows.promise_table import (
     PromiseRecord,
+    PromisesExpiry,
     PromiseWaiter,
     TimestampedPromise,
+    promises_of,
+    read_expiry,
     read_promise,
+    write_expiry,
     write_promise,
 )
-from restate_node.protocol.partition.rows.tables import StateOwner, read_format
+from restate_node.protocol.partition.rows.tables import StateOwner, TableReader, read_format
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.invocations import Failure, RawInvocationId
+from restate_node.types.execution.invocations import Failure, RawInvocationId, partition_key_of_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import (
     CompletePromise,
@@ -23,6 +38,8 @@ from restate_node.types.execution.journal_commands import (
     PeekPromise,
     WorkflowTarget,
 )
+from restate_node.types.execution.timers import TimerKind
+from restate_node.types.wal import ExpirePromises
 
 ALREADY_COMPLETED = Failure(409, "promise was already completed")
 
@@ -45,6 +62,8 @@ def get_promise(
     waiter = PromiseWaiter(invocation, meaning.completion, record.random_seed)
     awaited = PromiseRecord(None, (*promise.waiters, waiter))
     context.put(write_promise(owner, meaning.name, awaited))
+    if _find_run(context, owner, record) is None:
+        context.effects.append(PromisesWithoutRun(owner))
     return []
 
 
@@ -68,12 +87,14 @@ def complete_promise(
 ) -> list[Entry]:
     """Complete a promise. The first outcome stays; a second one is an error for its caller."""
     owner = owner_of(invocation, record)
-    completed = PromiseRecord(meaning.outcome)
+    run, completed = _find_run(context, owner, record), PromiseRecord(meaning.outcome)
     if read_format(context.rows, context.partition.id) >= Feature.RESTARTS.since:
-        completed = TimestampedPromise(
-            meaning.outcome, entries=_entries_of_run(context, owner, record)
-        )
+        completed = TimestampedPromise(meaning.outcome, entries=0 if run is None else run.entries)
     refusal = None if settle(context, owner, meaning.name, completed) else ALREADY_COMPLETED
+    if run is None and refusal is None:
+        # An early answer gets a whole retention, also beside older promises.
+        context.put(write_expiry(_run_id(owner), None))
+        context.effects.append(PromisesWithoutRun(owner))
     kind = MessageType.COMPLETE_PROMISE_COMPLETION
     return [context.codec.completion(kind, meaning.completion, refusal)]
 
@@ -93,10 +114,46 @@ def settle(context: ApplyContext, owner: StateOwner, name: str, completed: Promi
     return True
 
 
-def _entries_of_run(context: ApplyContext, owner: StateOwner, completing: InvocationRecord) -> int:
-    """The current length of the journal of the workflow's `run` handler."""
-    if completing.target.kind.is_workflow_run:
-        return completing.entries
-    run = resolve(WorkflowTarget(owner.service, owner.key, owner.scope))
-    record = find_invocation(context.rows, run)
-    return 0 if record is None else record.entries
+def lacks_expiry(tables: TableReader, owner: StateOwner) -> bool:
+    """Whether a workflow has promises, but neither a run nor an expiry for them."""
+    run = _run_id(owner)
+    if find_invocation(tables, run) is not None or read_expiry(tables, run) is not None:
+        return False
+    return any(promises_of(tables, owner))
+
+
+def expire_promises(context: ApplyContext, command: ExpirePromises) -> None:
+    """Set the expiry of a workflow's promises, if they still lack one."""
+    owner = StateOwner(context.partition_key, command.service, command.key, command.scope)
+    if lacks_expiry(context.rows, owner):
+        run, at_ms = _run_id(owner), min(context.now_ms + command.after_ms, sys.maxsize)
+        context.put(write_expiry(run, PromisesExpiry(at_ms, owner.service, owner.key, owner.scope)))
+        context.set_timer(Timer(at_ms, TimerKind.FORGET_PROMISES, run))
+
+
+def forget_promises(context: ApplyContext, timer: Timer) -> None:
+    """Delete expired promises, unless their workflow has a run now, or a later expiry."""
+    run = timer.invocation
+    expiry = read_expiry(context.rows, run)
+    if expiry is None or expiry.at_ms != timer.at_ms:
+        return
+    context.put(write_expiry(run, None))
+    if find_invocation(context.rows, run) is None:
+        owner = StateOwner(partition_key_of_id(run), expiry.service, expiry.key, expiry.scope)
+        delete_promises(context, run, owner)
+
+
+def _find_run(
+    context: ApplyContext, owner: StateOwner, handler: InvocationRecord
+) -> InvocationRecord | None:
+    """The record of the workflow's `run` handler, which may be `handler` itself."""
+    if handler.target.kind.is_workflow_run:
+        return handler
+    return find_invocation(context.rows, _run_id(owner))
+
+
+def _run_id(owner: StateOwner) -> RawInvocationId:
+    return resolve(WorkflowTarget(owner.service, owner.key, owner.scope))
+
+
+COMMANDS: Final[Commands] = {ExpirePromises: expire_promises}

@@ -6,6 +6,9 @@ Each step takes the present record, writes the new one, and returns it.
 
 from __future__ import annotations
 
+from itertools import chain
+from typing import Final
+
 from msgspec.structs import replace
 
 from restate_node.protocol.invocation.await_points import Known, NotificationState, wakes
@@ -17,6 +20,7 @@ from restate_node.protocol.partition.apply_context import (
 from restate_node.protocol.partition.effects import (
     EntriesStored,
     InvocationEnded,
+    PromisesWithoutRun,
     RunInvocation,
     StopRun,
 )
@@ -48,7 +52,7 @@ from restate_node.protocol.partition.rows.journal_table import (
     write_entry,
     write_notification,
 )
-from restate_node.protocol.partition.rows.promise_table import PROMISE
+from restate_node.protocol.partition.rows.promise_table import PROMISE, promises_of, write_expiry
 from restate_node.protocol.partition.rows.queue_table import (
     first_waiting,
     read_lock,
@@ -83,6 +87,8 @@ from restate_node.types.execution.progress import BackingOff
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Respond
+
+NO_WORKFLOW: Final = Failure(404, "the workflow of this promise was removed, or has never run")
 
 
 def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwner:
@@ -359,6 +365,8 @@ def _keep(
             context.flow.move(invocation, None)
         if record.has_begun:
             _clear_workflow(context, invocation, record)
+        elif record.target.kind.is_workflow_run:
+            context.effects.append(PromisesWithoutRun(owner_of(invocation, record)))
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
     if not kept_ms and (record.origin is Origin.INGRESS or has_stream):
         kept_ms = ANSWER_KEPT_MS
@@ -495,4 +503,17 @@ def _clear_workflow(
     if record.target.kind is TargetKind.WORKFLOW_RUN:
         owner = owner_of(invocation, record)
         context.clear(tables.owner_prefix(tables.STATE, owner))
-        context.clear(tables.owner_prefix(PROMISE, owner))
+        delete_promises(context, invocation, owner)
+
+
+def delete_promises(context: ApplyContext, run_id: RawInvocationId, owner: StateOwner) -> None:
+    """Delete a workflow's promises. The handlers that wait for them get a failure."""
+    waiters = [promise.waiters for _, promise in promises_of(context.rows, owner)]
+    if not waiters:
+        return
+    context.clear(tables.owner_prefix(PROMISE, owner))
+    if context.has(Feature.PROMISE_EXPIRY):
+        context.put(write_expiry(run_id, None))
+        kind = MessageType.GET_PROMISE_COMPLETION
+        for one in chain.from_iterable(waiters):
+            respond(context, one.invocation, one.completion, kind, NO_WORKFLOW, one.waiter_seed)

@@ -1,4 +1,8 @@
-"""Rows of the promises of workflows: each has an outcome, or the invocations that wait for it."""
+"""Rows of the promises of workflows: each has an outcome, or the invocations that wait for it.
+
+pr | owner | name       a promise                                PromiseRecord
+pe | id of the run      when the promises expire without a run   PromisesExpiry
+"""
 
 from __future__ import annotations
 
@@ -12,13 +16,16 @@ from restate_node.protocol.partition.rows.tables import (
     Mutation,
     StateOwner,
     TableReader,
+    owner_in,
     owner_prefix,
     rows_of,
+    successor,
 )
 from restate_node.types.execution.invocations import Outcome, RawInvocationId
 from restate_node.types.texts.decoding import UNDECODABLE
 
 PROMISE: Final = b"pr"
+EXPIRY: Final = b"pe"
 
 
 class PromiseWaiter(msgspec.Struct, frozen=True, array_like=True):
@@ -49,6 +56,15 @@ class TimestampedPromise(PromiseRecord, frozen=True):
     """The length of the workflow's journal at the completion. A restart needs that."""
 
 
+class PromisesExpiry(msgspec.Struct, frozen=True, array_like=True):
+    """When the promises of a workflow expire, if it has no run then. Since format 13."""
+
+    at_ms: int
+    service: str
+    key: str
+    scope: str | None
+
+
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(TimestampedPromise)
 
@@ -69,6 +85,28 @@ def promises_of(tables: TableReader, owner: StateOwner) -> Iterator[tuple[str, T
     prefix = owner_prefix(PROMISE, owner)
     for key, raw in rows_of(tables, prefix):
         yield key[len(prefix) :].decode(), decode_promise(raw)
+
+
+def next_owner(tables: TableReader, after: StateOwner | None) -> StateOwner | None:
+    """The next workflow that has promises, in the order of the rows. Raises CorruptTable."""
+    start = PROMISE if after is None else successor(owner_prefix(PROMISE, after))
+    for key, _ in tables.scan(start, successor(PROMISE), rows_max=1):
+        return owner_in(key)[0]
+    return None
+
+
+def read_expiry(tables: TableReader, run: RawInvocationId) -> PromisesExpiry | None:
+    """The expiry of the promises of the workflow whose run has this id. Raises CorruptTable."""
+    raw = tables.get(EXPIRY + run)
+    try:
+        return None if raw is None else msgspec.msgpack.decode(raw, type=PromisesExpiry)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"malformed expiry of promises: {error}") from None
+
+
+def write_expiry(run: RawInvocationId, expiry: PromisesExpiry | None) -> Mutation:
+    """Store the expiry of a workflow's promises, or delete it with None."""
+    return Mutation(EXPIRY + run, None if expiry is None else _encode(expiry))
 
 
 def decode_promise(raw: bytes) -> TimestampedPromise:

@@ -24,6 +24,7 @@
     ib | owner | number u64                what waits for it             invocation, or nothing
     sp | owner | number u64                … a change of its state       StatePatch
     pr | owner | name                      a promise of a workflow       PromiseRecord
+    pe | invocation                        see `promise_table`
     rs | …                                 see `reservation_table`
     ti | unix ms u64 | kind u8 | invocation | number u32      a timer    (nothing)
     ob | number u64                        a message to another partition OutboxMessage
