@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 import restate as sdk
+from restate.exceptions import RetryableError
 
 from restate_node.testing import Cluster, HandlerFailed
 
@@ -14,6 +15,9 @@ pytestmark = pytest.mark.medium
 
 CALLS = 150
 HOUR = timedelta(hours=1)
+THRICE = sdk.InvocationRetryPolicy(
+    initial_interval=timedelta(milliseconds=10), max_attempts=3, on_max_attempts="kill"
+)
 
 payroll = sdk.Service("Payroll")
 account = sdk.VirtualObject("Account")
@@ -40,6 +44,21 @@ async def debit(ctx: sdk.ObjectContext, number: int) -> None:
 @model.handler()
 async def ask(ctx: sdk.Context, number: int) -> None:
     await ctx.run_typed("ask", work, number=number)
+
+
+@model.handler()
+async def refuse(ctx: sdk.Context, number: int) -> None:
+    def request() -> None:
+        begun.append(number)
+        raise RetryableError("429", retry_after=timedelta(milliseconds=100))
+
+    await ctx.run_typed("ask", request)
+
+
+@model.handler(invocation_retry_policy=THRICE)
+async def crash(_: sdk.Context, number: int) -> None:
+    begun.append(number)
+    raise RuntimeError("500")
 
 
 @payroll.handler()
@@ -84,3 +103,26 @@ async def test_the_end_of_a_caller_starts_nothing(restate: Cluster, action: str,
         await caller.attach()
     await restate.time.advance(10)
     assert (begun, await open_calls(restate)) == ([holder, -1], 1)
+
+
+@pytest.mark.restate(app=APP)
+@pytest.mark.parametrize("pattern", ["model", "model/*"])
+async def test_a_rate_counts_each_attempt(restate: Cluster, pattern: str) -> None:
+    """Goal: a provider that answers 429 gets no more than the limit, on any level of the rules."""
+    await restate.set_rule(pattern, rate=2, per="second")
+    before = restate.time.now()
+    for number in range(5):
+        await restate.send("Model/refuse", number, scope="model", limit_key="acme")
+    await restate.time.advance(10)
+    assert 15 < len(begun) <= 2 * (restate.time.now() - before).total_seconds() + 1
+
+
+@pytest.mark.restate(app=APP)
+async def test_retries_under_a_rate_keep_their_count(restate: Cluster) -> None:
+    """Goal: the retry policy still ends the invocation, although each attempt is a new run."""
+    await restate.set_rule("model", rate=1, per="minute")
+    before = restate.time.now()
+    with pytest.raises(HandlerFailed, match="500"):
+        await restate.call("Model/crash", 1, scope="model")
+    assert begun == [1, 1, 1]
+    assert restate.time.now() - before >= timedelta(minutes=2)

@@ -24,6 +24,7 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from restate_node.protocol.invocation import jobs
 from restate_node.protocol.invocation.crashes import SUSPICION_MAX
@@ -70,6 +71,8 @@ class FailedAttempt(msgspec.Struct, frozen=True):
     `limited`."""
     limited: bool
     job: JobFacts | None = None
+    has_rate: bool = False
+    """Whether a rule limits the rate of the invocation's starts."""
 
 
 class Retry(RetryAfter, frozen=True):
@@ -77,6 +80,9 @@ class Retry(RetryAfter, frozen=True):
 
     frees_slots: bool = False
     is_stored: bool = False
+    rejoins_queue: bool = False
+    """Whether even the shortest wait ends in the invocation's queue, so that a rate counts the next
+    attempt."""
 
 
 class AwaitCode(msgspec.Struct, frozen=True):
@@ -104,6 +110,13 @@ def next_attempt(failed: FailedAttempt, jitter: float) -> NextAttempt:
 
     `jitter` is a number in [0, 1), drawn by the caller.
     """
+    step = _by_table(failed, jitter)
+    if failed.has_rate and isinstance(step, Retry):
+        return replace(step, frees_slots=True, rejoins_queue=True)
+    return step
+
+
+def _by_table(failed: FailedAttempt, jitter: float) -> NextAttempt:
     failure, job, scope = failed.failure, failed.job, failed.target.scope
     if job is not None and job.is_cancelled:
         return EndCancelled()

@@ -31,7 +31,8 @@ HTTP_ERRORS: Final = range(400, 570)
 """The status codes of HTTP errors. Higher codes belong to the service protocol, and callers do not
 get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
-"""The longest pause between attempts for which an invocation in a scope keeps its slots."""
+"""The longest pause between attempts for which an invocation in a scope keeps its slots, unless a
+rate limits it."""
 
 
 class RunState(Enum):

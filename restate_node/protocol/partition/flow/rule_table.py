@@ -44,6 +44,12 @@ def find_rule(tables: TableReader, path: Sequence[str]) -> RuleMatch:
     return RuleMatch()
 
 
+def has_rate(tables: TableReader, path: Sequence[str], depth_min: int = 1) -> bool:
+    """Whether a rule limits the rate on a level of the path, from the level `depth_min` down."""
+    depths = range(depth_min, len(path) + 1)
+    return any(find_rule(tables, path[:depth]).limits.rate for depth in depths)
+
+
 def all_rules(tables: TableReader) -> Iterator[tuple[str, Limits]]:
     """All flow control rules of the partition, as pairs of pattern and limits."""
     return ((key[KIND_BYTES:].decode(), _decode(raw)) for key, raw in rows_of(tables, RULE))
