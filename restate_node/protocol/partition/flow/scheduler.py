@@ -21,7 +21,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from restate_node.protocol.partition.effects import Effect, RulesApplied, TimerSet
+from restate_node.protocol.partition.effects import Effect, RulesApplied, SlotAwaited, TimerSet
 from restate_node.protocol.partition.flow.rule_table import find_rule
 from restate_node.protocol.partition.flow.token_bucket import SLACK_MS, TokenBucket
 from restate_node.protocol.partition.flow.tree import (
@@ -86,6 +86,8 @@ class Scheduler:
         self._root = self._tree.ensure(Root(ROOT))
         self._rules: dict[bytes, Limits] = {}
         self._is_timer = False
+        self._blocked: dict[bytes, Counter] = {}
+        """The counters that have lacked room for a waiting invocation."""
 
     # ------------------------------------------------------------ events
 
@@ -186,6 +188,9 @@ class Scheduler:
         if not root.has_timer and (root.first or root.review_from):
             root.has_timer, root.timer_number = True, (root.timer_number + 1) % _TIMER_NUMBERS
             self._set_timer(Timer(self._now_ms, TimerKind.ADMIT, ROOT_ID, root.timer_number))
+        for counter in self._blocked.values():
+            if counter.lacks_slot(self._limits(counter)):
+                self._effects.append(SlotAwaited(counter.path))
         self._rows.put(self._tree.mutations())
         return admitted
 
@@ -263,6 +268,8 @@ class Scheduler:
                 self._refill(counter)
             can_start = counter.first is not None and self._has_room(counter)
             self._tree.set_in_line(parent, counter, can_start)
+            if counter.first is not None and not can_start:
+                self._blocked[counter.key] = counter
 
     def _review(self, start: bytes) -> None:
         following = rows_between(self._rows, start, successor(COUNTER), STEPS_MAX)

@@ -117,6 +117,10 @@ class Counter(TreeNode):
         """Whether the counter has reached its concurrency limit."""
         return limits.concurrency is not None and self.running >= limits.concurrency
 
+    def lacks_slot(self, limits: Limits) -> bool:
+        """Whether the counter is full, and an invocation that has room below it waits."""
+        return self.first is not None and self.is_full(limits)
+
 
 class Queue(TreeNode):
     """A flow control queue: the invocations with the same scope, limit key and service.

@@ -7,7 +7,15 @@ from math import inf
 import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import RuleMatch, find_rule
-from restate_node.protocol.partition.flow.tree import TICKET, Counter, Queue, QueueEntry, QueueTree
+from restate_node.protocol.partition.flow.tree import (
+    COUNTER,
+    TICKET,
+    Counter,
+    Queue,
+    QueueEntry,
+    QueueTree,
+    row_id,
+)
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
@@ -17,6 +25,7 @@ from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.execution.attempts import CONCURRENCY_LIMITED, RATE_LIMITED
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import Limits, queue_id_text
+from restate_node.types.partition_keys import partition_key_of_scope
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
@@ -52,6 +61,15 @@ def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
         if counter.is_full(rule.limits) or (counter.is_throttled and rule.limits.rate):
             return Bottleneck(counter, rule)
     return None
+
+
+def is_slot_awaited(tables: TableReader, path: tuple[str, ...]) -> bool:
+    """Whether an invocation waits for a concurrency slot of the counter with this path."""
+    key = COUNTER + row_id(partition_key_of_scope(path[0]), *path)
+    counter = QueueTree(tables).find(Counter, key)
+    if counter is None or counter.first is None:  # Most have no waiter, and need no rule.
+        return False
+    return counter.lacks_slot(find_rule(tables, path).limits)
 
 
 def waits_for(
