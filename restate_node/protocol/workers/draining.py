@@ -7,7 +7,9 @@ It works in repeated passes.
     no answer                        the next pass tries again
 
 Invariant: an idle invocation with a verdict is replayed again only in another `MigrationTarget`, or
-while another idle one of its handler gets no answer.
+while another idle one of its handler gets no answer. A runnable one that cannot move *rests*: it is
+not replayed again if it certainly does not fit, and otherwise only after ten times as long as its
+check has taken. So the parent of a fan-out does not keep the new workers busy.
 
 Driven by `roles.admin.releases.drain`.
 """
@@ -15,11 +17,12 @@ Driven by `roles.admin.releases.drain`.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import Final, NamedTuple
 
 from restate_node.types.backoff import Backoff
 from restate_node.types.execution.replay_models import DeploymentUsage
-from restate_node.types.execution.replays import Mismatch, ReplaySkipped, Verdict
+from restate_node.types.execution.replays import Mismatch, MismatchCause, ReplaySkipped, Verdict
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.messages.workers import WorkerState
 
@@ -28,6 +31,9 @@ BACKOFF: Final = Backoff(0.25, 60.0)
 ROUND_S: Final = 2.0
 HANDOVER_ROUND_S: Final = 0.5
 """The pause between passes while invocations may wake in a version without workers."""
+REST_FACTOR: Final = 10
+REST_S_MAX: Final = 60.0
+RESTING_MAX: Final = 10_000
 
 
 class MigrationTarget(NamedTuple):
@@ -57,6 +63,8 @@ class DrainState:
         """Handlers, as `Order/run`, with work that this pass and the last have left, and whether
         that is idle.
         """
+        self._resting: dict[str, tuple[float, bool]] = {}
+        """For the id of each resting invocation: until when, and whether its verdict may pass."""
 
     @property
     def awaits_lease(self) -> bool:
@@ -103,6 +111,25 @@ class DrainState:
         must_pause = is_final and verdict is not None and self.handovers[service].pauses
         self._settled += not is_idle and (verdict is None or must_pause)
         return must_pause
+
+    def rest(self, invocation: str, verdict: Mismatch, began_s: float, now_s: float) -> None:
+        """Put off the next replay of a runnable invocation that neither moves nor is paused."""
+        if verdict.cause is MismatchCause.BUSY or len(self._resting) >= RESTING_MAX:
+            return
+        rest_s = min(REST_FACTOR * (now_s - began_s), REST_S_MAX)
+        self._resting[invocation] = (
+            inf if verdict.cause.is_certain else now_s + rest_s,
+            verdict.may_pass,
+        )
+
+    def rests(self, invocation: str, service: str, handler: str, now_s: float) -> bool:
+        """Whether the current pass must leave out this runnable invocation."""
+        until_s, may_pass = self._resting.get(invocation, (now_s, False))
+        if until_s <= now_s:
+            self._resting.pop(invocation, None)
+        elif may_pass:
+            self.postpone(service, handler, is_idle=False)
+        return until_s > now_s
 
     def postpone(self, service: str, handler: str, *, is_idle: bool) -> None:
         """Leave an invocation to a later pass."""

@@ -9,7 +9,7 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.wal import RepinTarget
+from restate_node.types.wal import Repin, RepinTarget
 
 
 @mutant(repin, "is_as_checked")
@@ -19,9 +19,9 @@ def move_ignores_growth(_: Original, record: InvocationRecord, change: RepinTarg
 
 
 @mutant(repin, "_repin")
-def move_wakes(inner: Original, context: ApplyContext, change: RepinTarget) -> object:
+def move_wakes(inner: Original, context: ApplyContext, command: Repin) -> object:
     """A move starts a suspended invocation, as a resume does (R1)."""
-    status = inner(context, change)
+    status, change = inner(context, command), command.change
     record = find_invocation(context.rows, change.invocation)
     if record is not None and record.stage is Stage.SUSPENDED:
         run(context, change.invocation, record)

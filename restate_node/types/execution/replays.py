@@ -51,6 +51,8 @@ class Journal(msgspec.Struct, frozen=True, array_like=True):
     last_wait: LastWait | None = None
     is_event: bool = False
     """Whether the input is the event of a failure hook."""
+    runs_step: bool = False
+    """Whether a step may be running outside of any attempt, as on a worker that stops."""
 
 
 class MismatchCause(StrEnum):
@@ -69,7 +71,7 @@ class MismatchCause(StrEnum):
     """The service gave no answer, or none that decides: see `InconclusiveReason`."""
     TOO_LARGE = "too-large"
     BUSY = "busy"
-    """The invocation fits, but cannot move while its handler works."""
+    """The invocation cannot move while its handler works."""
 
     @property
     def is_certain(self) -> bool:

@@ -13,8 +13,8 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.incidents import RECONCILER, Incident, StrandedReason
-from restate_node.types.execution.invocations import RawInvocationId, raw_id
-from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.invocations import RawInvocationId, Success, raw_id
+from restate_node.types.execution.journal import AwaitPoint, MessageType
 from restate_node.types.execution.progress import (
     Paused,
     PinnedDeployment,
@@ -25,7 +25,7 @@ from restate_node.types.execution.progress import (
 from restate_node.types.messages.invocations import ControlStatus
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
-from tests.protocol.partition.test_batched_operations import ledger
+from tests.protocol.partition.test_batched_operations import CANCELLATION, ledger
 
 OLD, NEW = PinnedDeployment("dp_old", 6), PinnedDeployment("dp_new", 6)
 WAITING = Suspended(AwaitPoint((1,)))
@@ -82,6 +82,45 @@ def test_refusals() -> None:
     book.finish(change.invocation)
     assert repin(book, replace(change, entries=4)) is ControlStatus.NOT_RUNNING
     assert book.record(change.invocation).pinned == OLD
+
+
+ARRIVALS = {
+    "answer": (MessageType.CALL_COMPLETION, ControlStatus.DONE),
+    "attach": (MessageType.ATTACH_INVOCATION_COMPLETION, ControlStatus.DONE),
+    "promise": (MessageType.GET_PROMISE_COMPLETION, ControlStatus.DONE),
+    "timer": (MessageType.SLEEP_COMPLETION, ControlStatus.DONE),
+    "cancellation": (MessageType.SIGNAL_NOTIFICATION, ControlStatus.DONE),
+    "result of a step": (MessageType.RUN_COMPLETION, ControlStatus.CHANGED),
+    "command": (MessageType.RUN_COMMAND, ControlStatus.CHANGED),
+}
+
+
+@pytest.mark.parametrize("arrival", ARRIVALS)
+def test_only_the_former_code_voids_a_check(arrival: str) -> None:
+    """Goal: a parent moves while answers arrive, but only by the record of format 13."""
+    book, (kind, expected) = Ledger(), ARRIVALS[arrival]
+    change = begun(book, None)
+    call = change.invocation
+    if kind is MessageType.SIGNAL_NOTIFICATION:
+        book.write(7, wal.Notify(call, CANCELLATION))
+    elif expected is ControlStatus.CHANGED:
+        book.report(call, sdk.run(2) if arrival == "command" else sdk.ran(2, b""))
+    else:
+        book.write(7, wal.Respond(call, 2, kind, None if arrival == "timer" else Success(b"")))
+    assert repin(book, change) is ControlStatus.CHANGED
+    book.write(7, wal.RepinNotified(b"t", change, book.record(call).run))
+    assert book.of(OperationApplied)[-1].status is expected
+
+
+def test_a_notification_that_wakes_voids_the_move() -> None:
+    """Goal: the move does not end a run that has begun since the leader's decision."""
+    book = Ledger()
+    change = begun(book, WAITING)
+    move = wal.RepinNotified(b"t", change, book.record(change.invocation).run)
+    book.now_ms += 10
+    book.fire_due()
+    book.write(7, move)
+    assert book.of(OperationApplied)[-1].status is ControlStatus.CHANGED
 
 
 def strand(

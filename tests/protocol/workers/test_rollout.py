@@ -203,6 +203,20 @@ def test_the_reason_of_a_pause_tells_doubt_from_proof(verdict: Verdict, words: s
     assert f"{deployment(2).uri} {words}: " in why_stranded(deployment(1), deployment(2), verdict)
 
 
+@pytest.mark.parametrize(
+    ("cause", "rests_until_s"),
+    [(MismatchCause.DIFFERS, 1000), (MismatchCause.UNANSWERED, 22), (MismatchCause.BUSY, 2)],
+)
+def test_a_call_that_cannot_move_rests(cause: MismatchCause, rests_until_s: int) -> None:
+    """Goal: no pass replays it again at once, unless it was only busy. How: a check of 2 s."""
+    draining = DrainState({"S": MigrationTarget(deployment(1), STATES["C"])})
+    draining.rest("inv", Mismatch(cause, ""), 0, 2)
+    assert not draining.rests("other", "S", "h", 2)
+    assert (
+        sum(draining.rests("inv", "S", "h", now_s) for now_s in range(2, 1000)) == rests_until_s - 2
+    )
+
+
 def test_passes_back_off_unless_a_call_has_woken() -> None:
     """Goal: it gets a pass at once, although as many are runnable as before. How: of two calls,
     one moves, and the other stays for many passes.

@@ -3,7 +3,11 @@
 An invocation that cannot move is paused instead, if its deployment has no worker.
 
 Invariant: a deployment gets only a journal that it was checked against, and then extends it alone.
-So the journal must still have the checked length, and a run on the former deployment ends here.
+So the former deployment must have added nothing since the check, and its run ends here.
+
+Notifications from outside may follow the check: answers of calls, timers, promises and signals.
+They could as well have come after the move. The result of a step is different, since the former
+code has produced it.
 """
 
 from __future__ import annotations
@@ -22,9 +26,11 @@ from restate_node.protocol.partition.rows.invocation_table import (
     find_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.rows.journal_table import write_event
+from restate_node.protocol.partition.rows.journal_table import read_journal, write_event
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.incidents import RECONCILER
+from restate_node.types.execution.journal import MessageType, is_notification
 from restate_node.types.execution.progress import Paused, PinnedDeployment
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
@@ -32,13 +38,14 @@ from restate_node.types.wal import (
     PauseIncompatible,
     PauseStranded,
     Repin,
+    RepinNotified,
     RepinTarget,
 )
 
 
 def repin(context: ApplyContext, command: Repin) -> None:
     """Pin an invocation to another deployment or refuse, and send the result to the caller."""
-    context.effects.append(OperationApplied(command.ticket, _repin(context, command.change), None))
+    context.effects.append(OperationApplied(command.ticket, _repin(context, command), None))
 
 
 def is_as_checked(record: InvocationRecord, change: RepinTarget) -> bool:
@@ -50,7 +57,18 @@ def is_as_checked(record: InvocationRecord, change: RepinTarget) -> bool:
     return (record.random_seed, record.entries) == (change.random_seed, change.entries)
 
 
-def _repin(context: ApplyContext, change: RepinTarget) -> ControlStatus:
+def was_only_notified(tables: TableReader, record: InvocationRecord, change: RepinTarget) -> bool:
+    """Whether the journal has grown since its check, and only by notifications from outside."""
+    if record.random_seed != change.random_seed or record.entries <= change.entries:
+        return False
+    added = read_journal(tables, change.invocation, record.entries, change.entries)
+    return all(
+        is_notification(one.kind) and one.kind != MessageType.RUN_COMPLETION for one in added
+    )
+
+
+def _repin(context: ApplyContext, command: Repin) -> ControlStatus:
+    change = command.change
     record = find_invocation(context.rows, change.invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
@@ -58,7 +76,11 @@ def _repin(context: ApplyContext, change: RepinTarget) -> ControlStatus:
         return ControlStatus.ALREADY
     if record.stage is Stage.COMPLETED:
         return ControlStatus.NOT_RUNNING
-    if record.pinned is None or not is_as_checked(record, change):
+    may_grow = isinstance(command, RepinNotified) and command.run == record.run
+    is_unchanged = is_as_checked(record, change) or (
+        may_grow and was_only_notified(context.rows, record, change)
+    )
+    if record.pinned is None or not is_unchanged:
         return ControlStatus.CHANGED
     moved = record.with_(pinned=PinnedDeployment(change.deployment, record.pinned.protocol_version))
     if moved.stage is Stage.INVOKED:
@@ -101,4 +123,9 @@ def _strand(context: ApplyContext, command: PauseStranded) -> ControlStatus:
     return ControlStatus.DONE
 
 
-COMMANDS: Final[Commands] = {Repin: repin, PauseStranded: strand, PauseIncompatible: strand}
+COMMANDS: Final[Commands] = {
+    Repin: repin,
+    RepinNotified: repin,
+    PauseStranded: strand,
+    PauseIncompatible: strand,
+}

@@ -40,7 +40,7 @@ from restate_node.roles.admin.replay.invocation_reader import PAUSED, RUNNABLE, 
 from restate_node.types.execution.incidents import CHECKS, RECONCILER
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.types.execution.replay_models import MoveInvocations
-from restate_node.types.execution.replays import Verdict
+from restate_node.types.execution.replays import Mismatch, Verdict
 from restate_node.types.execution.schema import Deployment, Schema
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.wire.storage_codec import CodecError
@@ -198,6 +198,8 @@ class _Migration:
     draining: DrainState
     handover_now: Callable[[str], MigrationTarget | None]
     counts: Counter[str] = field(default_factory=Counter[str])
+    began_s: dict[str, float] = field(default_factory=dict[str, float])
+    """When the check of each runnable invocation has begun, until its verdict."""
 
     async def run(self) -> None:
         try:
@@ -218,12 +220,20 @@ class _Migration:
         if handover != self.handover_now(one.service):
             self.draining.postpone(one.service, one.handler, is_idle=is_idle)
             return False
+        if not is_idle:
+            now_s = asyncio.get_running_loop().time()
+            if self.draining.rests(one.id, one.service, one.handler, now_s):
+                return False
+            self.began_s[one.id] = now_s
         return self.draining.wants(one.service, one.handler, is_idle=is_idle)
 
     async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
         """Count, resume or pause an invocation by its verdict. A verdict of None means it moved."""
         is_idle = one.status not in RUNNABLE
         must_pause = self.draining.must_pause(one.service, one.handler, verdict, is_idle=is_idle)
+        began_s = self.began_s.pop(one.id, None)
+        if began_s is not None and isinstance(verdict, Mismatch) and not must_pause:
+            self.draining.rest(one.id, verdict, began_s, asyncio.get_running_loop().time())
         if verdict is None:
             self.counts["moved"] += 1
             if one.status == PAUSED and await self._is_paused_by_check(one):

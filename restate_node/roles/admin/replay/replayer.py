@@ -69,6 +69,8 @@ from restate_node.wire import replay_entries, service_commands, service_control
 from restate_node.wire.journal_files import has_hidden_header
 
 TIMEOUT_S: Final = 10.0
+ENTRIES_PER_S_MIN: Final = 500
+"""A long journal gets further time at this rate. SDKs replay a large fan-out slowly."""
 SILENCES_MAX: Final = 2
 """After this many replays in a row without an answer, a handler gets no more."""
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
@@ -117,12 +119,19 @@ class Replayer:
         first, second = (route_of(d.additional_headers, self._routing_headers) for d in (code, own))
         return own.uri == code.uri and first == second
 
-    async def proof(self, journal: Journal, code: Deployment, own: Deployment | None) -> Verdict:
+    async def proof(
+        self,
+        journal: Journal,
+        code: Deployment,
+        own: Deployment | None,
+        *,
+        accepts_doubt: bool = False,
+    ) -> Verdict:
         """Replay the journal against the code, and return the mismatch, or None if it fits.
 
         The code must have the handler. `own` is the deployment on which the invocation runs now. If
         the stored journal is not enough for a verdict, it is also replayed on `own`, and the two
-        replays are compared.
+        replays are compared. With `accepts_doubt`, no replay is spent on settling a doubt.
         """
         is_replaced = own is not None and self.replaces(code, own)
         if not has_progress(journal):
@@ -134,6 +143,8 @@ class Replayer:
             return new
         verdict = by_record(journal, new)
         if verdict is None or own is None or (new is Continuation.OUT and verdict.cause.is_certain):
+            return verdict
+        if accepts_doubt and verdict.doubt:
             return verdict
         old = await self._ending(journal, own, f" on {own.id}")
         if isinstance(old, Ending):
@@ -244,8 +255,9 @@ class Replayer:
         marks = ((HOOK_HEADER, "1"),) if journal.is_event else ()
         head = to.head(journal.invocation, journal.target.key, ((CHECK_HEADER, "true"), *marks))
         session = Session(_beginning(journal, entries, to.protocol_version), service_control)
+        timeout_s = self._timeout_s and self._timeout_s + len(entries) // ENTRIES_PER_S_MIN
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(timeout_s):
                 exchange = await self._transport.open(replace(to.address, is_for_checks=True), head)
                 try:
                     await _send(session, exchange, to)
@@ -257,7 +269,7 @@ class Replayer:
             raise InvalidSdkResponse(str(error)) from None
         except TimeoutError:
             raise InvalidSdkResponse(
-                f"{to.shown_uri} was silent for {self._timeout_s or 0:.0f} s"
+                f"{to.shown_uri} was silent for {timeout_s or 0:.0f} s"
             ) from None
         if isinstance(answer, EntriesProposed):
             exchange.abort()  # The handler is running.

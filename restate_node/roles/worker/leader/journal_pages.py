@@ -36,8 +36,14 @@ PART_BYTES: Final = 256 * 1024
 """A part ends with the entry that exceeds this size."""
 
 
-def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | None) -> JournalPage:
-    """Read one page of a journal, from entry `request.start` on. Raises CorruptTable."""
+def read_part(
+    tables: TableReader, request: ReadJournal, run: InvocationRun | None, *, runs_step: bool
+) -> JournalPage:
+    """Read one page of a journal, from entry `request.start` on. Raises CorruptTable.
+
+    Only the last page says what the invocation waits for, because that costs a look-up for each
+    call of a fan-out.
+    """
     invocation = request.invocation
     record = find_invocation(tables, invocation)
     if record is None or not record.entries:
@@ -51,7 +57,7 @@ def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | No
         size_bytes += len(entry.payload)
         if size_bytes > PART_BYTES:
             break
-    pinned = record.pinned
+    pinned, is_last = record.pinned, request.start + len(entries) >= record.entries
     journal = Journal(
         invocation,
         record.target,
@@ -63,9 +69,10 @@ def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | No
         record.limit_key,
         _is_failing(tables, invocation, record),
         paused_by(record),
-        _awaited(tables, invocation, record, run and run.attempt),
-        _last_wait(tables, invocation, record, run),
+        _awaited(tables, invocation, record, run and run.attempt) if is_last else None,
+        _last_wait(tables, invocation, record, run) if is_last else None,
         is_event(invocation, record),
+        runs_step,
     )
     large = (large_value_in(tables, entry.payload) for entry in entries)
     return JournalPage(journal, record.entries, tuple(filter(None, large)))
