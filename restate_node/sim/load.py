@@ -60,6 +60,8 @@ class WorkloadSpec:
     """Operators move the invocations of a service between its versions."""
     has_batches: bool = False
     """Operators cancel and restart chains of calls in batches."""
+    has_fan_outs: bool = False
+    """Operators stop fan-outs whose calls wait for one key or one slot."""
     has_streams: bool = False
     """Steps write to streams, and readers follow them."""
     has_maintenance: bool = False
@@ -94,6 +96,7 @@ LIMITS_PROBABILITY: Final = 0.35
 FEW_SLOTS_PROBABILITY: Final = 0.15
 MOVES_PROBABILITY: Final = 0.3
 BATCHES_PROBABILITY: Final = 0.3
+FAN_OUTS_PROBABILITY: Final = 0.25
 MAINTENANCE_PROBABILITY: Final = 0.3
 
 
@@ -149,6 +152,13 @@ def with_batches(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     if load is None or rng.random() >= BATCHES_PROBABILITY:
         return load
     return replace(load, has_batches=True)
+
+
+def with_fan_outs(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
+    """Add fan-outs, and their stops, to some of the runs with invocations."""
+    if load is None or rng.random() >= FAN_OUTS_PROBABILITY:
+        return load
+    return replace(load, has_fan_outs=True)
 
 
 def with_maintenance(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:

@@ -56,6 +56,7 @@ from restate_node.sim.load import (
     choose_load,
     with_batches,
     with_failures,
+    with_fan_outs,
     with_few_slots,
     with_limits,
     with_maintenance,
@@ -88,6 +89,7 @@ from restate_node.sim.workloads import (
     cut_link,
     failing_disk,
     failing_workflows,
+    fan_outs,
     ingestion,
     invocations,
     migrations,
@@ -188,6 +190,7 @@ class SimulatedRun:
         batch_operations.TripService(self.recorder, SimClock(loop).unix_ms).serve(
             self.world.services
         )
+        fan_outs.FanService(self.recorder).serve(self.world.services)
         failing_workflows.OrderService(self.recorder, loop.streams.stream("orders")).serve(
             self.world.services
         )
@@ -259,7 +262,7 @@ class SimulatedRun:
         if (load := self.stage.load) is not None:
             others += [*load.patches(), arrival_probe(self.recorder)]
             probes += [JournalProbe(self.recorder), move_probe(self.recorder)]
-            if load.limits_seed is not None:
+            if load.limits_seed is not None or load.has_fan_outs:
                 probes.append(FlowProbe(self.recorder))
         if self.scenario.has_ingestion:
             others += ingestion.SMALL_SIZES
@@ -531,6 +534,7 @@ def _scenario(streams: RandomStreams) -> Scenario:
     load = with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
     load = with_moves(load, streams.stream("moves"))
     load = with_batches(load, streams.stream("batches"))
+    load = with_fan_outs(load, streams.stream("fan-outs"))
     load = with_failures(load, streams.stream("failures"))
     if scenario.losses in (DataLossKind.NONE, DataLossKind.ROT, DataLossKind.REPLICA):
         load = with_maintenance(load, streams.stream("maintenance"))

@@ -56,6 +56,7 @@ from restate_node.sim.checkers import (
     snapshot_and_replay,
     snapshot_monotonicity,
     steps_start_once,
+    stop_order,
     store_deletion_safety,
     stream_consistency,
     tail_monotone,
@@ -114,6 +115,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     ingestion_exactly_once.CHECKER,
     migration_safety.CHECKER,
     *batch_idempotency.CHECKERS,
+    stop_order.CHECKER,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong
 results.

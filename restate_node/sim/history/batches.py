@@ -1,4 +1,4 @@
-"""Events of a history about batches over chains of calls. See `history`."""
+"""Events of a history about batches over chains of calls, and about fan-outs. See `history`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,17 @@ class TripCharged(Event, frozen=True):
 
     def line(self) -> Line:
         return "service", "charge", f"{self.invocation} charges {self.trip}"
+
+
+class FanOutStarted(Event, frozen=True):
+    """A client submits the caller of a fan-out, whose calls all wait for one key or one slot."""
+
+    caller: str
+    rule: str | None
+    """The pattern of the rule that has the slot. None if the calls wait for a key."""
+
+    def line(self) -> Line:
+        return "client", "fan-out", f"{self.caller} calls under {self.rule or 'one key'}"
 
 
 class CompensationStarted(Event, frozen=True):

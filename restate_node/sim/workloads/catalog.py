@@ -8,6 +8,7 @@ from restate_node.sim.workloads import (
     batch_operations,
     chain_observer,
     failing_workflows,
+    fan_outs,
     invocation_control,
     limits,
     log_appends,
@@ -42,5 +43,6 @@ INVOKING: Final[tuple[Client, ...]] = (
     register_patches.run,
     migrations.run,
     batch_operations.run,
+    fan_outs.run,
 )
 """Clients in runs with invocations."""

@@ -42,6 +42,8 @@ ORDERS, ORDERS_DEPLOYMENT = "http://orders:9080", "dp_orders"
 """The address and the deployment of the services in `failing_workflows`."""
 TRIPS: Final = "http://trips:9080"
 """The address of the service in `batch_operations`."""
+FANS: Final = "http://fans:9080"
+"""The address of the services in `fan_outs`."""
 STORIES: Final = "http://stories:9080"
 """The address of the service in `streaming`."""
 SHIFTS: Final = "http://shifts:9080"
@@ -67,6 +69,7 @@ _ORDERS: Final = {"Order": {"run": RUN}, "Alerts": {"failed": EXCLUSIVE}}
 _TRIPS: Final = {
     "Trip": {"buy": SHARED, "pay": SHARED, "plan": SHARED, "book": SHARED, "release": SHARED}
 }
+_FANS: Final = {"Fans": {"spread": PLAIN}, "Piece": {"locked": EXCLUSIVE, "limited": SHARED}}
 _RETRY: Final = RetryOverrides(
     initial_interval_ms=50,
     exponentiation_factor=2.0,
@@ -99,6 +102,8 @@ def schema(load: WorkloadSpec) -> Schema:
     if load.has_batches:
         kept = replace(_OVERRIDES, journal_retention_ms=TRIPS_KEPT_MS)
         deployments.append(deployment_of("dp_trips", TRIPS, programs, _TRIPS, kept))
+    if load.has_fan_outs:
+        deployments.append(deployment_of("dp_fans", FANS, 7, _FANS))
     if load.has_streams:
         kept, story = replace(_OVERRIDES, idempotency_retention_ms=STORIES_KEPT_MS), {"tell": PLAIN}
         deployments.append(deployment_of("dp_stories", STORIES, programs, {"Story": story}, kept))

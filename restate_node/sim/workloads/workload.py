@@ -31,6 +31,8 @@ class WorkloadContext:
     tracker: CallTracker = field(default_factory=CallTracker)
     trips: list[tuple[str, BatchAction]] = field(default_factory=list[tuple[str, BatchAction]])
     """The chains of calls in `batch_operations`, each with the action for it."""
+    fan_outs: int = 0
+    """How many fan-outs clients have begun."""
 
 
 Client = Callable[[NodeIncarnation, WorkloadContext], Coroutine[Any, Any, None]]

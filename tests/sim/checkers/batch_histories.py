@@ -2,18 +2,47 @@
 
 from __future__ import annotations
 
-from restate_node.sim.history.batches import CompensationStarted, TripCharged, TripReleased
+from restate_node.sim.history.batches import (
+    CompensationStarted,
+    FanOutStarted,
+    TripCharged,
+    TripReleased,
+)
 from restate_node.sim.history.events import Event
-from restate_node.sim.history.invocations import InvocationsSettled
+from restate_node.sim.history.flow import RuleApplied
+from restate_node.sim.history.invocations import InvocationsSettled, StageReached
 
 CHARGED, UNDOING = TripCharged(1.0, "inv", "t1"), CompensationStarted(1.0, "inv", "t1")
 SETTLED = InvocationsSettled(9.0, ())
 
+
+def fan_out(outcome: str, next_at: float, rule: str | None = None) -> list[Event]:
+    """The holder ends at 2 s with this outcome, and the waiting call begins at `next_at`."""
+    steps = [
+        (1.0, "holder", "INVOKED", 1, ""),
+        (1.0, "waiter", "INBOXED", 0, ""),
+        (2.0, "holder", "COMPLETED", 2, outcome),
+        (next_at, "waiter", "INVOKED", 1, ""),
+    ]
+    return [
+        FanOutStarted(0.9, "caller", rule),
+        *(
+            StageReached(at, "n1", 0, lsn, call, stage, run, text, bool(text), "caller", at)
+            for lsn, (at, call, stage, run, text) in enumerate(steps)
+        ),
+    ]
+
+
 GOOD: dict[str, list[list[Event]]] = {
     "O1": [[CHARGED, CHARGED, TripCharged(2.0, "other", "t2")]],
     "O2": [[UNDOING, TripReleased(2.0, "t1"), SETTLED], [UNDOING]],
+    "O3": [fan_out("", 2.0), fan_out("409 killed", 3.0), fan_out("409 killed", 2.0, "fan")],
 }
 BAD: dict[str, list[list[Event]]] = {
     "O1": [[CHARGED, TripCharged(2.0, "other", "t1")]],
     "O2": [[UNDOING, TripReleased(2.0, "t2"), SETTLED]],
+    "O3": [
+        fan_out("409 killed", 2.0),
+        [RuleApplied(0.5, 0, "fan", concurrency=1), *fan_out("409 cancelled", 2.5, "fan")],
+    ],
 }
