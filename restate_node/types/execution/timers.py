@@ -22,9 +22,14 @@ class TimerKind(IntEnum):
     FORGET_JOURNAL = 3
     FORGET_VALUE = 4
     """A large value without holders is deleted; `invocation` is its reference."""
+    FORGET_PROMISES = 5
+    """The promises of a workflow without a run are deleted; `invocation` is the id that its run
+    would have. Since format 13."""
     SCHEDULE = 8
     """The next moment of a schedule; `invocation` is the schedule's address. Since format 2."""
     ADMIT = 9
     """The scheduler of flow control continues. The id is that of a counter, or zero."""
     RETRY = 10
     """An invocation in a scope has backed off for long enough."""
+    RELEASE = 11
+    """A reservation is renewed or ends; `invocation` is its id. Since format 13."""

@@ -21,7 +21,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from restate_node.protocol.partition.effects import Effect, RulesApplied, TimerSet
+from restate_node.protocol.partition.effects import Effect, RulesApplied, SlotAwaited, TimerSet
 from restate_node.protocol.partition.flow.rule_table import find_rule
 from restate_node.protocol.partition.flow.token_bucket import SLACK_MS, TokenBucket
 from restate_node.protocol.partition.flow.tree import (
@@ -86,6 +86,8 @@ class Scheduler:
         self._root = self._tree.ensure(Root(ROOT))
         self._rules: dict[bytes, Limits] = {}
         self._is_timer = False
+        self._blocked: dict[bytes, Counter] = {}
+        """The counters that have lacked room for a waiting invocation."""
 
     # ------------------------------------------------------------ events
 
@@ -121,6 +123,25 @@ class Scheduler:
         else:
             self._leave(queue, ticket)
         self._update_queue(queue, slots=(phase is Phase.RUNNING) - (former is Phase.RUNNING))
+
+    def reserve(self, invocation: RawInvocationId) -> bytes | None:
+        """Count the slots of a running invocation once more, so that they stay taken after it.
+
+        Returns the counter to `release`. If nothing waits in the scope, returns None instead.
+        """
+        counters = self._tree.counters(self._tree.get(Queue, self.ticket(invocation).queue))
+        if not counters[0].waiting_queues:
+            return None
+        for counter in counters:
+            counter.running += 1
+        return counters[-1].key
+
+    def release(self, counter_key: bytes, slots: int) -> None:
+        """Free slots that `reserve` has taken."""
+        counters = self._tree.counters(self._tree.get(Counter, counter_key))
+        for counter in counters:
+            counter.running -= slots
+        self._update(counters)
 
     def pause(self, queue_id: bytes, is_paused: bool) -> None:
         """Pause or resume a queue, if it exists."""
@@ -167,6 +188,9 @@ class Scheduler:
         if not root.has_timer and (root.first or root.review_from):
             root.has_timer, root.timer_number = True, (root.timer_number + 1) % _TIMER_NUMBERS
             self._set_timer(Timer(self._now_ms, TimerKind.ADMIT, ROOT_ID, root.timer_number))
+        for counter in self._blocked.values():
+            if counter.lacks_slot(self._limits(counter)):
+                self._effects.append(SlotAwaited(counter.path))
         self._rows.put(self._tree.mutations())
         return admitted
 
@@ -244,6 +268,8 @@ class Scheduler:
                 self._refill(counter)
             can_start = counter.first is not None and self._has_room(counter)
             self._tree.set_in_line(parent, counter, can_start)
+            if counter.first is not None and not can_start:
+                self._blocked[counter.key] = counter
 
     def _review(self, start: bytes) -> None:
         following = rows_between(self._rows, start, successor(COUNTER), STEPS_MAX)

@@ -7,15 +7,25 @@ from math import inf
 import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import RuleMatch, find_rule
-from restate_node.protocol.partition.flow.tree import TICKET, Counter, Queue, QueueEntry, QueueTree
+from restate_node.protocol.partition.flow.tree import (
+    COUNTER,
+    TICKET,
+    Counter,
+    Queue,
+    QueueEntry,
+    QueueTree,
+    row_id,
+)
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.reservation_table import is_reservation
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.execution.attempts import CONCURRENCY_LIMITED, RATE_LIMITED
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import Limits, queue_id_text
+from restate_node.types.partition_keys import partition_key_of_scope
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
@@ -53,6 +63,15 @@ def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
     return None
 
 
+def is_slot_awaited(tables: TableReader, path: tuple[str, ...]) -> bool:
+    """Whether an invocation waits for a concurrency slot of the counter with this path."""
+    key = COUNTER + row_id(partition_key_of_scope(path[0]), *path)
+    counter = QueueTree(tables).find(Counter, key)
+    if counter is None or counter.first is None:  # Most have no waiter, and need no rule.
+        return False
+    return counter.lacks_slot(find_rule(tables, path).limits)
+
+
 def waits_for(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> str | None:
@@ -71,7 +90,8 @@ def waits_for(
             owner = owner_of(invocation, record)
             holder = read_lock(tables, owner)
             assert holder is not None, "an inbox is empty while its key is free"
-            return f"object `{owner.service}/{owner.key}`: {id_text(holder)} holds it"
+            name = "a kill or cancellation" if is_reservation(holder) else id_text(holder)
+            return f"object `{owner.service}/{owner.key}`: {name} holds it"
         case Stage.INBOXED | Stage.READY:
             return _in_queue(tables, invocation)
         case Stage.INVOKED | Stage.COMPLETED:

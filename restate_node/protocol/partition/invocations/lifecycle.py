@@ -6,6 +6,9 @@ Each step takes the present record, writes the new one, and returns it.
 
 from __future__ import annotations
 
+from itertools import chain
+from typing import Final
+
 from msgspec.structs import replace
 
 from restate_node.protocol.invocation.await_points import Known, NotificationState, wakes
@@ -17,8 +20,14 @@ from restate_node.protocol.partition.apply_context import (
 from restate_node.protocol.partition.effects import (
     EntriesStored,
     InvocationEnded,
+    PromisesWithoutRun,
     RunInvocation,
     StopRun,
+)
+from restate_node.protocol.partition.invocations.reservations import (
+    reserve_key,
+    reserve_slot,
+    stop_of_run,
 )
 from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.invocations.stream_commits import end_stream
@@ -38,11 +47,12 @@ from restate_node.protocol.partition.rows.journal_table import (
     NOTIFICATION,
     read_entry,
     read_notification,
+    read_stop,
     without_entries,
     write_entry,
     write_notification,
 )
-from restate_node.protocol.partition.rows.promise_table import PROMISE
+from restate_node.protocol.partition.rows.promise_table import PROMISE, promises_of, write_expiry
 from restate_node.protocol.partition.rows.queue_table import (
     first_waiting,
     read_lock,
@@ -78,6 +88,8 @@ from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Respond
 
+NO_WORKFLOW: Final = Failure(404, "the workflow of this promise was removed, or has never run")
+
 
 def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwner:
     """The object or workflow whose state, lock and promises the invocation uses."""
@@ -110,6 +122,8 @@ def move(
     assert stage in STAGES[record.stage].successors, f"{stage.name} after {record.stage.name}"
     assert phase in STAGES[stage].phases, f"{phase.name} while {stage.name}"
     if record.target.scope and phase is not Phase.RUNNING:  # only the scheduler gives out slots
+        if (cancelling := stop_of_run(context, invocation, record)) is not None:
+            reserve_slot(context, invocation, cancelling)
         context.flow.move(invocation, phase, due_ms)
     changed = replace(record, stage=stage, modified_at_ms=context.now_ms, **changes)
     context.put(write_invocation(invocation, changed))
@@ -351,6 +365,8 @@ def _keep(
             context.flow.move(invocation, None)
         if record.has_begun:
             _clear_workflow(context, invocation, record)
+        elif record.target.kind.is_workflow_run:
+            context.effects.append(PromisesWithoutRun(owner_of(invocation, record)))
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
     if not kept_ms and (record.origin is Origin.INGRESS or has_stream):
         kept_ms = ANSWER_KEPT_MS
@@ -373,8 +389,14 @@ def _pass_on(
     """Remove the invocation from its object's inbox, or pass its lock to the next one waiting."""
     if record.inbox_number is not None and record.stage is Stage.INBOXED:
         context.put(write_inbox(owner, record.inbox_number, None))
-    if read_lock(context.rows, owner) != invocation:
-        return
+    if record.entries > record.commands and (cancelled := read_stop(context.rows, invocation)):
+        reserve_key(context, invocation, owner, cancelled.stop)
+    if read_lock(context.rows, owner) == invocation:
+        pass_key_on(context, owner)
+
+
+def pass_key_on(context: ApplyContext, owner: StateOwner) -> None:
+    """Give an object's key to the first invocation in its inbox, or free it."""
     following = _take_next(context, owner)
     context.put(write_lock(owner, following))
     if following is not None:
@@ -481,4 +503,17 @@ def _clear_workflow(
     if record.target.kind is TargetKind.WORKFLOW_RUN:
         owner = owner_of(invocation, record)
         context.clear(tables.owner_prefix(tables.STATE, owner))
-        context.clear(tables.owner_prefix(PROMISE, owner))
+        delete_promises(context, invocation, owner)
+
+
+def delete_promises(context: ApplyContext, run_id: RawInvocationId, owner: StateOwner) -> None:
+    """Delete a workflow's promises. The handlers that wait for them get a failure."""
+    waiters = [promise.waiters for _, promise in promises_of(context.rows, owner)]
+    if not waiters:
+        return
+    context.clear(tables.owner_prefix(PROMISE, owner))
+    if context.has(Feature.PROMISE_EXPIRY):
+        context.put(write_expiry(run_id, None))
+        kind = MessageType.GET_PROMISE_COMPLETION
+        for one in chain.from_iterable(waiters):
+            respond(context, one.invocation, one.completion, kind, NO_WORKFLOW, one.waiter_seed)

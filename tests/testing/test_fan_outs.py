@@ -1,0 +1,180 @@
+"""The controls of large fan-outs, with a real SDK on whole clusters in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+import restate as sdk
+from restate.exceptions import RetryableError
+
+from restate_node.roles.worker.invoker.slot_preemption import IDLE_S
+from restate_node.testing import Cluster, HandlerFailed
+
+pytestmark = pytest.mark.medium
+
+CALLS = 150
+HOUR = timedelta(hours=1)
+THRICE = sdk.InvocationRetryPolicy(
+    initial_interval=timedelta(milliseconds=10), max_attempts=3, on_max_attempts="kill"
+)
+
+payroll = sdk.Service("Payroll")
+account = sdk.VirtualObject("Account")
+model = sdk.Service("Model")
+begun: list[int] = []
+
+
+@pytest.fixture(autouse=True)
+def no_earlier_calls() -> None:
+    begun.clear()
+
+
+async def work(number: int) -> None:
+    begun.append(number)
+    await asyncio.sleep(30)
+
+
+@account.handler()
+async def debit(ctx: sdk.ObjectContext, number: int) -> None:
+    await ctx.run_typed("debit", lambda: begun.append(number))
+    await ctx.sleep(HOUR)
+
+
+@model.handler()
+async def ask(ctx: sdk.Context, number: int) -> None:
+    await ctx.run_typed("ask", work, number=number)
+
+
+@model.handler()
+async def refuse(ctx: sdk.Context, number: int) -> None:
+    def request() -> None:
+        begun.append(number)
+        raise RetryableError("429", retry_after=timedelta(milliseconds=100))
+
+    await ctx.run_typed("ask", request)
+
+
+@model.handler(invocation_retry_policy=THRICE)
+async def crash(_: sdk.Context, number: int) -> None:
+    begun.append(number)
+    raise RuntimeError("500")
+
+
+@model.handler()
+async def echo(_: sdk.Context, number: int) -> int:
+    return number
+
+
+@model.handler()
+async def relay(ctx: sdk.Context, number: int) -> int:
+    return await ctx.scope("model").service_call(echo, number)
+
+
+@model.handler()
+async def idle(ctx: sdk.Context, then: str) -> None:
+    step = ctx.run_typed("ask", work, number=0) if then == "beside a step" else None
+    sleep = ctx.sleep(timedelta(seconds=1) if then == "and then works" else HOUR)
+    await (sleep if step is None else sdk.gather(step, sleep))
+    await asyncio.sleep(HOUR.total_seconds())
+
+
+@payroll.handler()
+async def through(ctx: sdk.Context, number: int) -> None:
+    await ctx.object_call(debit, "firm", number)
+
+
+@payroll.handler()
+async def pay(ctx: sdk.Context, line: str) -> None:
+    def call(number: int) -> sdk.RestateDurableFuture[None]:
+        if line == "key":
+            return ctx.object_call(debit, "firm", number)
+        if line == "slot":
+            return ctx.scope("model").service_call(ask, number)
+        return ctx.service_call(through, number)
+
+    await sdk.gather(*map(call, range(CALLS)))
+
+
+APP = sdk.app([payroll, account, model])
+
+
+async def open_calls(restate: Cluster) -> int:
+    return sum(one.status != "completed" for one in await restate.invocations())
+
+
+@pytest.mark.restate(app=APP, partitions=4)
+@pytest.mark.parametrize("line", ["key", "slot", "key of grandchildren"])
+@pytest.mark.parametrize("action", ["cancel", "kill"])
+async def test_the_end_of_a_caller_starts_nothing(restate: Cluster, action: str, line: str) -> None:
+    """Goal: none of its waiting calls begins, and a call of somebody else runs afterwards."""
+    await restate.set_rule("model", concurrency=1)
+    caller = await restate.send("Payroll/pay", line)
+    await restate.time.advance(5)
+    if line == "slot":
+        await restate.send("Model/ask", -1, scope="model")
+    else:
+        await restate.send("Account/firm/debit", -1)
+    [holder] = begun
+    await (caller.kill() if action == "kill" else caller.cancel())
+    with pytest.raises(HandlerFailed):
+        await caller.attach()
+    await restate.time.advance(10)
+    assert (begun, await open_calls(restate)) == ([holder, -1], 1)
+
+
+@pytest.mark.restate(app=APP)
+@pytest.mark.parametrize("pattern", ["model", "model/*"])
+async def test_a_rate_counts_each_attempt(restate: Cluster, pattern: str) -> None:
+    """Goal: a provider that answers 429 gets no more than the limit, on any level of the rules."""
+    await restate.set_rule(pattern, rate=2, per="second")
+    before = restate.time.now()
+    for number in range(5):
+        await restate.send("Model/refuse", number, scope="model", limit_key="acme")
+    await restate.time.advance(10)
+    assert 15 < len(begun) <= 2 * (restate.time.now() - before).total_seconds() + 1
+
+
+@pytest.mark.restate(app=APP)
+async def test_retries_under_a_rate_keep_their_count(restate: Cluster) -> None:
+    """Goal: the retry policy still ends the invocation, although each attempt is a new run."""
+    await restate.set_rule("model", rate=1, per="minute")
+    before = restate.time.now()
+    with pytest.raises(HandlerFailed, match="500"):
+        await restate.call("Model/crash", 1, scope="model")
+    assert begun == [1, 1, 1]
+    assert restate.time.now() - before >= timedelta(minutes=2)
+
+
+@pytest.mark.restate(app=APP)
+async def test_callers_give_their_slots_to_their_callees(restate: Cluster) -> None:
+    """Goal: callers that fill their scope do not wait for the inactivity timeout."""
+    await restate.set_rule("model", concurrency=2)
+    before = restate.time.now()
+    calls = [await restate.send("Model/relay", number, scope="model") for number in range(10)]
+    assert [await call.attach() for call in calls] == list(range(10))
+    assert restate.time.now() - before < timedelta(seconds=IDLE_S)
+
+
+@pytest.mark.restate(app=APP)
+@pytest.mark.parametrize(
+    ("then", "other_key", "expected"),
+    [
+        ("only", "a", "suspended"),
+        ("only", "b", "running"),
+        ("beside a step", "a", "running"),
+        ("and then works", "a", "running"),
+    ],
+)
+async def test_only_a_waiting_handler_in_the_way_is_suspended(
+    restate: Cluster, then: str, other_key: str, expected: str
+) -> None:
+    """Goal: neither work, in a step or outside, nor a slot that nobody needs is interrupted."""
+    await restate.set_rule("model/*", concurrency=1)
+    holder = await restate.send("Model/idle", then, scope="model", limit_key="a")
+    await restate.time.advance(2)
+    await restate.send("Model/echo", 1, scope="model", limit_key=other_key)
+    for _ in range(round(8 * IDLE_S)):
+        await restate.time.idle()  # Each takes a quarter of a second, without a jump.
+    assert (await holder.status()).status == expected
