@@ -22,6 +22,7 @@ from restate_node.protocol.partition.rows import (
     invocation_table,
     journal_table,
     large_results,
+    later_call_table,
     outbox_table,
     promise_table,
     queue_table,
@@ -39,6 +40,7 @@ from restate_node.types.wal import Invoke
 RECORDS: Final[dict[bytes, Any]] = {
     invocation_table.INVOCATION: invocation_table.InvocationRecord,
     journal_table.EVENT: journal_table.EventRecord,
+    later_call_table.LATER_CALL: later_call_table.KeptCall,
     outbox_table.OUTBOX: outbox_table.OutboxMessage,
     promise_table.PROMISE: promise_table.PromiseRecord,
     promise_table.EXPIRY: promise_table.PromisesExpiry,

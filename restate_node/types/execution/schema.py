@@ -324,7 +324,7 @@ class ResolvedHandler(Durations[int]):
     is_task: bool = False
     """Whether the handler is a task, whose invocations are jobs (`types.execution.jobs`)."""
     failure_retention_ms: int = 0
-    """How long a failed job is kept. 0 unless this is a task for which nobody sets a retention."""
+    """How long a failed invocation is kept. 0 if somebody sets a retention for the handler."""
     capped: tuple[str, ...] = ()
     """The names of the durations that a cap has shortened."""
 
@@ -347,8 +347,8 @@ class ResolvedHandler(Durations[int]):
         return CappedRetention(outcome_ms, journal_ms, self.attempts_cap)
 
 
-FAILED_JOB_MS: Final = 14 * _DAY_MS
-"""The default retention of a failed job: it outlasts a weekend, and most holidays."""
+FAILURE_RETENTION_MS: Final = 14 * _DAY_MS
+"""The default retention of a failed invocation: it outlasts a weekend, and most holidays."""
 HIDDEN_NAMES_KEY: Final = "dev.restate.tooling.journal.hidden.names"
 _DEFAULTS: Final = HandlerDefaults()
 _NO_DEPLOYMENT: Final = Deployment(
@@ -506,7 +506,7 @@ def _resolve(
         revision=service.revision,
         is_session=service.is_session,
         is_task=is_task,
-        failure_retention_ms=_failure_retention_ms(defaults, own, around) if is_task else 0,
+        failure_retention_ms=_failure_retention_ms(handler.kind, defaults, own, around),
         has_timeouts=defaults.has_timeouts or _sets_timeouts(own) or _sets_timeouts(around),
         on_failure=handler.metadata.get(
             ON_FAILURE, service.metadata.get(ON_FAILURE, defaults.on_failure)
@@ -522,14 +522,16 @@ def _resolve(
     )
 
 
-def _failure_retention_ms(defaults: HandlerDefaults, *levels: Overrides) -> int:
+def _failure_retention_ms(kind: TargetKind, defaults: HandlerDefaults, *levels: Overrides) -> int:
     def retentions(level: Durations[Any]) -> tuple[int | None, int | None]:
+        if kind is TargetKind.WORKFLOW_RUN:
+            return level.workflow_completion_retention_ms, level.journal_retention_ms
         return level.idempotency_retention_ms, level.journal_retention_ms
 
     is_set = any(retentions(level) != (None, None) for level in levels)
     if is_set or retentions(defaults) != retentions(_DEFAULTS):
         return 0
-    return min(one for one in (FAILED_JOB_MS, *retentions(defaults.caps)) if one is not None)
+    return min(one for one in (FAILURE_RETENTION_MS, *retentions(defaults.caps)) if one is not None)
 
 
 def _sets_timeouts(level: Overrides) -> bool:

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import assert_never
 
+from msgspec.structs import replace
+
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.reservations import stop_of_callees
-from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, RetriedRecord
 from restate_node.protocol.partition.rows.journal_table import read_stop
+from restate_node.protocol.partition.rows.later_call_table import digest_of_call, find_later_call
+from restate_node.protocol.partition.rows.value_table import whole
 from restate_node.types.execution.invocations import (
     Caller,
     Invocation,
@@ -16,7 +20,7 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.execution.journal import CANCEL_SIGNAL, Entry, SignalIndex
+from restate_node.types.execution.journal import CANCEL_SIGNAL, Entry, MessageType, SignalIndex
 from restate_node.types.execution.journal_commands import (
     Attach,
     Call,
@@ -26,6 +30,7 @@ from restate_node.types.execution.journal_commands import (
     WorkflowTarget,
 )
 from restate_node.types.execution.progress import Callee
+from restate_node.types.execution.retries import MadeCall
 from restate_node.types.execution.scopes import parse_limit_key
 from restate_node.types.execution.targets import Target
 from restate_node.types.partition_keys import (
@@ -34,7 +39,7 @@ from restate_node.types.partition_keys import (
     partition_key_of_scope,
 )
 from restate_node.types.texts import textual_ids
-from restate_node.types.wal import AttachTo, CancelCall, Invoke, Notify
+from restate_node.types.wal import AttachTo, CancelCall, Invoke, Notify, RepeatCall, RetryCall
 
 
 def call(
@@ -46,13 +51,68 @@ def call(
 ) -> list[Entry]:
     """Send a handler's call to the callee's partition. Returns the completion with its id."""
     assert callee is not None, "a leader looks up whom a handler calls"
-    made = Invocation(
+    made = _call_of(context, invocation, record, meaning, callee)
+    if isinstance(record, RetriedRecord):
+        if ready := _reuse(context, invocation, record, meaning):
+            return ready
+        # With the former seed, a callee with a key would take this for a duplicate, and not answer.
+        made = replace(made, random_seed=made.random_seed ^ record.retries)
+    context.send(partition_key_of_id(callee.invocation), Invoke(made))
+    return [context.codec.id_completion(meaning.id_completion, callee.invocation)]
+
+
+def _reuse(
+    context: ApplyContext, invocation: RawInvocationId, record: RetriedRecord, meaning: Call
+) -> list[Entry]:
+    """Answer a call by an equal one that a retry has kept. Empty if there is none."""
+    digest = digest_of_call(meaning, whole(context.rows, meaning.argument))
+    if (found := find_later_call(context.rows, invocation, digest)) is None:
+        return []
+    removal, kept = found
+    context.put(removal)
+    ready = [context.codec.id_completion(meaning.id_completion, kept.call.callee)]
+    if meaning.completion is not None and kept.result is not None:
+        kind = MessageType.CALL_COMPLETION
+        ready.append(context.codec.completion(kind, meaning.completion, kept.result))
+    elif meaning.completion is not None:
+        # The plan of an earlier retry was checked against other code.
+        made = kept.call if kept.retries == record.retries else MadeCall(kept.call.callee)
+        ask_again(context, invocation, record, meaning, made)
+    return ready
+
+
+def ask_again(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    meaning: Call,
+    made: MadeCall,
+) -> None:
+    """Request the result of a call that was made before a retry.
+
+    Each gets a record of its own, since a fan-out may have thousands on one partition.
+    """
+    if made.anew is None:
+        message = RetryCall(made.callee, _caller(invocation, record, meaning), made.retry)
+    else:
+        message = RepeatCall(_call_of(context, invocation, record, meaning, made.anew))
+    context.send_later(partition_key_of_id(made.callee), message)
+
+
+def _call_of(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    meaning: Call,
+    callee: Callee,
+) -> Invocation:
+    return Invocation(
         callee.invocation,
         Target(callee.kind, meaning.service, meaning.handler, meaning.key, meaning.scope),
         meaning.argument,
         meaning.headers,
         Origin.HOOK if record.origin is Origin.HOOK else Origin.SERVICE,
-        Caller(invocation, record.target, meaning.completion, record.random_seed),
+        _caller(invocation, record, meaning),
         meaning.idempotency_key,
         meaning.start_at_ms,
         callee.retention,
@@ -61,8 +121,10 @@ def call(
         limit_key=parse_limit_key(meaning.limit_key, meaning.scope),
         trace=callee.trace,
     )
-    context.send(partition_key_of_id(callee.invocation), Invoke(made))
-    return [context.codec.id_completion(meaning.id_completion, callee.invocation)]
+
+
+def _caller(invocation: RawInvocationId, record: InvocationRecord, meaning: Call) -> Caller:
+    return Caller(invocation, record.target, meaning.completion, record.waiter_seed)
 
 
 def seed_of(callee: RawInvocationId, caller: RawInvocationId, number: int) -> int:
@@ -90,7 +152,7 @@ def attach(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, meaning: Attach
 ) -> None:
     """Request the outcome of another invocation, now or when it ends."""
-    other, waiter_seed = resolve(meaning.other), record.random_seed
+    other, waiter_seed = resolve(meaning.other), record.waiter_seed
     command = AttachTo(other, invocation, meaning.completion, meaning.wait, waiter_seed)
     context.send(partition_key_of_id(other), command)
 

@@ -51,7 +51,7 @@ def perform(
         case does.GetState() | does.GetStateKeys():
             return record, [_read_state(context, invocation, record, meaning)]
         case does.Sleep(wake_up_ms, completion):
-            waiter_seed = record.random_seed
+            waiter_seed = record.waiter_seed
             context.set_timer(
                 Timer(wake_up_ms, TimerKind.SLEEP, invocation, completion, waiter_seed)
             )

@@ -6,6 +6,7 @@ from typing import Final, assert_never
 
 from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.restart import restart
+from restate_node.protocol.partition.commands.retry import retry_invocation
 from restate_node.protocol.partition.commands.workflow_restart import send_workflow
 from restate_node.protocol.partition.effects import (
     CancelledInLine,
@@ -87,6 +88,7 @@ from restate_node.types.wal import (
     EndCancelledJob,
     KillCall,
     Restart,
+    Retry,
     Terminate,
 )
 
@@ -275,6 +277,10 @@ def _operate(
         case ControlAction.CANCEL:
             signal = context.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
             return cancel(context, invocation, record, signal, stop)
+        case ControlAction.RETRY:
+            if not isinstance(command, Retry):
+                return ControlStatus.UNSUPPORTED
+            return retry_invocation(context, invocation, record, command.plan)
         case ControlAction.PAUSE:
             return _pause(context, invocation, record)
         case ControlAction.RESUME:
@@ -377,6 +383,7 @@ COMMANDS: Final[Commands] = {
     ApplyControl: operate,
     ApplyControlAs: operate,
     Restart: operate,
+    Retry: operate,
     ApplyBatchControl: operate_in_batch,
     Terminate: terminated,
     KillCall: terminated,

@@ -18,6 +18,7 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     expire,
     notify,
     respond,
+    takes_notifications,
     update,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
@@ -51,10 +52,12 @@ CANCEL = SignalIndex(CANCEL_SIGNAL)
 def take_signal(context: ApplyContext, command: Notify) -> None:
     """Deliver a signal. See `cancel` for a cancellation."""
     record = read_invocation(context.rows, command.invocation)
-    if record is None or record.stage is Stage.COMPLETED:
+    if record is None or not takes_notifications(context, record):
         return
     if context.codec.notification_id(command.signal) != CANCEL:
         notify(context, command.invocation, record, command.signal)
+    elif record.stage is Stage.COMPLETED:
+        return
     elif isinstance(record, ExtendedRecord) and record.ignores_cancellation:
         update(context, command.invocation, record, ignores_cancellation=False)
     else:
@@ -72,14 +75,14 @@ def take_signal_in_pieces(context: ApplyContext, command: NotifyInPieces) -> Non
 
 
 def take_response(context: ApplyContext, command: Respond) -> None:
-    """Deliver the outcome of another invocation. No effect if the receiver has ended."""
+    """Deliver the outcome of another invocation. No effect if the receiver has succeeded."""
     record = read_invocation(context.rows, command.invocation)
     if record is None:
         end_run(context, command)
-    if record is None or record.stage is Stage.COMPLETED:
+    if record is None or not takes_notifications(context, record):
         return
-    if command.waiter_seed is not None and command.waiter_seed != record.random_seed:
-        return  # for a former invocation with the same id
+    if command.waiter_seed is not None and command.waiter_seed != record.waiter_seed:
+        return  # for a former invocation with the same id, or from before a retry
     entry = context.codec.completion(command.kind, command.completion, command.outcome)
     notify(context, command.invocation, record, entry)
 

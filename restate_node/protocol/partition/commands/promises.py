@@ -59,7 +59,7 @@ def get_promise(
     kind = MessageType.GET_PROMISE_COMPLETION
     if promise.outcome is not None:
         return [context.codec.completion(kind, meaning.completion, promise.outcome)]
-    waiter = PromiseWaiter(invocation, meaning.completion, record.random_seed)
+    waiter = PromiseWaiter(invocation, meaning.completion, record.waiter_seed)
     awaited = PromiseRecord(None, (*promise.waiters, waiter))
     context.put(write_promise(owner, meaning.name, awaited))
     if _find_run(context, owner, record) is None:

@@ -124,7 +124,7 @@ def take_passed_event(context: ApplyContext, command: PropagateEvent) -> None:
     if (
         record is None
         or record.stage is Stage.COMPLETED
-        or command.caller_seed not in (None, record.random_seed)
+        or command.caller_seed not in (None, record.waiter_seed)
     ):
         _send(context, command.event)
     else:

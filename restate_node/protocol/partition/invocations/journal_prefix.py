@@ -17,11 +17,12 @@ These functions only read. `commands.restart` applies their result, and the lead
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
+from restate_node.protocol.invocation.recorded_commands import RecordedCommand, recorded_commands
 from restate_node.protocol.partition.apply_context import JournalCodec
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.operations import is_restarted
@@ -36,7 +37,6 @@ from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import (
-    FIRST_CUSTOM,
     CompletionId,
     Entry,
     MessageType,
@@ -210,60 +210,44 @@ def _preview(rows: TableReader, codec: JournalCodec, request: PreviewRestart) ->
     if record.stage is not Stage.COMPLETED:
         status = ControlStatus.NOT_COMPLETED if record.has_begun else ControlStatus.NOT_BEGUN
         return RestartPreview(status)
+    commands: list[RecordedCommand] = []
+    if last_entry or request.step is not None:
+        commands = recorded_commands(codec, [row.entry for row in journal_of(rows, invocation)])
     if request.step is not None and record.entries:
-        index = _index_of_step(codec, _commands(rows, invocation), request.step)
-        if index is None:
+        if (first := _find_step(commands, request.step, record)) is None:
             return RestartPreview(ControlStatus.NO_SUCH_STEP)
-        last_entry = max(0, index - 1)
+        last_entry = max(0, first.index - 1)
     kept = kept_entries(rows, codec, invocation, record, last_entry)
     if isinstance(kept, ControlStatus):
         return RestartPreview(kept)
     seen = seen_state(codec, record, kept)
     if (objection := state_objection(rows, owner_of(invocation, record), seen)) is not None:
         return RestartPreview(objection)
-    later = _later_steps(codec, _commands(rows, invocation), last_entry) if last_entry else ()
+    later = _later_steps(commands, last_entry) if last_entry else ()
     facts = is_restarted(record), bool(seen), later
     return RestartPreview(ControlStatus.DONE, record.target, last_entry, *facts)
 
 
-def _commands(rows: TableReader, invocation: RawInvocationId) -> Iterator[JournalRow]:
-    return (row for row in journal_of(rows, invocation) if is_command(row.entry.kind))
+def _find_step(
+    commands: list[RecordedCommand], step: str, record: InvocationRecord
+) -> RecordedCommand | None:
+    """The command with this name or number.
 
-
-def _index_of_step(codec: JournalCodec, commands: Iterator[JournalRow], step: str) -> int | None:
-    """The journal index of the last command with this name or number; None if there is none.
-
-    Commands are numbered from 0, as on the web UI.
+    Of several, it is the first that has failed with the invocation's error, else the first that has
+    failed, else the last.
     """
-    found = [
-        row.index
-        for number, row in enumerate(commands)
-        if (step == str(number) if step.isdecimal() else step in _names(codec, row.entry))
-    ]
-    return found[-1] if found else None
+    named = [one for one in commands if one.is_named(step)]
+    failed = [one for one in named if one.failure is not None]
+    causes = [one for one in failed if one.failure == record.outcome]
+    return next(iter(causes or failed or named[-1:]), None)
 
 
-def _names(codec: JournalCodec, command: Entry) -> list[str]:
-    """The name that the handler gave to a command, and `Service/handler` for a call."""
-    if command.kind >= FIRST_CUSTOM:
-        return []
-    try:
-        names = [codec.command_name(command)]
-    except MalformedMessage:
-        return []
-    if isinstance(meaning := codec.meaning(command), does.Call):
-        names.append(f"{meaning.service}/{meaning.handler}")
-    return list(filter(None, names))
-
-
-def _later_steps(
-    codec: JournalCodec, commands: Iterator[JournalRow], last_entry: int
-) -> tuple[str, ...]:
+def _later_steps(commands: list[RecordedCommand], last_entry: int) -> tuple[str, ...]:
     """The names of the steps with side effects that come after the step where a restart begins.
 
     A handler that caught the failure may have used these steps to undo the kept ones.
     """
-    dropped = (row.entry for row in commands if row.index > last_entry)
-    later = (entry for entry in islice(dropped, 1, None) if entry.kind in _WITH_EFFECTS)
-    names = (next(iter(_names(codec, entry)), "(unnamed)") for entry in later)
+    dropped = [one for one in commands if one.index > last_entry]
+    later = (one for one in dropped[1:] if one.kind in _WITH_EFFECTS)
+    names = (one.name or one.handler or "(unnamed)" for one in later)
     return tuple(name[:_NAME_CHARACTERS_MAX] for name in islice(names, LATER_STEPS_MAX))

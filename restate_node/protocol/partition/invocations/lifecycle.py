@@ -37,6 +37,7 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import (
     ExtendedRecord,
     InvocationRecord,
+    RetriedRecord,
     read_invocation,
     write_invocation,
     write_running,
@@ -52,6 +53,7 @@ from restate_node.protocol.partition.rows.journal_table import (
     write_entry,
     write_notification,
 )
+from restate_node.protocol.partition.rows.later_call_table import LATER_CALL
 from restate_node.protocol.partition.rows.promise_table import PROMISE, promises_of, write_expiry
 from restate_node.protocol.partition.rows.queue_table import (
     first_waiting,
@@ -263,6 +265,9 @@ def notify(
     record, is_new = add_notification(context, invocation, record, entry)
     if not is_new:
         return record
+    if record.stage is Stage.COMPLETED:  # Its time of change stays that of its end.
+        context.put(write_invocation(invocation, record))
+        return record
     record = update(context, invocation, record)
     if record.stage is Stage.INVOKED:
         counts = record.entries, record.commands
@@ -274,6 +279,13 @@ def notify(
         if wakes(record.awaiting, arrived, known):
             record = run(context, invocation, record)
     return record
+
+
+def takes_notifications(context: ApplyContext, record: InvocationRecord) -> bool:
+    """Whether the invocation is open, or has failed and keeps what arrives for a retry."""
+    if record.stage is not Stage.COMPLETED:
+        return True
+    return type(record.outcome) is Failure and record.entries > 0 and context.has(Feature.RETRIES)
 
 
 def add_notification(
@@ -344,7 +356,7 @@ def _keep(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
-    has_stream = type(record) is ExtendedRecord and end_stream(context, invocation, record)
+    has_stream = isinstance(record, ExtendedRecord) and end_stream(context, invocation, record)
     if type(outcome) is Failure:
         record = with_final_stop(context, invocation, record, outcome)
     ended = move(
@@ -467,7 +479,7 @@ def forget(context: ApplyContext, invocation: RawInvocationId, record: Invocatio
     """
     context.put(write_invocation(invocation, None))
     delete_journal(context, invocation, record)
-    if type(record) is ExtendedRecord:
+    if isinstance(record, ExtendedRecord):
         context.clear(STREAM + invocation)
     context.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_hidden:
@@ -483,7 +495,7 @@ def _free_key(context: ApplyContext, invocation: RawInvocationId, record: Invoca
 def delete_journal(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
-    """Delete an invocation's journal entries, notifications and events.
+    """Delete an invocation's journal entries, notifications, events and kept calls.
 
     The counts in the record avoid most scans.
     """
@@ -495,6 +507,8 @@ def delete_journal(
         context.clear(NOTIFICATION + invocation)
     if record.events:
         context.clear(EVENT + invocation)
+    if type(record) is RetriedRecord:
+        context.clear(LATER_CALL + invocation)
 
 
 def _clear_workflow(

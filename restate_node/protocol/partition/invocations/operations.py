@@ -1,4 +1,4 @@
-"""Notes in the record of an invocation who has killed, cancelled, paused, resumed or restarted it.
+"""Notes in the record of an invocation what operators have done to it, such as a kill or a restart.
 
 Used by `invocation_control`, `repin` and `restart` of `protocol.partition.commands`.
 """
@@ -32,6 +32,7 @@ NOTED: Final = {
     ControlAction.PAUSE: "pause",
     ControlAction.RESUME: "resume",
     ControlAction.RESTART_AS_NEW: "restart-as-new",
+    ControlAction.RETRY: "retry",
 }
 
 

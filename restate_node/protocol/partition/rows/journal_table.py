@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -141,6 +141,16 @@ def read_notification(
     """The index of a notification; None when it has not come."""
     raw = tables.get(NOTIFICATION + invocation + _identity(identity))
     return None if raw is None else _INDEX.unpack(raw)[0]
+
+
+def renumbered_notifications(
+    tables: TableReader, invocation: RawInvocationId, new_indexes: Mapping[int, int]
+) -> list[Mutation]:
+    """The rows of those notifications that have a new index, with that index."""
+    prefix = NOTIFICATION + invocation
+    rows = rows_between(tables, prefix, prefix + _PASSED_EVENT)
+    indexes = ((key, new_indexes.get(_INDEX.unpack(raw)[0])) for key, raw in rows)
+    return [Mutation(key, _INDEX.pack(index)) for key, index in indexes if index is not None]
 
 
 def has_cancel_signal(tables: TableReader, invocation: RawInvocationId) -> bool:

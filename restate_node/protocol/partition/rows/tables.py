@@ -33,6 +33,7 @@
     bp | …   bc | …                        see `backlog_table`
     bm | producer                          see `bookmark_table`
     co | …                                 see `workflow_transfer_table`
+    lc | …                                 see `later_call_table`
     sm | …                                 see `stream_table`
     xi | …                                 see `invocation_index`
     xo | …                                 see `object_index`

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.rows.journal_table import ENTRY
+from restate_node.protocol.partition.rows.later_call_table import LATER_CALL
 from restate_node.protocol.partition.rows.outbox_table import OUTBOX
 from restate_node.protocol.partition.rows.promise_table import PROMISE
 from restate_node.protocol.partition.rows.tables import STATE, CorruptTable, Mutation, TableReader
@@ -36,7 +37,7 @@ from restate_node.types.texts.decoding import UNDECODABLE
 VALUE: Final = b"lv"
 PIECE: Final = b"lp"
 SENDER: Final = b"ls"
-HOLDERS: Final = (ENTRY, STATE, INVOCATION, PROMISE, OUTBOX, RUNNING, SENDER, CARRIED)
+HOLDERS: Final = (ENTRY, STATE, INVOCATION, PROMISE, OUTBOX, RUNNING, SENDER, CARRIED, LATER_CALL)
 """All kinds of rows that may contain a reference."""
 KEPT_MS: Final = 600_000
 """How long a value without holders is kept: time for a client to send the rest of it, and for

@@ -21,7 +21,7 @@ import warnings
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -76,7 +76,13 @@ SILENCES_MAX: Final = 2
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
 """The SDKs that execute no step while a command is left to replay."""
 
-InThread: TypeAlias = Callable[[Callable[[], Verdict]], Awaitable[Verdict]]
+_Result = TypeVar("_Result")
+
+
+class InThread(Protocol):
+    """Runs work that would block the event loop."""
+
+    def __call__(self, work: Callable[[], _Result], /) -> Awaitable[_Result]: ...
 
 
 class InvalidSdkResponse(Exception):
@@ -138,7 +144,7 @@ class Replayer:
             return await self._in_thread(partial(_input_mismatch, journal, code, own, is_replaced))
         if own is not None and (is_replaced or _input_of(journal, own) is None):
             own = None
-        new = await self._ending(journal, code)
+        new = await self.ending(journal, code)
         if not isinstance(new, Ending):
             return new
         verdict = by_record(journal, new)
@@ -146,7 +152,7 @@ class Replayer:
             return verdict
         if accepts_doubt and verdict.doubt:
             return verdict
-        old = await self._ending(journal, own, f" on {own.id}")
+        old = await self.ending(journal, own, f" on {own.id}")
         if isinstance(old, Ending):
             return compared(old, new)
         earlier = at_last_wait(journal)
@@ -184,14 +190,15 @@ class Replayer:
                 return True
         if not has_progress(journal) or not has_hidden_header(given):
             return False
-        first = await self._ending(replace(journal, entries=(given,), awaiting=None), code)
+        first = await self.ending(replace(journal, entries=(given,), awaiting=None), code)
         return first is Continuation.OUT or (
             isinstance(first, Mismatch) and first.cause is MismatchCause.RAISES
         )
 
-    async def _ending(
+    async def ending(
         self, journal: Journal, code: Deployment, suffix: str = ""
     ) -> Ending | Verdict:
+        """What the code does after a journal that has progress, or why it does not get there."""
         if (obstacle := obstacle_to_replay(journal, code)) is not None:
             return obstacle
         name = f"{journal.target.service}/{journal.target.handler}{suffix}"

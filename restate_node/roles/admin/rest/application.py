@@ -6,6 +6,7 @@
     /deployments/check …                             rest.replays
     /services …                                      rest.services
     /invocations …                                   rest.invocations, rest.invocation_listing
+    /invocations/{id}/retry                          rest.retries
     /internal/batches …                              rest.batch_routes
     /schedules …                                     rest.schedules
     /workers …                                       rest.workers
@@ -59,6 +60,7 @@ from restate_node.roles.admin.rest.json_bodies import (
 from restate_node.roles.admin.rest.limits import LimitHandlers
 from restate_node.roles.admin.rest.previews import PreviewRoutes
 from restate_node.roles.admin.rest.replays import ReplayRoutes
+from restate_node.roles.admin.rest.retries import RetryRoutes
 from restate_node.roles.admin.rest.routes import AdminRoute, describe, paths_of
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import ServiceHandlers, StatePatchSender
@@ -98,6 +100,7 @@ class AdminContext:
     signals: SignalRoutes | None = None
     listed: InvocationList | None = None
     batches: BatchRoutes | None = None
+    retries: RetryRoutes | None = None
     workers: WorkerRoutes | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
@@ -169,6 +172,7 @@ def _pages(sources: AdminContext) -> list[AdminRoute]:
         *paths_of(deployments),
         *paths_of(services),
         *(paths_of(InvocationListRoute(sources.listed)) if sources.listed else ()),
+        *(sources.retries.paths() if sources.retries else ()),
         *invocations.paths(),
         *(paths_of(sources.signals) if sources.signals else ()),
         *(sources.batches.paths() if sources.batches else ()),

@@ -22,7 +22,11 @@ from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.types.execution.batches import BatchAction, BatchRequest, Recheck
 from restate_node.types.execution.invocation_filters import Selection, Status
 
-_IMPLIED_STATUSES: Final = {BatchAction.RESUME: Status.PAUSED, BatchAction.RESTART: Status.FAILED}
+_IMPLIED_STATUSES: Final = {
+    BatchAction.RESUME: Status.PAUSED,
+    BatchAction.RESTART: Status.FAILED,
+    BatchAction.RETRY: Status.FAILED,
+}
 """What a filter without a status selects."""
 
 

@@ -199,5 +199,5 @@ class StreamReaders:
 
 def _mark_of(record: InvocationRecord) -> int:
     """A hash that identifies this invocation to readers. It must not reveal the random seed."""
-    identity = b"%d %d" % (record.random_seed, record.created_at_ms)
+    identity = b"%d %d" % (record.waiter_seed, record.created_at_ms)
     return int.from_bytes(blake2s(identity, digest_size=MARK_BITS // 8).digest())

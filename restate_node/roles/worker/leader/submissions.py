@@ -51,6 +51,8 @@ class _ResultWaiter(msgspec.Struct, frozen=True):
     reply: Reply
     is_new: bool | None
     until: float
+    is_caller: bool
+    """Whether it has made the call, also if it then attached."""
 
     def answer(self, ended: InvocationEnded, large: LargeValue | None) -> None:
         """Reply with the outcome."""
@@ -93,11 +95,22 @@ class SubmissionTracker:
             submission.reply(failure)
 
     def wait(
-        self, invocation: RawInvocationId, reply: Reply, is_new: bool | None, now: float
+        self,
+        invocation: RawInvocationId,
+        reply: Reply,
+        is_new: bool | None,
+        now: float,
+        *,
+        is_caller: bool = True,
     ) -> None:
         """Track a caller, to answer when the invocation has ended."""
-        waiting = _ResultWaiter(reply, is_new, now + ROUND_S)
+        waiting = _ResultWaiter(reply, is_new, now + ROUND_S, is_caller)
         self._waiting.setdefault(invocation, []).append(waiting)
+
+    def has_caller(self, invocation: RawInvocationId) -> bool:
+        """Whether a client waits for the answer to its own call."""
+        waiting = self._waiting.get(invocation)
+        return waiting is not None and (waiting[0].is_caller or waiting[-1].is_caller)
 
     def operate(self, ticket: bytes, reply: Reply) -> None:
         """Track an operation, to answer when it is applied."""

@@ -1,4 +1,4 @@
-"""`restatectl invocations cancel`, `kill`, `pause`, `resume`, `restart` and `purge`.
+"""`restatectl invocations cancel`, `kill`, `pause`, `resume`, `retry`, `restart` and `purge`.
 
 The admin node selects the invocations that still need the action. So a second run does the rest,
 and repeats nothing. `batches` is the loop that the commands share.
@@ -12,11 +12,14 @@ import typer
 
 from restate_node.tools.ctl.arguments import DryRun
 from restate_node.tools.ctl.bounds import bounds
+from restate_node.tools.ctl.client.admin_api import Refused
 from restate_node.tools.ctl.command import Session, command, part
 from restate_node.tools.ctl.commands.invocations.batches import act
 from restate_node.tools.ctl.commands.invocations.selection import Filter, filtered
+from restate_node.tools.ctl.errors import CtlError
 from restate_node.tools.ctl.output.render import Report
-from restate_node.types.execution.batches import BatchAction
+from restate_node.types.execution.batches import NO_RETRIES, BatchAction
+from restate_node.types.execution.retries import RetryTerms
 
 Rate = Annotated[int | None, typer.Option(**bounds(1), metavar="N", help="At most N in a second.")]
 
@@ -92,6 +95,49 @@ async def resume(
       as `invocations cancel`
     """
     return await act(session, BatchAction.RESUME, chosen, rate, dry_run, deployment=to)
+
+
+@command(app, "retry")
+@filtered
+async def retry(
+    session: Session,
+    chosen: Filter,
+    step: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="STEP",
+            help="Begin at the first failure of this step, or before it if it has not failed.",
+        ),
+    ] = None,
+    keep: Annotated[
+        list[str] | None,
+        typer.Option(metavar="CALL", help="Reuse these calls, which followed the failure."),
+    ] = None,
+    repeat: Annotated[
+        list[str] | None,
+        typer.Option(metavar="STEP", help="Run these again, which followed the failure."),
+    ] = None,
+    rate: Rate = None,
+    dry_run: DryRun = False,
+) -> Report:
+    """Continue failed invocations under their own ids and keys. Only what has failed runs again.
+
+    A filter takes no invocation that a handler has awaited: the retry of its caller reaches it.
+
+    Examples:
+      restatectl invocations retry --service Document --failure refused
+      restatectl invocations retry --service Document --keep Model/process --repeat progress
+
+    JSON:
+      as `invocations cancel`
+    """
+    terms = RetryTerms(step, tuple(keep or ()), tuple(repeat or ()))
+    try:
+        return await act(session, BatchAction.RETRY, chosen, rate, dry_run, retry=terms)
+    except Refused as refused:
+        # An admin node of 0.14.0 cannot read the request.
+        raise CtlError(NO_RETRIES) if "'retry'" in str(refused) else refused from None
 
 
 @command(app, "restart")

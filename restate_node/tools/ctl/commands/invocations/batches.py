@@ -12,7 +12,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -109,7 +109,7 @@ async def act(
     chosen: Filter,
     rate: int | None,
     dry_run: bool,
-    **options: str | None,
+    **options: Any,
 ) -> Report:
     """Apply the action to all invocations that match now.
 
@@ -188,6 +188,7 @@ async def _send(
             some = subjects[first : first + size]
             recheck = _recheck_of(totals.plan, some)
             part = BatchPart(action, totals.plan.batch, some, request.deployment, recheck)
+            part = replace(part, retry=request.retry, retries_stopped=totals.plan.retries_stopped)
             sending = asyncio.create_task(_send_part(session, totals, part))
             try:
                 await shielded(sending)
@@ -209,6 +210,8 @@ def _recheck_of(plan: BatchPlan, subjects: list[BatchItem]) -> Recheck | None:
 
 async def _send_part(session: Session, totals: _BatchTotals, part: BatchPart) -> None:
     lost, timeout_ms = asyncio.Event(), session.settings.long_request_timeout_ms
+    if part.action is BatchAction.RETRY:  # The node plans each retry again.
+        timeout_ms = max(PLAN_TIMEOUT_MS_MIN, timeout_ms)
     totals.unconfirmed = len(part.subjects)
     route = f"POST {APPLY_PATH}"
     results = await call_admin_api(session.cluster, route, part, PartResults, timeout_ms, lost.set)

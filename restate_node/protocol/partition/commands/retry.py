@@ -1,0 +1,275 @@
+"""Applies the plan of a retry: a failed invocation continues under its own id.
+
+    Retry ─▶ cut the journal ─▶ run ─▶ for each open call ─▶ RetryCall: retry the callee, and wait
+                                                          └▶ RepeatCall: begin it again
+
+Id and random seed stay, so keys, awakeables and random values still fit the kept entries. The
+`waiter_seed` changes, because the handler reuses the completion ids of the dropped commands.
+`protocol.invocation.retry_division` has made the decisions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import astuple, replace
+
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
+from restate_node.protocol.partition.commands.calls import ask_again
+from restate_node.protocol.partition.commands.entries import change_state, perform
+from restate_node.protocol.partition.commands.invoke import invoke
+from restate_node.protocol.partition.flow.scheduler import queue_of
+from restate_node.protocol.partition.invocations.journal_prefix import seen_state, state_objection
+from restate_node.protocol.partition.invocations.lifecycle import (
+    enqueue,
+    forget,
+    notify,
+    owner_of,
+    tell,
+    update,
+)
+from restate_node.protocol.partition.invocations.operations import is_restarted
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.invocations.stream_commits import kept_text, restore_text
+from restate_node.protocol.partition.invocations.termination import marked
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    RetriedRecord,
+    Waiter,
+    find_invocation,
+    read_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import (
+    ENTRY,
+    EVENT,
+    NOTIFICATION,
+    JournalRow,
+    journal_of,
+    renumbered_notifications,
+    write_entry,
+)
+from restate_node.protocol.partition.rows.later_call_table import (
+    LATER_CALL,
+    KeptCall,
+    write_later_call,
+)
+from restate_node.protocol.partition.rows.promise_table import PromiseRecord, write_promise
+from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.stream_table import STREAM, read_head
+from restate_node.types.execution import journal_commands as does
+from restate_node.types.execution.invocations import (
+    NOT_FOUND,
+    Caller,
+    Failure,
+    RawInvocationId,
+    usual_retention,
+)
+from restate_node.types.execution.journal import CompletionId, MessageType, is_command
+from restate_node.types.execution.retries import RetryPlan
+from restate_node.types.messages.invocations import ControlStatus
+from restate_node.types.wal import RepeatCall, RetryCall
+
+_STATE_WRITES: Final = (
+    MessageType.SET_STATE_COMMAND,
+    MessageType.CLEAR_STATE_COMMAND,
+    MessageType.CLEAR_ALL_STATE_COMMAND,
+)
+
+
+def retry_invocation(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, plan: RetryPlan
+) -> ControlStatus:
+    """Let a failed invocation go on, unless it has changed since the plan was made."""
+    if record.stage is not Stage.COMPLETED:
+        return ControlStatus.NOT_COMPLETED
+    failure = record.random_seed, record.completed_at_ms
+    if failure != (plan.random_seed, plan.completed_at_ms) or is_restarted(record):
+        return ControlStatus.CHANGED
+    if record.entries < plan.entries:
+        return ControlStatus.JOURNAL_MISSING
+    journal, owner = list(journal_of(context.rows, invocation)), owner_of(invocation, record)
+    arrived = dict(_arrived(context, journal, plan))
+    kept = [*journal[: plan.cut], *(journal[index] for index in (*plan.kept, *arrived))]
+    if objection := state_objection(context.rows, owner, seen_state(context.codec, record, kept)):
+        return objection
+    retried = _reopened(context, invocation, record, plan, kept)
+    _keep_later_calls(context, invocation, retried.retries, plan, journal)
+    if record.target.kind.is_workflow_run:
+        _take_back(context, owner, journal, plan.cut)
+    has_stream = read_head(context.rows, invocation).length > 0
+    text = list(kept_text(context.rows, invocation, kept)) if has_stream else []
+    _replace_journal(context, invocation, kept)
+    if record.target.scope:
+        context.flow.move(invocation, None)
+        context.flow.add(invocation, queue_of(invocation, record.target, record.limit_key))
+    enqueue(context, invocation, retried)
+    restore_text(context, invocation, text)
+    _renew(context, invocation, journal, plan, set(arrived.values()))
+    return ControlStatus.DONE
+
+
+def _arrived(
+    context: ApplyContext, journal: list[JournalRow], plan: RetryPlan
+) -> Iterator[tuple[int, int | None]]:
+    """The signals and successes that have arrived since the plan, each with its open command."""
+    codec, rows = context.codec, journal[plan.entries :]
+    indexes = plan.open if rows else ()
+    waiting = {codec.completions(journal[index].entry)[-1]: index for index in indexes}
+    for row in rows:
+        identity = codec.notification_id(row.entry)
+        if not isinstance(identity, CompletionId):
+            yield row.index, None
+        elif identity.number in waiting and not isinstance(codec.outcome(row.entry), Failure):
+            yield row.index, waiting[identity.number]
+
+
+def _reopened(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    plan: RetryPlan,
+    kept: list[JournalRow],
+) -> RetriedRecord:
+    """The record before its next run. `run` keeps counting, so that late reports are dropped."""
+    retried = RetriedRecord(*astuple(marked(context.rows, invocation, record)))
+    is_locked = record.target.kind.is_exclusive and read_lock(
+        context.rows, owner_of(invocation, record)
+    )
+    return replace(
+        retried,
+        # Only a call that has not begun can wait for a key. But its cancellation deletes it.
+        stage=Stage.SCHEDULED if is_locked else Stage.PAUSED,
+        retries=retried.retries + 1,
+        retention=usual_retention(record.retention),
+        pinned=plan.pinned,
+        outcome=None,
+        completed_at_ms=None,
+        inboxed_at_ms=None,
+        entries=len(kept),
+        commands=sum(is_command(row.entry.kind) for row in kept),
+        entries_read=0,
+        events=0,
+        stop=None,
+        ignores_cancellation=False,
+    )
+
+
+def _keep_later_calls(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    retries: int,
+    plan: RetryPlan,
+    journal: list[JournalRow],
+) -> None:
+    """Store the calls that must not be made twice. `calls.call` finds them."""
+    if plan.is_rewound:
+        context.clear(LATER_CALL + invocation)
+    for position, one in enumerate(plan.later_calls):
+        result = None if one.result is None else context.codec.outcome(journal[one.result].entry)
+        kept = KeptCall(one.call, result, retries)
+        context.put(write_later_call(invocation, one.digest, position, kept))
+
+
+def _take_back(
+    context: ApplyContext, owner: tables.StateOwner, journal: list[JournalRow], cut: int
+) -> None:
+    """Undo what a workflow has done to its promises and its state from the cut on."""
+    codec, names = context.codec, dict[object, str]()
+    for entry in (row.entry for row in journal[cut:]):
+        if entry.kind == MessageType.COMPLETE_PROMISE_COMMAND:
+            meaning = codec.meaning(entry)
+            assert isinstance(meaning, does.CompletePromise), "its kind says so"
+            names[CompletionId(meaning.completion)] = meaning.name
+        elif entry.kind == MessageType.COMPLETE_PROMISE_COMPLETION:
+            name = names.get(codec.notification_id(entry))
+            if name is not None and not isinstance(codec.outcome(entry), Failure):
+                context.put(write_promise(owner, name, PromiseRecord()))
+    writes = [row for row in journal if row.entry.kind in _STATE_WRITES]
+    if writes and writes[-1].index >= cut:
+        context.clear(tables.owner_prefix(tables.STATE, owner))
+        for row in (row for row in writes if row.index < cut):
+            change_state(context, owner, codec.meaning(row.entry))
+
+
+def _replace_journal(
+    context: ApplyContext, invocation: RawInvocationId, kept: list[JournalRow]
+) -> None:
+    indexes = {row.index: index for index, row in enumerate(kept)}
+    notifications = renumbered_notifications(context.rows, invocation, indexes)
+    for kind in (ENTRY, NOTIFICATION, EVENT, STREAM):
+        context.clear(kind + invocation)
+    entries = (write_entry(invocation, at, row.entry, row.at_ms) for at, row in enumerate(kept))
+    context.put(*entries, *notifications)
+
+
+def _renew(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    journal: list[JournalRow],
+    plan: RetryPlan,
+    answered: set[int | None],
+) -> None:
+    """Wait again for the open timers, promises and calls."""
+    record = read_invocation(context.rows, invocation)
+    assert record is not None, "it has just been reopened"
+    for index, made in plan.open.items():
+        if index in answered:
+            continue
+        entry = journal[index].entry
+        if made is not None:
+            meaning = context.codec.meaning(entry)
+            assert isinstance(meaning, does.Call), "only a call has a callee"
+            ask_again(context, invocation, record, meaning, made)
+            continue
+        record, ready = perform(context, invocation, record, entry, None)
+        for answer in ready:
+            record = notify(context, invocation, record, answer)
+
+
+def retry_call(context: ApplyContext, message: RetryCall) -> None:
+    """Give a retried caller the outcome of its callee, after the callee's retry if it has one.
+
+    If the callee has changed since the plan, the caller gets whatever outcome it has.
+    """
+    record = find_invocation(context.rows, message.invocation)
+    if record is not None and message.plan is not None:
+        retry_invocation(context, message.invocation, record, message.plan)
+    _join(context, message.invocation, message.caller)
+
+
+def repeat_call(context: ApplyContext, message: RepeatCall) -> None:
+    """Begin a callee again whose journal is gone. Join it if it has returned since the plan."""
+    call = message.invocation
+    assert call.caller is not None, "a handler has made the call"
+    record = read_invocation(context.rows, call.id)
+    if record is not None and not (record.is_hidden or _has_only_failure(record)):
+        _join(context, call.id, call.caller)
+        return
+    if record is not None:
+        forget(context, call.id, record)
+    invoke(context, message)
+
+
+def _has_only_failure(record: InvocationRecord) -> bool:
+    return not record.entries and isinstance(record.outcome, Failure) and not is_restarted(record)
+
+
+def _join(context: ApplyContext, callee: RawInvocationId, caller: Caller) -> None:
+    assert caller.completion is not None, "the caller waits"
+    record = find_invocation(context.rows, callee)
+    if record is None or record.stage is Stage.COMPLETED:
+        tell(context, caller, NOT_FOUND if record is None else record.outcome or NOT_FOUND)
+        return
+    former = record.caller
+    is_same = former and former.completion is not None and former.invocation == caller.invocation
+    if former and is_same and former.waiter_seed != caller.waiter_seed:
+        # The events of its hook go to its caller, which would not take those with a former seed.
+        update(context, callee, record, caller=caller)
+        return
+    waiter = Waiter(caller.invocation, caller.completion, True, caller.waiter_seed)
+    update(context, callee, record, waiters=(*record.waiters, waiter))
+
+
+COMMANDS: Final[Commands] = {RetryCall: retry_call, RepeatCall: repeat_call}

@@ -1,0 +1,64 @@
+"""A retry: a failed invocation continues under its own id. Since format 13.
+
+    RetryTerms ─▶ an admin node reads the journals, and replays them ─▶ RetryPlan ─▶ the log
+
+A plan has all decisions, so replicas need neither a schema nor the rules that led to it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.progress import Callee, PinnedDeployment
+
+
+class RetryTerms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """What an operator decides about a retry. Failed callees get `keep` and `repeat`, too."""
+
+    step: str | None = None
+    """Begin at the first failure of this step, or before the step if it has not failed."""
+    keep: tuple[str, ...] = ()
+    """The calls after the failure whose results still hold, and the timers that stay expired."""
+    repeat: tuple[str, ...] = ()
+    """The steps and calls after the failure that may run again."""
+
+
+class MadeCall(msgspec.Struct, frozen=True, array_like=True):
+    """A call that the failed run has made, and how it gets a result. By default it is awaited."""
+
+    callee: RawInvocationId
+    retry: RetryPlan | None = None
+    """The callee has failed, and is retried."""
+    anew: Callee | None = None
+    """The callee's journal is gone, so it begins again."""
+
+
+class LaterCall(msgspec.Struct, frozen=True, array_like=True):
+    """A call that leaves the journal, and is reused when the handler makes it again."""
+
+    digest: bytes
+    call: MadeCall
+    result: int | None = None
+    """The index of its successful result."""
+
+
+class RetryPlan(msgspec.Struct, frozen=True, array_like=True):
+    """How one invocation is retried. All indexes are those of its failed journal."""
+
+    random_seed: int
+    completed_at_ms: int
+    """With `random_seed`, it identifies the failure that was checked."""
+    entries: int
+    """The length of the journal at that time. Only notifications can follow."""
+    cut: int
+    """All entries before this index stay."""
+    kept: tuple[int, ...]
+    """The entries behind the cut that stay, too."""
+    open: dict[int, MadeCall | None]
+    """The commands that stay and lack a result."""
+    later_calls: tuple[LaterCall, ...]
+    is_rewound: bool
+    """Whether the operator has chosen a step that has not failed. Then the later calls of earlier
+    retries are made again, too."""
+    pinned: PinnedDeployment | None
