@@ -114,6 +114,16 @@ groups:
           summary: "Invocations of {{ $labels.rpc_service }} in {{ $labels.cluster_name }} have {{ $labels.status }}"
           description: "Look for `invocation failed` and `invocation paused` in the logs of the workers."
 
+      # Raise the hour if your limits let a large batch wait longer on purpose.
+      - alert: RestateBacklogTooOld
+        expr: max by (cluster_name, rpc_service) (restate_invocation_queue_age_seconds) > 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Calls of {{ $labels.rpc_service }} in {{ $labels.cluster_name }} have waited for over an hour"
+          description: "`restatectl invocations list --status pending` shows them, and `restatectl why invocation` the key or limit."
+
       # Keep `for` above the time that your workers need to start from zero.
       # The last term holds while a living node is not scraped: it may have the workers.
       - alert: RestateNoWorker

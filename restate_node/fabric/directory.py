@@ -25,6 +25,10 @@ class Directory(Protocol):
         """The advertised address. None for an unknown or removed node."""
         ...
 
+    def name_of(self, node: PlainNodeId) -> str | None:
+        """The node's name. None for an unknown or removed node."""
+        ...
+
     def is_node_address(self, address: str) -> bool:
         """Whether a node advertises this address."""
         ...

@@ -122,7 +122,8 @@ class OutgoingConnection:
                 self._connection = await connect(address, lane, self)
                 me = self._directory.identity()
                 own_address = me.node and self._directory.address_of(me.node.id)
-                greeting = hello(me, lane.value, own_address or "", self._expected)
+                callee = None if self._expected is None else self._directory.name_of(self._expected)
+                greeting = hello(me, lane.value, own_address or "", callee)
                 self._proofs = AuthInitiator(self._secret, self._rng, greeting)
                 self._connection.send(encode_handshake(self._proofs.first()))
                 self.peer = await self._welcomed

@@ -39,7 +39,7 @@ class Identity(msgspec.Struct, frozen=True):
     node: GenerationalNodeId | None
 
 
-def hello(me: Identity, lane: int, address: str = "", callee: PlainNodeId | None = None) -> Hello:
+def hello(me: Identity, lane: int, address: str = "", callee: str | None = None) -> Hello:
     """The first message of a connecting node."""
     return Hello(
         PROTOCOL_VERSION_MIN,

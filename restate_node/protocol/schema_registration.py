@@ -205,7 +205,12 @@ def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | Regi
     changed = _modified(known, change)
     if changed == known:
         return schema
-    return _next(schema, _with_service(schema.deployments, deployment.id, changed))
+    deployments = _with_service(schema.deployments, deployment.id, changed)
+    for other in deployments.values() if change.public else ():
+        # A rollback must not bring back what `_keeping_private` has copied.
+        if (revision := other.services.get(service)) and revision.is_made_private:
+            deployments = _with_service(deployments, other.id, replace(revision, public=True))
+    return _next(schema, deployments)
 
 
 def objection(

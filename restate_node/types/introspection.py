@@ -191,6 +191,26 @@ SYS_JOURNAL_EVENTS = _table(
     like=SYS_INVOCATION,
 )
 
+SYS_STEPS = _table(
+    "sys_steps",
+    Source.PARTITIONS,
+    "Each step and call of each journal, with its result.",
+    """
+    partition_key id
+    index:u32  The position of its command in the journal.
+    kind  `step`, `call`, or `send` for a one-way call.
+    name  The name that the handler gave it. For a call without one, `Service/handler`.
+    invoked_id  For a call: the invocation that it started.
+    outcome  `success` or `failure`. Null while it has no result. A send succeeds at once.
+    failure  The code and the beginning of the message.
+    started_at:time  When the step began, or the call was made.
+    completed_at:time  When its result was stored.
+    duration_ms:u64  The time in between, with all attempts and waits.
+    """,
+    id_column="id",
+    like=SYS_INVOCATION,
+)
+
 STATE = _table(
     "state",
     Source.PARTITIONS,
@@ -461,6 +481,7 @@ USER_TABLES: Final = (
     SYS_INVOCATION_STATE,
     SYS_JOURNAL,
     SYS_JOURNAL_EVENTS,
+    SYS_STEPS,
     STATE,
     SYS_INBOX,
     SYS_KEYED_SERVICE_STATUS,

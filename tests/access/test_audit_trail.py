@@ -96,9 +96,11 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
         assert ctl("logs", "trim", "0", "--trim-point", "1").code == 0
         assert ctl("schedules", "pause", "none").code == ctl("status", secret="wrong").code == 1
         created, trimmed, failed = events(node, 4, 3)
-        assert created.startswith("who=cluster-secret from=127.0.0.1 what=Create target=name=daily")
+        assert created.startswith(
+            "who=cluster-secret from=127.0.0.1 what=create_schedule target=daily"
+        )
         assert "user=zoë@" in created and 'command="schedules create"' in created
         assert 'what=TrimLog target="log_id=0 trim_point=1" result=ok via=restatectl' in trimmed
-        assert "result=failed" in failed and "status=NOT_FOUND" in failed
+        assert "result=failed" in failed and "status=404" in failed
         wait_for_line(node, "request refused", "port=fabric")
         assert logged(node, "private") == logged(node, SECRET) == []

@@ -111,6 +111,10 @@ CASES = {
         Case(incidents("3x29 stale _x29 3x30", "9000+60x29 stale _x29 12600+60x30"), "63m", False),
         Case(incidents("3x29 stale _x29 3x30", "9000+60x29 stale _x27 0+60x40"), "63m", True),
     ],
+    "RestateBacklogTooOld": [
+        Case({'invocation_queue_age_seconds{rpc_service="S"}': "3700+60x20"}, "12m", True),
+        Case({'invocation_queue_age_seconds{rpc_service="S"}': "3700x5 90x15"}, "12m", False),
+    ],
     "RestateNoWorker": [
         Case(workers("3x9", "0x9"), "7m", True),
         Case(workers("3x9", "1x0 stale"), "8m", True),

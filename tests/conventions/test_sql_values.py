@@ -19,10 +19,11 @@ from tests.conventions.sources import functions, of_package
 MODULES = ("/roles/worker/queries/", "/roles/admin/sql/", "/node/serving/node_rows.py")
 MAKERS = {
     "sys_invocation": "_INVOCATION_COLUMNS",
-    "sys_invocation_status": "STORED_COLUMNS",
+    "sys_invocation_status": "_STATUS_COLUMNS",
     "sys_invocation_state": "_RUN_COLUMNS",
     "sys_journal": "_ENTRY_COLUMNS",
     "sys_journal_events": "_EVENT_COLUMNS",
+    "sys_steps": "_STEP_COLUMNS",
     "state": "_STATE_COLUMNS",
     "sys_inbox": "_INBOX_COLUMNS",
     "sys_keyed_service_status": "_HOLDER_COLUMNS",

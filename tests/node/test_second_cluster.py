@@ -23,6 +23,7 @@ ALONE = MetadataClientOptions(addresses=())
         ("w", {}, True),
         ("ww", {}, False),
         ("w", {"callee": None}, False),  # It only lists this address.
+        ("w", {"callee": "other"}, False),  # This node has inherited the address.
         ("w", {"cluster_name": "other"}, False),
         ("w", {"fingerprint": 0}, False),
         ("w", {"fingerprint": 1}, False),
@@ -32,7 +33,11 @@ ALONE = MetadataClientOptions(addresses=())
 def test_which_call_stops_a_node(states, changes, stops) -> None:
     """Goal: only a lone node stops, for a cluster of its name with a node here. How: a table."""
     nodes = replace(log_servers(states), cluster_fingerprint=1, restored_from=2)
-    call = {"cluster_name": nodes.cluster_name, "fingerprint": 3, "callee": 1}
+    call = {
+        "cluster_name": nodes.cluster_name,
+        "fingerprint": 3,
+        "callee": nodes.all_nodes()[0].name,
+    }
     greeting = Hello(protocol_version=1, node=None, lane=0, **call | changes)
     assert bool(why_second_cluster(greeting, nodes, nodes.all_nodes()[0].name)) is stops
 

@@ -321,6 +321,13 @@ def test_a_private_service_stays_private_after_a_removal() -> None:
     )
 
 
+def test_a_published_service_stays_public_after_a_rollback() -> None:
+    """Goal: no revision keeps an outdated copy. How: hide, deploy, publish, remove the latest."""
+    schema = set_by_operator(registered(EMPTY, said(None)).schema, public=False)
+    schema = set_by_operator(registered(schema, said(None, 2)).schema, public=True)
+    assert remove(schema, "dp_12").service("S").public
+
+
 def test_a_registration_lists_the_settings_that_it_resets() -> None:
     """Goal: no operator's setting vanishes unnamed. How: code that says nothing, or public."""
     schema = registered(EMPTY, said(None)).schema

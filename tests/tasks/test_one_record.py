@@ -55,8 +55,8 @@ async def text(size: int) -> str:
 
 @with_caller
 async def test_the_journal_is_that_of_two_records(world, node, reports, monkeypatch):
-    """Goal: one record, with the SDK's own bytes. How: compare with a worker that, like one of
-    0.13.0, does not send the header.
+    """Goal: one record, with the SDK's own bytes. How: compare with a worker that does not send
+    the header.
     """
     jobs, task = release(text)
     await world.connect(jobs)

@@ -174,6 +174,10 @@ class MetadataCache:
     def identity(self) -> Identity:
         return self._identity
 
+    def name_of(self, node: PlainNodeId) -> str | None:
+        entry = self.nodes.value.node(node)
+        return None if entry is None else entry.name
+
     def address_of(self, node: PlainNodeId) -> str | None:
         entry = self.nodes.value.node(node)
         if entry is None:

@@ -170,7 +170,7 @@ class _FailedJournal:
         raise RetryRefused(
             f"went on with {_listed(counts)} after the failure. If that has undone earlier work, "
             "retry --from that work. If the failure was caught for good, retry --from the step "
-            f"that failed later. "
+            "that failed later. "
             f"Otherwise run `{self._command(RetryTerms(terms.step, keep, repeat))}`"
         )
 

@@ -35,6 +35,10 @@ TABLE = [
     ("admin", HERE, {"x-forwarded-for": HERE, "x-real-ip": STRANGER}, PROXIED),
     ("admin", HERE, {"forwarded": 'for="[fd01::7]:80";proto=http'}, PROXIED),
     ("admin", HERE, {"x-forwarded-for": "unknown"}, PROXIED),
+    ("admin", HERE, {"x-forwarded-for": f"{STRANGER}, {OWN}, {HERE}"}, f"add '{STRANGER}'"),
+    ("admin", HERE, {"x-forwarded-for": STRANGER, "X-Forwarded-For": HERE}, PROXIED),  # Two lines.
+    ("admin", HERE, {"x-forwarded-for": f"{STRANGER}, {PEER}, {HERE}"}, None),
+    ("admin", HERE, {"x-forwarded-for": f"{HERE}, {HERE}"}, None),
     ("admin", HERE, {"x-forwarded-for": f"{STRANGER}, {PEER}:80"}, None),
     ("admin", HERE, {"forwarded": 'For="[fd00::7]:80";proto=http'}, None),
     ("admin", HERE, {"x-real-ip": "::1"}, None),
@@ -89,7 +93,9 @@ TABLE = [
 def test_requests(port: str, client: str, headers: dict[str, str], refusal: str | None) -> None:
     """Goal: this machine and trusted networks get in, but no stranger's page. How: the table."""
     options = load_config(["-c", "node.toml"], {}, lambda _: OPTIONS, "some-host").options
-    fields = [(k.encode(), v.encode()) for k, v in ({"host": "localhost"} | headers).items()]
+    fields = [
+        (k.lower().encode(), v.encode()) for k, v in ({"host": "localhost"} | headers).items()
+    ]
     request = {"client": (client, 1), "server": (SERVER, 2), "headers": fields}
     request["method"] = headers.get("method", "GET")
     if client == SOCKET:

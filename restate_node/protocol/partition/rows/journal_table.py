@@ -95,6 +95,12 @@ def read_entry(tables: TableReader, invocation: RawInvocationId, index: int) -> 
     return None if raw is None else _row(invocation, index, raw).entry
 
 
+def read_row(tables: TableReader, invocation: RawInvocationId, index: int) -> JournalRow | None:
+    """As `read_entry`, with the time of the entry."""
+    raw = tables.get(_entry_key(invocation, index))
+    return None if raw is None else _row(invocation, index, raw)
+
+
 def peek_entry(
     tables: TableReader, invocation: RawInvocationId, index: int, bytes_max: int
 ) -> bytes:

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from restate_node.fabric.router import Reply
+from restate_node.roles.admin.controller.appointments import TAKEOVER_GRACE_S
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.driver import REREAD_S, Controller, NotController
 from restate_node.runtime.simulated.hosts import SimClock
@@ -554,5 +555,5 @@ async def test_a_successor_that_loses_its_replica_is_not_awaited(loop: SimLoop) 
         cluster.pin(partition, 2)
     await until(lambda: not any(leader.instructed.values()), REREAD_S + 1)
     cluster.world.partition(8, 1, version=2)
-    await until(lambda: any(cluster.replicas(p) == {1} for p in led), 5.0)
+    await until(lambda: any(cluster.replicas(p) == {1} for p in led), TAKEOVER_GRACE_S + 5)
     await until(lambda: all(leader.instructed[p] for p in led if cluster.replicas(p) == {1}), 1.0)

@@ -92,7 +92,8 @@ async def visit_invocations(tour: Tour, restate: Cluster) -> None:
     sent = await restate.send("Greeter/greet_in_a_month", "Ada", scope="s", limit_key="a")
     (listed,) = (await tour("GET /invocations?status=unfinished&limit=1"))["invocations"]
     assert listed["id"] == sent.id
-    for action in ("pause", "resume?deployment=keep", "kill"):
+    await tour(f"POST /invocations/{sent.id}/signals/wake", "up")
+    for action in ("pause", "resume?deployment=keep", "kill", "retry?dry_run=true"):
         await tour(f"PATCH /invocations/{sent.id}/{action}")
     new = (await tour(f"PATCH /invocations/{sent.id}/restart-as-new"))["new_invocation_id"]
     columns = (await restate.invocation(new).status()).columns

@@ -1,24 +1,32 @@
 // An action on all invocations that match a filter. The node plans it, and applies it in parts.
 
-import { ACTIONS, effectOf, keyChoice, listOf, moveNotice, RESTART } from "./actions.js";
+import {
+  ACTIONS,
+  appliesTo,
+  effectOf,
+  keyChoice,
+  listOf,
+  moveNotice,
+  PLAN_TIMEOUT_MS,
+  RESTART,
+} from "./actions.js";
 import { query, request, sql } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count, number } from "./format.js";
 import { may } from "./session.js";
-import { retrying, shownStatus } from "./status.js";
+import { retrying } from "./status.js";
 import { button, checkbox, facts, notice, snippet, toast } from "./widgets.js";
 
 const PART_SUBJECTS = 100;
 const EXAMPLES_MAX = 3;
-const PLAN_TIMEOUT_MS = 600_000; // The node asks a leader about each restart.
 
 /** `list` is what the user sees: {rows, selection, condition, filterWords}. */
 export const bulkButtons = (list, isOutdated) =>
   ACTIONS.map(
     (action) =>
       may("operate") &&
-      list.rows.some((row) => action.statuses.includes(shownStatus(row))) &&
+      list.rows.some((row) => appliesTo(action, row)) &&
       button(`${action.verb}…`, () => confirmBulk(action, list), {
         class: "small",
         disabled: isOutdated,
@@ -41,7 +49,8 @@ async function readPlan({ batch: [action, , status] }, selection, options) {
 
 /** The node skips the subjects in `recheck` that no longer match. */
 async function applyPart(part, recheck) {
-  const send = (body) => request("POST", "internal/batches/apply", body);
+  const options = part.action === "retry" ? { signal: AbortSignal.timeout(PLAN_TIMEOUT_MS) } : {};
+  const send = (body) => request("POST", "internal/batches/apply", body, options);
   if (!recheck) return send(part);
   // JSON leaves out the subjects that have no version.
   const versions = Object.fromEntries(part.subjects.map(({ id }) => [id, recheck.versions[id]]));
@@ -83,6 +92,7 @@ function confirmBulk(action, { selection, condition, filterWords }) {
   async function sendPart() {
     const subjects = plan.subjects.slice(tally.sent, tally.sent + PART_SUBJECTS);
     const part = { action: name, batch: plan.batch, subjects, deployment: optionsOf().deployment };
+    if (plan.retries_stopped) part.retries_stopped = true;
     const { isRepeated } = tally;
     tally.isRepeated = true;
     const results = await applyPart(part, plan.recheck);

@@ -41,7 +41,9 @@ def _created(row: Row) -> Instant:
 
 
 def _named_target(row: Row) -> str:
-    return f"{row['target']} ({name})" if (name := row.get("job_name")) else row["target"]
+    """The target, with a job's name, and with the scope and limit key as a rule would name them."""
+    name, path = row.get("job_name"), "/".join(filter(None, map(row.get, ("scope", "limit_key"))))
+    return row["target"] + (f" ({name})" if name else "") + (f" in {path}" if path else "")
 
 
 def _first_line(failure: str) -> str:
@@ -55,6 +57,7 @@ COLUMNS: Final = Columns[Row](
     Column("", "target", _value("target")),
     Column("", "job_name", _value("job_name")),
     Column("", "scope", _value("scope")),
+    Column("", "limit_key", _value("limit_key")),
     Column("STATUS", "status", _value("state")),
     Column("CREATED", "created_at", _created),
     Column("", "deployment", _value("pinned_deployment_id")),
@@ -100,7 +103,8 @@ async def newest(session: Session, selection: Selection, rows_max: int) -> list[
         return [_shown(row) for row in rows]
     return await query(
         session,
-        f"""select id, target, job_name, scope, created_at, pinned_deployment_id, restarted_from,
+        f"""select id, target, job_name, scope, limit_key, created_at, pinned_deployment_id,
+            restarted_from,
             case when status <> 'completed' then status
                 when completion_result = 'success' then 'succeeded'
                 when {STOPPED_SQL} then 'stopped' else 'failed' end as state,

@@ -35,6 +35,8 @@ class Filter:
     ids: Annotated[list[str] | None, Argument(metavar="[ID]...", help="Such as inv_1…")] = None
     service: Annotated[str | None, _option("NAME", "Calls of this service.")] = None
     handler: Annotated[str | None, _option("NAME", "Calls of this handler.")] = None
+    scope: Annotated[str | None, _option("NAME", "Calls in this scope.")] = None
+    limit_key: Annotated[str | None, _option("KEY", "With this limit key, or one below it.")] = None
     status: Annotated[Status | None, Option("--status", metavar="NAME", help=_STATUS_HELP)] = None
     failure: Annotated[str | None, _option("TEXT", "What fails now contains this.")] = None
     before: Annotated[str | None, _option("TIME", _BEFORE_HELP)] = None
@@ -51,7 +53,9 @@ class Filter:
             with parsing("invalid value for --before"):
                 before_ms = max(0, min(parse_moment_ms(self.before, now_ms), TIME_MS_MAX))
         names = self.service, self.handler, self.deployment
-        return Selection(tuple(self.ids or ()), *names, self.status, self.failure, where, before_ms)
+        facts = self.status, self.failure, where, before_ms
+        ids = tuple(self.ids or ())
+        return Selection(ids, *names, *facts, scope=self.scope, limit_key=self.limit_key)
 
 
 def filtered(

@@ -73,18 +73,19 @@ function timeCondition({ created, from, until }) {
 }
 
 /** The node's `Selection`. Its `where` has the filters for which that has no field. */
-function selectionOf({ status, service, handler, key, deployment, scope, queue, text, ...times }) {
+function selectionOf({ status, queue, text, created, from, until, ...fields }) {
+  const { service, handler, key, deployment, scope, limit_key } = fields;
   const isOwn = OWN_GROUPS.includes(status);
   const where = [
     isOwn && sql`status in ${GROUPS[status]} and not ${retrying()}`,
-    times.created && timeCondition(times),
+    created && timeCondition({ created, from, until }),
     queue && sql`vqueue_id = ${queue}`,
-    scope && sql`scope = ${scope}`,
     text &&
       sql`(starts_with(id, ${text}) or strpos(lower(concat_ws(' ', target, job_name, scope,
       idempotency_key, last_failure, completion_failure)), lower(${text})) > 0)`,
   ].filter(Boolean);
-  return { service, handler, key, deployment, status: isOwn ? undefined : status, where };
+  const names = { service, handler, key, deployment, scope, limit_key };
+  return { ...names, status: isOwn ? undefined : status, where };
 }
 
 /** A batch gets the defaults of its action, unless a kind of ending is chosen. */
@@ -100,7 +101,7 @@ function wordsOf({ text, created, from, until, ...others }) {
   return Object.fromEntries(entries.map(([name, value]) => [capitalized(name), value]));
 }
 
-const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1).replace("_", " ");
 
 /** `rows` is in the address, so that Back returns to a list of the same length. */
 export function invocationsView({ rows, ...form }) {
@@ -188,6 +189,7 @@ export function invocationsView({ rows, ...form }) {
       "queue" in form && input("Queue", form, "queue"),
       input("Key", form, "key"),
       input("Scope", form, "scope"),
+      input("Limit key", form, "limit_key"),
       input("Contains", form, "text", { placeholder: "Id, target or failure" }),
       select("Created", form, "created", ranges),
       form.created === "between" && [
