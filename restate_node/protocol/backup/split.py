@@ -37,6 +37,7 @@ from restate_node.protocol.partition.rows import (
     tables,
     timer_table,
     value_table,
+    wait_table,
     workflow_transfer_table,
 )
 from restate_node.protocol.partition.rows.tables import (
@@ -61,6 +62,7 @@ _BY_ID: Final = (
     journal_table.ENTRY,
     journal_table.NOTIFICATION,
     journal_table.EVENT,
+    wait_table.WAIT,
     workflow_transfer_table.CARRIED,
     stream_table.STREAM,
     later_call_table.LATER_CALL,

@@ -22,6 +22,7 @@ The arrival of a cancellation also wakes a handler that does not list it, see `w
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from enum import Enum
 from itertools import chain, zip_longest
@@ -131,10 +132,11 @@ def _outwards(point: AwaitPoint, start: NotificationId) -> Iterator[Notification
 
 
 def _around(values: tuple[_Leaf, ...], start: _Leaf) -> Iterator[_Leaf]:
-    try:
+    at = bisect_left(values, start)  # Most SDKs list their calls in order.
+    if values[at : at + 1] != (start,):
+        if start not in values:
+            return
         at = values.index(start)
-    except ValueError:
-        return
     for pair in zip_longest(range(at, -1, -1), range(at + 1, len(values))):
         yield from (values[index] for index in pair if index is not None)
 

@@ -18,7 +18,7 @@ from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.effects import OperationApplied
 from restate_node.protocol.partition.invocations.incidents import announce
 from restate_node.protocol.partition.invocations.journal_events import paused_as_stranded
-from restate_node.protocol.partition.invocations.lifecycle import run, stop
+from restate_node.protocol.partition.invocations.lifecycle import run, stop, with_wait
 from restate_node.protocol.partition.invocations.operations import note_operation
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.partition.rows.invocation_table import (
@@ -115,7 +115,7 @@ def _strand(context: ApplyContext, command: PauseStranded) -> ControlStatus:
         context.put(write_event(invocation, record.events, event))
         record = record.with_(events=record.events + 1)
     if (wait := command.last_wait) is not None and record.stage is Stage.INVOKED:
-        record = record.with_(awaiting=wait.awaiting, entries_read=wait.entries_read)
+        record = with_wait(context, invocation, record, wait)
     report = AttemptProgressWithHook(invocation, record.run, (), None, Paused(), hook=command.hook)
     announce(context, report, record)
     stop(context, invocation, record, Stage.PAUSED)

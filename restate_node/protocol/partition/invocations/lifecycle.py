@@ -67,6 +67,12 @@ from restate_node.protocol.partition.rows.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.rows.stream_table import STREAM
 from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
 from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.protocol.partition.rows.wait_table import (
+    APART,
+    read_wait,
+    without_wait,
+    write_large_wait,
+)
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     ANSWER_KEPT_MS,
@@ -85,7 +91,7 @@ from restate_node.types.execution.journal import (
     NotificationId,
     is_repeatable,
 )
-from restate_node.types.execution.progress import BackingOff
+from restate_node.types.execution.progress import BackingOff, Suspended
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Respond
@@ -246,6 +252,24 @@ def _stop(
     )
 
 
+def with_wait(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    wait: Suspended | None,
+) -> InvocationRecord:
+    """The record with another await point, or with none. The caller writes the record."""
+    if record.awaiting == APART:
+        context.put(without_wait(invocation))
+    if wait is None:
+        return replace(record, awaiting=None)
+    point, row = wait.awaiting, write_large_wait(invocation, wait.awaiting)
+    if row is not None and context.has(Feature.LARGE_WAITS):
+        context.put(row)
+        point = APART
+    return replace(record, awaiting=point, entries_read=wait.entries_read)
+
+
 def _last_wait(context: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
     """The await point to store as the invocation's last wait, if the partition's format allows.
 
@@ -273,10 +297,11 @@ def notify(
         counts = record.entries, record.commands
         context.effects.append(EntriesStored(invocation, record.run, *counts, (entry,)))
     elif record.stage is Stage.SUSPENDED:
-        assert record.awaiting is not None, "a suspended invocation waits for something"
+        awaiting = read_wait(context.rows, invocation, record)
+        assert awaiting is not None, "a suspended invocation waits for something"
         arrived = context.codec.notification_id(entry)
         known = arrivals(context.rows, context.codec, invocation, record.entries_read)
-        if wakes(record.awaiting, arrived, known):
+        if wakes(awaiting, arrived, known):
             record = run(context, invocation, record)
     return record
 
@@ -356,6 +381,8 @@ def _keep(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
+    if record.awaiting is not None:
+        record = with_wait(context, invocation, record, None)
     has_stream = isinstance(record, ExtendedRecord) and end_stream(context, invocation, record)
     if type(outcome) is Failure:
         record = with_final_stop(context, invocation, record, outcome)
@@ -368,7 +395,6 @@ def _keep(
         run=record.run + 1,
         outcome=outcome,
         completed_at_ms=context.now_ms,
-        awaiting=None,
         inbox_number=None,
         waiters=(),
     )

@@ -19,6 +19,7 @@
     jx | invocation | notification         where that notification is    index u32
     lv | …   lp | …   ls | …               see `value_table`
     je | invocation | number u32           an event beside the journal   EventRecord
+    jw | invocation                        see `wait_table`
     sk | …                                 see `scoped_keys`
     lk | owner                             who holds an object's key     invocation
     ib | owner | number u64                what waits for it             invocation, or nothing

@@ -23,6 +23,7 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.journal_table import read_entry, read_notification
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.protocol.partition.rows.value_table import large_value_in
+from restate_node.protocol.partition.rows.wait_table import read_wait
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.types.execution.invocations import Failure, RawInvocationId
@@ -84,7 +85,7 @@ def _awaited(
     record: InvocationRecord,
     attempt: Attempt | None,
 ) -> AwaitPoint | None:
-    point = record.awaiting if record.stage is Stage.SUSPENDED else None
+    point = read_wait(tables, invocation, record) if record.stage is Stage.SUSPENDED else None
     entries_read = record.entries_read
     if attempt is not None and attempt.machine.is_idle:
         point, entries_read = attempt.machine.awaiting, attempt.machine.entries_read
@@ -98,7 +99,7 @@ def _last_wait(
     record: InvocationRecord,
     run: InvocationRun | None,
 ) -> LastWait | None:
-    point, entries_read = record.awaiting, record.entries_read
+    point, entries_read = read_wait(tables, invocation, record), record.entries_read
     if run is not None and run.machine.last_wait is not None:
         point, entries_read = run.machine.last_wait.awaiting, run.machine.last_wait.entries_read
     if point is None:
