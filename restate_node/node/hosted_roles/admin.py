@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from restate_node.cluster.formation import ClusterFormation
@@ -33,6 +34,15 @@ from restate_node.types.messages.processors import ControlAccepted, NodeStopping
 
 OPEN_FILES_DIVISOR: Final = 4
 """Divides the admin port's share of the open files, since that port has few clients."""
+SILENT_CONNECTIONS_MIN: Final = 512
+"""Restate's CLI opens a connection for each of the 500 invocations of a command, all at once."""
+
+
+def admin_limits(files_max: int, limits: HttpServerOptions) -> HttpServerOptions:
+    """Lower the limits of the admin port to fit a process that may open this many files."""
+    share = options_within(files_max // OPEN_FILES_DIVISOR, limits)
+    burst = min(SILENT_CONNECTIONS_MIN, options_within(files_max, limits).silent_connections_max)
+    return replace(share, silent_connections_max=max(share.silent_connections_max, burst))
 
 
 class AdminRole(HostedRole):
@@ -106,7 +116,7 @@ class AdminRole(HostedRole):
             drain_s=ShutdownDeadlines.of(node.options).requests_s,
             memory=node.memory,
         )
-        options = options_within(open_files_max() // OPEN_FILES_DIVISOR, limits)
+        options = admin_limits(open_files_max(), limits)
         address, socket_path, tls = listener
         hooks = ShutdownHooks(may_close=node.outlast_steps)
         server = HttpServer(
