@@ -62,6 +62,8 @@ class WorkloadSpec:
     """Operators cancel and restart chains of calls in batches."""
     has_fan_outs: bool = False
     """Operators stop fan-outs whose calls wait for one key or one slot."""
+    has_retries: bool = False
+    """Operators retry failed fan-outs and sagas."""
     has_streams: bool = False
     """Steps write to streams, and readers follow them."""
     has_maintenance: bool = False
@@ -97,6 +99,7 @@ FEW_SLOTS_PROBABILITY: Final = 0.15
 MOVES_PROBABILITY: Final = 0.3
 BATCHES_PROBABILITY: Final = 0.3
 FAN_OUTS_PROBABILITY: Final = 0.25
+RETRIES_PROBABILITY: Final = 0.25
 MAINTENANCE_PROBABILITY: Final = 0.3
 
 
@@ -152,6 +155,13 @@ def with_batches(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     if load is None or rng.random() >= BATCHES_PROBABILITY:
         return load
     return replace(load, has_batches=True)
+
+
+def with_retries(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
+    """Add failing workflows, and their retries, to some of the runs with invocations."""
+    if load is None or rng.random() >= RETRIES_PROBABILITY:
+        return load
+    return replace(load, has_retries=True)
 
 
 def with_fan_outs(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:

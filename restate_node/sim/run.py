@@ -61,6 +61,7 @@ from restate_node.sim.load import (
     with_limits,
     with_maintenance,
     with_moves,
+    with_retries,
     with_streams,
 )
 from restate_node.sim.members import with_members
@@ -94,6 +95,7 @@ from restate_node.sim.workloads import (
     invocations,
     migrations,
     reboot,
+    retries,
     schedules,
     streaming,
 )
@@ -191,6 +193,9 @@ class SimulatedRun:
             self.world.services
         )
         fan_outs.FanService(self.recorder).serve(self.world.services)
+        retries.PaperService(self.recorder, loop.streams.stream("papers")).serve(
+            self.world.services
+        )
         failing_workflows.OrderService(self.recorder, loop.streams.stream("orders")).serve(
             self.world.services
         )
@@ -261,7 +266,10 @@ class SimulatedRun:
         probes: list[RecordProbe] = []
         if (load := self.stage.load) is not None:
             others += [*load.patches(), arrival_probe(self.recorder)]
-            probes += [JournalProbe(self.recorder), move_probe(self.recorder)]
+            probes += [
+                JournalProbe(self.recorder, has_retries=load.has_retries),
+                move_probe(self.recorder),
+            ]
             if load.limits_seed is not None or load.has_fan_outs:
                 probes.append(FlowProbe(self.recorder))
         if self.scenario.has_ingestion:
@@ -535,6 +543,7 @@ def _scenario(streams: RandomStreams) -> Scenario:
     load = with_moves(load, streams.stream("moves"))
     load = with_batches(load, streams.stream("batches"))
     load = with_fan_outs(load, streams.stream("fan-outs"))
+    load = with_retries(load, streams.stream("retries"))
     load = with_failures(load, streams.stream("failures"))
     if scenario.losses in (DataLossKind.NONE, DataLossKind.ROT, DataLossKind.REPLICA):
         load = with_maintenance(load, streams.stream("maintenance"))

@@ -13,7 +13,7 @@ so a request to another node is not a second call.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final, TypeVar
@@ -24,11 +24,14 @@ from restate_node.cluster.metadata.client import MetadataUnavailable
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.cluster.stream_reader import next_events
+from restate_node.node.admin_services.replays import retry_planner
 from restate_node.node.node import Node
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.protocol.rule_book import DeleteRule, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
+from restate_node.roles.admin.rest.json_bodies import ApiError
+from restate_node.roles.admin.rest.retries import Retries
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.testing.errors import (
     HandlerFailed,
@@ -42,6 +45,7 @@ from restate_node.testing.machines import Machine, Machines
 from restate_node.testing.payloads import JSON, PayloadCodec, json_or_bytes
 from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
+from restate_node.types.execution.batches import BATCH_BITS
 from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
     CappedRetention,
@@ -57,6 +61,7 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.invocations import Invocation as Submission
 from restate_node.types.execution.journal import Entry, SignalIndex
+from restate_node.types.execution.retries import RetryTerms
 from restate_node.types.execution.rules import Period
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
@@ -68,6 +73,7 @@ from restate_node.types.messages.invocations import (
     AttachReply,
     AttachStatus,
     ControlAction,
+    ControlReply,
     ControlStatus,
     ReadRows,
     Rows,
@@ -356,6 +362,24 @@ class Client:
             what = control.name.lower()
             raise NotPossible(f"cannot {what} {id_text(invocation)}: {done.status.name}")
 
+    async def retry(self, invocation: RawInvocationId, terms: RetryTerms) -> None:
+        """Retry a failed invocation."""
+
+        async def perform(node: Node) -> ControlReply:
+            retries = Retries(retry_planner(node), terms, may_stop=True)
+            batch = node.ports.stream().getrandbits(BATCH_BITS)
+            return await retries.perform(id_text(invocation), "test", batch)
+
+        try:
+            done = await self._ask(perform)
+        except ApiError as refused:
+            raise NotPossible(refused.message) from None
+        if done.status is not ControlStatus.DONE:
+            reason = (
+                "it has not failed" if done.status is ControlStatus.ALREADY else done.status.name
+            )
+            raise NotPossible(f"cannot retry {id_text(invocation)}: {reason}")
+
     async def _notify(self, awakeable: str, outcome: Outcome) -> None:
         invocation, number = parse_awakeable_id(awakeable)
         entry: Entry = signal(SignalIndex(number), outcome)
@@ -502,6 +526,21 @@ class Invocation:
     async def resume(self) -> None:
         """Continue a paused invocation, or retry now. Raises NotFound, NotPossible."""
         await self.client.control(self.raw_id, ControlAction.RESUME)
+
+    async def retry(
+        self, *, step: str | None = None, keep: Sequence[str] = (), repeat: Sequence[str] = ()
+    ) -> None:
+        """Continue the failed invocation, as `restatectl invocations retry` does.
+
+        Args:
+            step: As `--from`.
+            keep: As `--keep`.
+            repeat: As `--repeat`.
+
+        Raises:
+            NotPossible: The retry is refused, or the invocation has not failed.
+        """
+        await self.client.retry(self.raw_id, RetryTerms(step, tuple(keep), tuple(repeat)))
 
     async def purge(self) -> None:
         """Delete the invocation."""

@@ -1,4 +1,4 @@
-"""A failed workflow continues from a step, in a real browser against a real node."""
+"""A failed workflow is retried or restarted, in a real browser against a real node."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from playwright.sync_api import Page, expect
 
 from tests.process.node_processes import NodeProcess
 from tests.process.sdk_services import serve_here
+from tests.process.test_retries import Pipeline
 from tests.web_ui.shop import register, send
 from tests.web_ui.steps import MARKUP, auth, confirm, press, see
 
@@ -103,3 +104,32 @@ def test_a_refused_restart_is_not_offered(page: Page, node: NodeProcess) -> None
     page.get_by_role("button", name="report").click()
     see(page, "No restart from this step: the state of its object has changed")
     expect(page.get_by_role("button", name="Restart from this step…")).to_have_count(0)
+
+
+@pytest.mark.slow
+def test_a_retry_shows_its_plan_first(page: Page, node: NodeProcess) -> None:
+    """Goal: one run and all of a filter are retried, and a refusal has its command."""
+    pipeline = Pipeline(4)
+    register(node, pipeline.uri)
+    first, _ = (send(node, f"Document/{key}/run") for key in "ab")
+    auth(page, node, "invocations?scope=model&limit_key=acme&status=failed")
+    expect(page.get_by_text("refused 4")).to_have_count(2)
+    pipeline.refused = {0}
+    third = send(node, "Document/c/run")
+    auth(page, node, f"invocations/{third}")
+    press(page, "Retry…")
+    see(page, f"restatectl invocations retry {third} --keep Model/process")
+    expect(page.get_by_role("button", name="Retry", exact=True)).to_be_disabled()
+    press(page, "Close")
+    auth(page, node, f"invocations/{first}")
+    press(page, "Retry…")
+    see(page, "To run again: 1 failed call, and 1 step")
+    confirm(page, "Retry")
+    see(page, "This invocation succeeded")
+    auth(page, node, "invocations?service=Document")
+    press(page, "Retry…")
+    see(page, "1 refused")
+    confirm(page, "Retry all")
+    see(page, "Retried 1 of 2 invocations.")
+    expect(page.locator("tbody .badge.good")).to_have_count(2)
+    assert (pipeline.paid[3], pipeline.paid[4]) == (3, 5)

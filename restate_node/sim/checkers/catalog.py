@@ -50,6 +50,7 @@ from restate_node.sim.checkers import (
     replica_catch_up,
     replica_consistency,
     restart_continuity,
+    retry_ledger,
     schedules_exactly_once,
     sealed_final,
     short_absence,
@@ -116,6 +117,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     migration_safety.CHECKER,
     *batch_idempotency.CHECKERS,
     stop_order.CHECKER,
+    *retry_ledger.CHECKERS,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong
 results.

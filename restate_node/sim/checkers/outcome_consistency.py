@@ -1,5 +1,6 @@
 """P12: an invocation has one outcome. Waiting clients, handlers that attach to it or ask for its
 output, and all replicas get the same one. If it is not a failure, the handler returned it.
+Each retry counts as an invocation, with `#` and its number behind the id.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ def _invented(history: History) -> Iterator[str]:
     returned = {(event.invocation, event.value) for event in history.of(HandlerReturned)}
     for event in history.of(StageReached):
         is_value = event.stage == COMPLETED and not event.is_failure
-        if is_value and (event.invocation, event.outcome) not in returned:
+        if is_value and (event.invocation.partition("#")[0], event.outcome) not in returned:
             yield (
                 f"{event.invocation}: {event.node} saw it end with {event.outcome!r} at LSN "
                 f"{event.lsn}, which its handler never returned"

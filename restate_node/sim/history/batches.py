@@ -1,4 +1,4 @@
-"""Events of a history about batches over chains of calls, and about fan-outs. See `history`."""
+"""Events of a history about batches over chains of calls, fan-outs and retries. See `history`."""
 
 from __future__ import annotations
 
@@ -43,3 +43,22 @@ class TripReleased(Event, frozen=True):
 
     def line(self) -> Line:
         return "service", "undo", f"{self.trip} is released"
+
+
+class PaidStepFinished(Event, frozen=True):
+    """A handler has got the stored result of a step. Each run of the step has its own receipt."""
+
+    step: str
+    receipt: int
+
+    def line(self) -> Line:
+        return "service", "paid", f"{self.step} has the receipt {self.receipt}"
+
+
+class TransferEnded(Event, frozen=True):
+    """A transfer has got the success of its deposit."""
+
+    key: str
+
+    def line(self) -> Line:
+        return "service", "paid", f"{self.key} has deposited"

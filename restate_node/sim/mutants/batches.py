@@ -1,13 +1,16 @@
-"""Deliberate bugs in batches over chains of calls, and in stops."""
+"""Deliberate bugs in batches over chains of calls, in stops, and in retries."""
 
 from __future__ import annotations
 
 from restate_node.protocol.invocation import call_chains
+from restate_node.protocol.partition.commands import calls
 from restate_node.protocol.partition.flow.scheduler import Scheduler
 from restate_node.protocol.partition.invocations import reservations
+from restate_node.roles.admin.replay import retry_planner
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.batches import BatchAction
+from restate_node.types.execution.retries import RetryTerms
 
 
 @mutant(call_chains, "is_covered")
@@ -30,3 +33,17 @@ def stop_frees_key(*_: object) -> None:
 @mutant(Scheduler, "reserve")
 def stop_frees_slot(*_: object) -> None:
     """The slot of a stopped call goes to the next call of the same stop (O3)."""
+
+
+@mutant(calls, "find_later_call")
+def retry_forgets_kept_calls(*_: object) -> None:
+    """A retried handler makes the calls again that the operator has kept (O4)."""
+
+
+@mutant(retry_planner, "divide")
+def retry_keeps_refunds(
+    inner: Original, journal: object, codec: object, terms: RetryTerms, now_ms: int
+) -> object:
+    """A retry takes each later call for a sibling of the one that has failed (O5)."""
+    keep = ("Model/process",) if terms.step is None else ()
+    return inner(journal, codec, RetryTerms(terms.step, keep), now_ms)

@@ -7,7 +7,12 @@ from typing import Final
 
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import tables
-from restate_node.protocol.partition.rows.invocation_table import INVOCATION, decode_invocation
+from restate_node.protocol.partition.rows.invocation_table import (
+    INVOCATION,
+    RetriedRecord,
+    decode_invocation,
+    read_invocation,
+)
 from restate_node.protocol.partition.rows.journal_table import ENTRY, decode_entry
 from restate_node.protocol.partition.rows.queue_table import STATE_PATCH
 from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation, owner_in
@@ -20,7 +25,7 @@ from restate_node.sim.history.invocations import (
     StageReached,
 )
 from restate_node.sim.history.recorder import Recorder
-from restate_node.sim.probes.cluster import AppliedRecord, Where
+from restate_node.sim.probes.cluster import AppliedRecord
 from restate_node.sim.workloads.handlers import outcome_text
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
@@ -38,9 +43,13 @@ _DIGEST_BYTES: Final = 6
 
 
 class JournalProbe:
-    """Records an event for each changed row of invocations, journals and state."""
+    """Records an event for each changed row of invocations, journals and state.
 
-    def __init__(self, recorder: Recorder) -> None:
+    A retry begins a new journal and gets a new outcome, so events call it `inv_1…#1`.
+    """
+
+    def __init__(self, recorder: Recorder, *, has_retries: bool = False) -> None:
+        self._has_retries = has_retries
         self._recorder = recorder
         self._stages: dict[tuple[str, str], tuple[str, int]] = {}
         """By life and invocation: stage and run."""
@@ -55,7 +64,7 @@ class JournalProbe:
             elif kind == INVOCATION:
                 self._tell_stage(record, row)
             elif kind == ENTRY:
-                self._tell_entry(row, record.where)
+                self._tell_entry(record, row)
             elif kind == tables.STATE and writer:
                 owner, _ = owner_in(row.key)
                 scope = "" if owner.scope is None else f" in {owner.scope}"
@@ -66,7 +75,8 @@ class JournalProbe:
         """Record each change of stage once."""
         rows, where = applied.transaction, applied.where
         invocation = RawInvocationId(row.key[KIND_BYTES:])
-        name, located = id_text(invocation), (where[1], id_text(invocation))
+        name = self._name(applied, invocation)
+        located = where[1], name
         if row.value is None:
             self._stages.pop(located, None)
             self._recorder.add(StageReached(*where, name, FORGOTTEN, 0))
@@ -87,17 +97,23 @@ class JournalProbe:
         written_at = (applied.envelope.at_ms - START_UNIX_MS) / 1000
         self._recorder.add(StageReached(*where, name, *stage, text, is_failure, waits, written_at))
 
-    def _tell_entry(self, row: Mutation, where: Where) -> None:
+    def _name(self, applied: AppliedRecord, invocation: RawInvocationId) -> str:
+        record = read_invocation(applied.transaction, invocation) if self._has_retries else None
+        suffix = f"#{record.retries}" if isinstance(record, RetriedRecord) else ""
+        return id_text(invocation) + suffix
+
+    def _tell_entry(self, applied: AppliedRecord, row: Mutation) -> None:
+        where = applied.where
         if row.value is None:
             invocation = RawInvocationId(row.key[KIND_BYTES : KIND_BYTES + RAW_ID_BYTES])
             index = int.from_bytes(row.key[KIND_BYTES + RAW_ID_BYTES :], "big")
-            self._recorder.add(EntryDeleted(*where, id_text(invocation), index))
+            self._recorder.add(EntryDeleted(*where, self._name(applied, invocation), index))
         else:
             invocation, entry = decode_entry(row.key, row.value)
             written = entry.entry
             content = written.kind.to_bytes(2, "big") + written.payload
             digest = blake2b(content, digest_size=_DIGEST_BYTES).hexdigest()
-            text, handler_said = id_text(invocation), is_command(written.kind)
+            text, handler_said = self._name(applied, invocation), is_command(written.kind)
             self._recorder.add(EntryWritten(*where, text, entry.index, handler_said, digest))
 
 

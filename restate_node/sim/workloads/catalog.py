@@ -20,6 +20,7 @@ from restate_node.sim.workloads import (
     register_patches,
     registers,
     registration,
+    retries,
     state_writes,
 )
 from restate_node.sim.workloads.workload import Client
@@ -44,5 +45,6 @@ INVOKING: Final[tuple[Client, ...]] = (
     migrations.run,
     batch_operations.run,
     fan_outs.run,
+    retries.run,
 )
 """Clients in runs with invocations."""

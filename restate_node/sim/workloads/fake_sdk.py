@@ -36,7 +36,13 @@ from restate_node.sim.workloads.attempt_errors import (
     SuspendedError,
     TerminalError,
 )
-from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success, id_text
+from restate_node.types.execution.invocations import (
+    Failure,
+    Outcome,
+    RawInvocationId,
+    Success,
+    id_text,
+)
 from restate_node.types.execution.journal import (
     CompletionId,
     Entry,
@@ -73,7 +79,7 @@ class SdkContext:
         self._decoder = FrameDecoder(1 << 20)
         self._replay: deque[Entry] = deque()
         self._known: dict[NotificationId, Outcome | None] = {}
-        self._proposed: dict[int, bytes] = {}
+        self._proposed: dict[int, Outcome] = {}
         """Results of side effects that the server has not acknowledged."""
         self._queues: dict[str, deque[Outcome | None]] = {}
         """Named signals that are not consumed yet. The first of each name is in `_known`."""
@@ -170,7 +176,9 @@ class SdkContext:
         """Run a side effect and store its result."""
         await self.execute(step := self.begin_step(name), work)
         outcome = await self.result(step)
-        assert isinstance(outcome, Success)
+        if isinstance(outcome, Failure):
+            raise TerminalError(outcome.code, outcome.message)
+        assert outcome is not None, "a step has a value"
         return outcome.value
 
     def begin_step(self, name: str) -> CompletionId:
@@ -206,14 +214,18 @@ class SdkContext:
         """Propose the result of a side effect, unless the journal has one."""
         if step in self._known:
             return
+        proposal = pb.ProposeRunCompletionMessage(result_completion_id=step.number)
         try:
-            value = made if isinstance(made := work(), bytes) else await made
+            proposal.value = made if isinstance(made := work(), bytes) else await made
+            outcome = Success(proposal.value)
         except HungStepError:
             raise SuspendedError(step) from None
-        proposal = pb.ProposeRunCompletionMessage(result_completion_id=step.number, value=value)
+        except TerminalError as error:
+            outcome = Failure(*error.args)
+            proposal.failure.code, proposal.failure.message = error.args
         payload, flags = proposal.SerializeToString(), 0
         if self.version >= 7:
-            self._proposed[step.number], flags = value, REQUESTED_ACK
+            self._proposed[step.number], flags = outcome, REQUESTED_ACK
         self._call.send(encode_frame(MessageType.PROPOSE_RUN_COMPLETION, payload, flags))
 
     async def sleep(self, until_ms: int) -> int:
@@ -520,8 +532,7 @@ class SdkContext:
             ack = pb.ProposeRunCompletionAckMessage.FromString(entry.payload)
             if ack.completion_id not in self._proposed:
                 raise ProtocolViolation(f"completion {ack.completion_id} was not proposed")
-            value = self._proposed.pop(ack.completion_id)
-            self._learn(CompletionId(ack.completion_id), Success(value))
+            self._learn(CompletionId(ack.completion_id), self._proposed.pop(ack.completion_id))
         else:
             raise ProtocolViolation(
                 f"unexpected message of type {entry.kind:#06x} after the journal"

@@ -44,6 +44,8 @@ TRIPS: Final = "http://trips:9080"
 """The address of the service in `batch_operations`."""
 FANS: Final = "http://fans:9080"
 """The address of the services in `fan_outs`."""
+PAPERS: Final = "http://papers:9080"
+"""The address of the services in `retries`."""
 STORIES: Final = "http://stories:9080"
 """The address of the service in `streaming`."""
 SHIFTS: Final = "http://shifts:9080"
@@ -70,6 +72,7 @@ _TRIPS: Final = {
     "Trip": {"buy": SHARED, "pay": SHARED, "plan": SHARED, "book": SHARED, "release": SHARED}
 }
 _FANS: Final = {"Fans": {"spread": PLAIN}, "Piece": {"locked": EXCLUSIVE, "limited": SHARED}}
+_PAPERS: Final = {"Paper": {"run": RUN}, "Model": {"process": PLAIN}}
 _RETRY: Final = RetryOverrides(
     initial_interval_ms=50,
     exponentiation_factor=2.0,
@@ -104,6 +107,9 @@ def schema(load: WorkloadSpec) -> Schema:
         deployments.append(deployment_of("dp_trips", TRIPS, programs, _TRIPS, kept))
     if load.has_fan_outs:
         deployments.append(deployment_of("dp_fans", FANS, 7, _FANS))
+    if load.has_retries:
+        kept = replace(_OVERRIDES, journal_retention_ms=TRIPS_KEPT_MS)
+        deployments.append(deployment_of("dp_papers", PAPERS, programs, _PAPERS, kept))
     if load.has_streams:
         kept, story = replace(_OVERRIDES, idempotency_retention_ms=STORIES_KEPT_MS), {"tell": PLAIN}
         deployments.append(deployment_of("dp_stories", STORIES, programs, {"Story": story}, kept))

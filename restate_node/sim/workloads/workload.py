@@ -33,6 +33,8 @@ class WorkloadContext:
     """The chains of calls in `batch_operations`, each with the action for it."""
     fan_outs: int = 0
     """How many fan-outs clients have begun."""
+    papers: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    """The id and the kind of each run in `retries`."""
 
 
 Client = Callable[[NodeIncarnation, WorkloadContext], Coroutine[Any, Any, None]]

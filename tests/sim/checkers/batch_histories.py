@@ -5,6 +5,8 @@ from __future__ import annotations
 from restate_node.sim.history.batches import (
     CompensationStarted,
     FanOutStarted,
+    PaidStepFinished,
+    TransferEnded,
     TripCharged,
     TripReleased,
 )
@@ -33,14 +35,27 @@ def fan_out(outcome: str, next_at: float, rule: str | None = None) -> list[Event
     ]
 
 
+def receipts(*steps: str) -> list[Event]:
+    """Each of these steps finishes with a receipt of its own."""
+    return [PaidStepFinished(1.0, f"p1 {step} ask", number) for number, step in enumerate(steps)]
+
+
+DEPOSITED = TransferEnded(2.0, "p1")
 GOOD: dict[str, list[list[Event]]] = {
     "O1": [[CHARGED, CHARGED, TripCharged(2.0, "other", "t2")]],
     "O2": [[UNDOING, TripReleased(2.0, "t1"), SETTLED], [UNDOING]],
     "O3": [fan_out("", 2.0), fan_out("409 killed", 3.0), fan_out("409 killed", 2.0, "fan")],
+    "O4": [2 * receipts("0", "1"), receipts("withdraw", "refund", "withdraw")],
+    "O5": [
+        [*receipts("withdraw", "refund", "withdraw"), DEPOSITED],
+        receipts("withdraw", "refund"),
+    ],
 }
 BAD: dict[str, list[list[Event]]] = {
     "O1": [[CHARGED, TripCharged(2.0, "other", "t1")]],
     "O2": [[UNDOING, TripReleased(2.0, "t2"), SETTLED]],
+    "O4": [receipts("0", "0"), receipts("deposit", "deposit")],
+    "O5": [[*receipts("withdraw", "refund"), DEPOSITED]],
     "O3": [
         fan_out("409 killed", 2.0),
         [RuleApplied(0.5, 0, "fan", concurrency=1), *fan_out("409 cancelled", 2.5, "fan")],

@@ -1,0 +1,161 @@
+"""Workflows whose paid calls fail for a while, and operators who retry them.
+
+    Paper/NAME/run ─▶ Model/process ─▶ the steps `prepare` and `ask`
+
+    all        waits for all calls, and then raises the first failure
+    first      raises at the first failure, while other calls still run
+    collect    goes on in batches, and raises its own error at the end
+    transfer   withdraws, deposits, and refunds if the deposit fails
+
+Each run of a step returns a new receipt, and handlers report the receipts that they get.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+from restate_node.cluster.partition_client import LeaderTimeout
+from restate_node.node.admin_services.replays import retry_planner
+from restate_node.roles.admin.rest.json_bodies import ApiError
+from restate_node.roles.admin.rest.retries import Retries
+from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
+from restate_node.runtime.simulated.services import ServiceCall, SimServices
+from restate_node.sim.history.batches import PaidStepFinished, TransferEnded
+from restate_node.sim.history.invocations import HandlerReturned, ReplayDiverged
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.workloads.attempt_errors import TerminalError
+from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.registration import PAPERS
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
+from restate_node.types.execution.batches import BATCH_BITS
+from restate_node.types.execution.invocations import Failure, Outcome, id_text
+from restate_node.types.execution.journal import CompletionId
+from restate_node.types.execution.replays import CHECK_HEADER
+from restate_node.types.execution.retries import RetryTerms
+
+CALLS: Final = 6
+BATCH_CALLS: Final = 2
+RUNS_MAX: Final = 6
+REFUSAL_PROBABILITY: Final = 0.3
+REFUSALS_MAX: Final = 2
+"""How often the provider refuses one request. So some runs need a second retry."""
+STEP_SECONDS_MAX: Final = 0.3
+PAUSE_SECONDS: Final = 0.7
+_FLAGS: Final = {
+    "all": RetryTerms(),
+    "first": RetryTerms(),
+    "collect": RetryTerms(keep=("Model/process",)),
+    "transfer": RetryTerms(step="1"),
+}
+"""The terms that each kind of run needs. Operators also try without any."""
+
+
+@dataclass(frozen=True, slots=True)
+class PaperService:
+    """The workflow and its provider, which run outside of the nodes."""
+
+    recorder: Recorder
+    rng: Random
+    requests: Counter[str] = field(default_factory=Counter[str])
+
+    def serve(self, services: SimServices) -> None:
+        """Listen at the address of the deployment."""
+        handlers: dict[str, Handler] = {"Paper/run": self._run, "Model/process": self._process}
+        # The fence of a replay check looks like a broken journal.
+        attempts, checks = served(handlers, self._broken), served(handlers, lambda *_: None)
+
+        async def service(call: ServiceCall) -> None:
+            await (checks if CHECK_HEADER in dict(call.head.headers) else attempts)(call)
+
+        services.serve(PAPERS, service)
+
+    async def _run(self, ctx: SdkContext) -> bytes:
+        if ctx.argument == b"transfer":
+            await self._transfer(ctx)
+        else:
+            await _fan_out(ctx)
+        return self._returned(ctx)
+
+    async def _transfer(self, ctx: SdkContext) -> None:
+        _require(await ctx.result(_begin(ctx, "withdraw")))
+        try:
+            _require(await ctx.result(_begin(ctx, "deposit")))
+        except TerminalError:
+            await ctx.result(_begin(ctx, "refund"))
+            raise
+        self.recorder.add(TransferEnded(self.recorder.now(), ctx.key))
+
+    async def _process(self, ctx: SdkContext) -> bytes:
+        for step in ("prepare", "ask"):
+            name = f"{ctx.argument.decode()} {step}"
+            receipt = await ctx.run(lambda name=name: self._pay(name), step)
+            self.recorder.add(PaidStepFinished(self.recorder.now(), name, int(receipt)))
+        return self._returned(ctx)
+
+    async def _pay(self, name: str) -> bytes:
+        self.requests[name] += 1
+        receipt, (_, piece, step) = self.requests[name], name.split()
+        await asyncio.sleep(self.rng.uniform(0, STEP_SECONDS_MAX))
+        is_unlucky = piece.isdecimal() and self.rng.random() < REFUSAL_PROBABILITY
+        if step == "ask" and receipt <= REFUSALS_MAX and (is_unlucky or piece == "deposit"):
+            raise TerminalError(400, f"refused {name}")
+        return b"%d" % receipt
+
+    def _returned(self, ctx: SdkContext) -> bytes:
+        self.recorder.add(HandlerReturned(self.recorder.now(), ctx.invocation, ""))
+        return b""
+
+    def _broken(self, invocation: str, text: str) -> None:
+        self.recorder.add(ReplayDiverged(self.recorder.now(), invocation, text))
+
+
+async def _fan_out(ctx: SdkContext) -> None:
+    size, failures = BATCH_CALLS if ctx.argument == b"collect" else CALLS, 0
+    for first in range(0, CALLS, size):
+        calls = [_begin(ctx, str(number)) for number in range(first, first + size)]
+        if ctx.argument != b"first":
+            await ctx.results(*calls)
+        for call in calls:
+            outcome = await ctx.result(call)
+            failures += isinstance(outcome, Failure)
+            if ctx.argument != b"collect":
+                _require(outcome)
+    if failures:
+        raise TerminalError(422, f"{failures} pieces have failed")
+
+
+def _begin(ctx: SdkContext, piece: str) -> CompletionId:
+    return ctx.begin_call("Model", "process", "", f"{ctx.key} {piece}".encode())[1]
+
+
+def _require(outcome: Outcome | None) -> None:
+    if isinstance(outcome, Failure):
+        raise TerminalError(outcome.code, outcome.message)
+
+
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
+    """Start a few runs, and retry those of all nodes, during the writing phase."""
+    if stage.load is None or not stage.load.has_retries:
+        return
+    node, rng = life.node, life.rng
+    client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
+    planner = retry_planner(node)
+    while stage.writing:
+        await pause(rng, PAUSE_SECONDS)
+        if (handler := node.cache.schema.value.handler("Paper", "run")) is None:
+            continue
+        with suppress(ApiError, LeaderTimeout):
+            if len(stage.papers) < RUNS_MAX:
+                kind, key = rng.choice(list(_FLAGS)), f"p{len(stage.papers)}"
+                call = client.invocation(CallRequest(handler, key, kind.encode()))
+                stage.papers.append((id_text(call.id), kind))
+                await client.submit(call, wait=False)
+            id, kind = rng.choice(stage.papers)
+            retries = Retries(planner, rng.choice((RetryTerms(), _FLAGS[kind])), may_stop=False)
+            await retries.perform(id, "ada", rng.getrandbits(BATCH_BITS))

@@ -1,0 +1,365 @@
+"""Retries of failed invocations, with a real SDK on whole clusters in virtual time."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from datetime import timedelta
+
+import pytest
+import restate as sdk
+
+from restate_node.testing import Cluster, HandlerFailed, Invocation, NotFound, NotPossible
+from restate_node.types.introspection import SYS_STEPS
+
+HOUR, DAY = timedelta(hours=1), timedelta(days=1)
+PROCESS = "Model/process"
+
+paper, model = sdk.Workflow("Paper"), sdk.Service("Model")
+account = sdk.VirtualObject("Account")
+brief = sdk.Service("Brief", journal_retention=timedelta(0))
+paid: Counter[str] = Counter()
+refused: set[str] = set()
+slow: dict[str, timedelta] = {}
+code: set[str] = set()
+
+
+@pytest.fixture(autouse=True)
+def nothing_paid() -> None:
+    for one in (paid, refused, slow, code):
+        one.clear()
+
+
+async def pay(what: str) -> str:
+    paid[what] += 1
+    if what in refused:
+        raise sdk.TerminalError(f"refused {what}", 400)
+    return what
+
+
+def step(ctx, what: str):
+    return ctx.run_typed(what.partition(".")[0], pay, what=what)
+
+
+@model.handler()
+async def process(ctx: sdk.Context, what: str) -> str:
+    await step(ctx, f"prepare.{what}")
+    if what in slow:
+        await ctx.sleep(slow[what])
+    return await step(ctx, what)
+
+
+@brief.handler("process")
+async def process_briefly(ctx: sdk.Context, what: str) -> str:
+    return await process(ctx, what)
+
+
+@account.handler()
+async def add(ctx: sdk.ObjectContext, what: str) -> None:
+    total = await ctx.get("total") or 0
+    await step(ctx, what)
+    ctx.set("total", total + 1)
+
+
+def calls(ctx, count: int = 6, handler=process):
+    return [ctx.service_call(handler, str(number)) for number in range(count)]
+
+
+async def gather(ctx, handler=process):
+    return [await one for one in await sdk.gather(*calls(ctx, handler=handler))]
+
+
+async def briefly(ctx):
+    return await gather(ctx, process_briefly)
+
+
+async def in_order(ctx):
+    return [await one for one in calls(ctx)]
+
+
+async def with_progress(ctx):
+    done = []
+    async for one in sdk.as_completed(*calls(ctx)):
+        done.append(await one)
+        await step(ctx, f"progress.{len(done)}")
+    return sorted(done)
+
+
+async def collect(ctx):
+    done = []
+    for number in range(6):
+        try:
+            done.append(await ctx.service_call(process, str(number), idempotency_key=str(number)))
+        except sdk.TerminalError:
+            ctx.set("failures", (await ctx.get("failures") or 0) + 1)
+    if await ctx.get("failures"):
+        raise sdk.TerminalError("some have failed")
+    return done
+
+
+async def transfer(ctx):
+    await ctx.service_call(process, "withdraw")
+    try:
+        return await ctx.service_call(process, "deposit")
+    except sdk.TerminalError:
+        await ctx.service_call(process, "refund")
+        raise
+
+
+async def deadline(ctx):
+    late = ctx.sleep(HOUR, "deadline")
+    for what in ("charge", "ship"):
+        if (await sdk.select(done=ctx.service_call(process, what), late=late))[0] == "late":
+            await ctx.service_call(process, "refund")
+            if "lingers" in code:
+                await ctx.sleep(DAY / 2)
+                ctx.set("status", "refunded")
+            raise sdk.TerminalError("too late", 408)
+    return "shipped"
+
+
+async def approval(ctx):
+    if "other" in code:
+        await step(ctx, "other")
+    await step(ctx, "draft")
+    await step(ctx, "mail")
+    return await ctx.promise("decision").value()
+
+
+async def objects(ctx):
+    await sdk.gather(*(found := [ctx.object_call(add, "firm", one) for one in "ab"]))
+    return [await one for one in found]
+
+
+@paper.main()
+async def run(ctx: sdk.WorkflowContext, shape: str):
+    return await globals()[shape](ctx)
+
+
+@paper.handler()
+async def decide(ctx: sdk.WorkflowSharedContext, verdict: str) -> None:
+    await ctx.promise("decision").resolve(verdict)
+
+
+APP = sdk.app([paper, model, brief, account])
+pytestmark = [pytest.mark.medium, pytest.mark.restate(app=APP, partitions=2)]
+PIECES = list("012345")
+
+
+async def failed(restate: Cluster, shape, *bad: str, after: timedelta = DAY * 3) -> Invocation:
+    """A run that has failed on Friday, and whose cause is gone on Monday."""
+    refused.update(bad)
+    sent = await restate.send("Paper/p/run", shape.__name__)
+    with pytest.raises(HandlerFailed):
+        await sent.attach()
+    await restate.time.advance(after)
+    refused.clear()
+    return sent
+
+
+async def failures(restate: Cluster, target: str) -> dict[str, str]:
+    """The id of each failed call of the handler, by what was refused."""
+    rows = (row for row in await restate.invocations() if row.target == target)
+    texts = {row.columns["completion_failure"]: row.id for row in rows}
+    return {text.rpartition(" ")[2]: id for text, id in texts.items() if text}
+
+
+def twice() -> list[str]:
+    return sorted(what for what, count in paid.items() if count > 1)
+
+
+async def refusal(sent: Invocation, text: str, **terms) -> list[dict]:
+    """Expect a refusal that pays nothing. Returns the terms of each command that it gives."""
+    before = paid.copy()
+    with pytest.raises(NotPossible, match=text) as found:
+        await sent.retry(**terms)
+    assert paid == before
+    commands = [shlex.split(one)[4:] for one in str(found.value).split("`")[1::2]]
+    return [terms_of(list(zip(words[::2], words[1::2], strict=True))) for words in commands]
+
+
+def terms_of(flags: list[tuple[str, str]]) -> dict:
+    lists = {one: [v for f, v in flags if f == f"--{one}"] for one in ("keep", "repeat")}
+    return lists | {"step": dict(flags).get("--from")}
+
+
+@pytest.mark.parametrize("shape", [gather, in_order])
+async def test_a_fan_out_pays_only_for_its_failures(restate: Cluster, shape) -> None:
+    """Goal: also when successful callees have expired, and one has answered after the failure."""
+    slow["5"] = HOUR
+    sent = await failed(restate, shape, "1", "3")
+    await sent.retry()
+    assert (await sent.attach(), twice()) == (PIECES, ["1", "3"])
+    with pytest.raises(NotPossible, match="has not failed"):
+        await sent.retry()
+
+
+async def test_a_running_callee_is_awaited(restate: Cluster) -> None:
+    """Goal: the retry does not wait for the fan-out's end. How: one call takes a day."""
+    slow["5"] = DAY
+    sent = await failed(restate, in_order, "1", after=HOUR)
+    await sent.retry()
+    assert (await sent.attach(), twice()) == (PIECES, ["1"])
+
+
+async def test_progress_steps_hide_no_failure(restate: Cluster) -> None:
+    """Goal: one retry is enough, although steps lie between the calls and their failures."""
+    slow.update({"1": HOUR, "3": 2 * HOUR, "5": 3 * HOUR})
+    sent = await failed(restate, with_progress, "1", "3")
+    await sent.retry()
+    assert (await sent.attach(), twice()) == (PIECES, ["1", "3"])
+
+
+async def test_the_command_of_a_refusal_works(restate: Cluster) -> None:
+    """Goal: kept calls are reused over two retries, and later state is taken back."""
+    sent = await failed(restate, collect, "1", "4")
+    [terms] = await refusal(sent, r"went on with 'Model/process' \(4\)")
+    refused.add("4")
+    await sent.retry(**terms)
+    with pytest.raises(HandlerFailed):
+        await sent.attach()
+    refused.clear()
+    await sent.retry(**terms)
+    assert await sent.attach() == PIECES
+    assert {what: paid[what] for what in twice()} == {"1": 2, "4": 3}
+
+
+async def test_a_repeated_call_with_a_key_gets_its_answer(restate: Cluster) -> None:
+    """Goal: it joins its former callee, and does not hang. How: the same completion ids."""
+    sent = await failed(restate, collect, "1", after=HOUR)
+    await sent.retry(repeat=[PROCESS])
+    assert (await sent.attach(), twice()) == (PIECES, ["1"])
+
+
+async def test_a_refund_needs_a_decision(restate: Cluster) -> None:
+    """Goal: no money is made. How: the handler that failed also refunds."""
+    sent = await failed(restate, transfer, "deposit")
+    await refusal(sent, "went on with")
+    await refusal(sent, "no such step", step="nothing")
+    await sent.retry(step="1")
+    assert await sent.attach() == "deposit"
+    assert [paid[what] for what in ("withdraw", "refund", "deposit")] == [2, 1, 2]
+
+
+async def test_an_expired_deadline_is_refused(restate: Cluster) -> None:
+    """Goal: Monday's retry does not refund by surprise, and its advice sets a new timer."""
+    sent = await failed(restate, deadline, "ship")
+    anew, _ = await refusal(sent, "timer 'deadline' that has expired")
+    await sent.retry(**anew)
+    assert (await sent.attach(), twice(), paid["refund"]) == ("shipped", ["ship"], 0)
+
+
+async def test_an_open_deadline_goes_on(restate: Cluster) -> None:
+    """Goal: it needs no flag, and still fires at its time."""
+    sent = await failed(restate, deadline, "charge", after=HOUR / 2)
+    slow["ship"] = HOUR * 0.6
+    await sent.retry()
+    with pytest.raises(HandlerFailed, match="too late"):
+        await sent.attach()
+
+
+@pytest.mark.parametrize("handler", ["raises", "lingers"])
+async def test_a_refunded_order_does_not_ship(restate: Cluster, handler: str) -> None:
+    """Goal: a call that fails after its timeout is not made again."""
+    code.add(handler)
+    slow["ship"] = 2 * HOUR
+    sent = await failed(restate, deadline, "ship")
+    await refusal(sent, "would end without|timer", keep=["(timer)"])
+
+
+async def test_only_the_failed_refund_is_retried(restate: Cluster) -> None:
+    """Goal: the call that it undoes stays failed. How: both fail, the abandoned one later."""
+    slow["ship"] = 2 * HOUR
+    sent = await failed(restate, deadline, "ship", "refund")
+    await sent.retry()
+    with pytest.raises(HandlerFailed, match="too late"):
+        await sent.attach()
+    assert twice() == ["refund"]
+
+
+async def test_an_answer_waits_for_the_retry(restate: Cluster) -> None:
+    """Goal: an approval that comes while the run is failed counts."""
+    sent = await failed(restate, approval, "mail")
+    await restate.call("Paper/p/decide", "yes")
+    await sent.retry()
+    assert (await sent.attach(), twice()) == ("yes", ["mail"])
+
+
+async def test_the_newest_code_must_answer_and_fit(restate: Cluster) -> None:
+    """Goal: a retry never guesses."""
+    sent = await failed(restate, approval, "mail")
+    code.add("other")
+    await refusal(sent, "does not fit the newest code")
+    code.clear()
+    (await restate.register(APP)).crash()
+    await refusal(sent, "cannot be checked against the newest code")
+
+
+async def test_a_callee_without_a_journal_begins_anew(restate: Cluster) -> None:
+    """Goal: its caller gets an answer, whether or not its record is left."""
+    sent = await failed(restate, briefly, "1", "3", after=HOUR)
+    await restate.invocation((await failures(restate, "Brief/process"))["1"]).purge()
+    await sent.retry()
+    assert (await sent.attach(), twice()) == (PIECES, ["1", "3", "prepare.1", "prepare.3"])
+
+
+async def test_callees_write_no_old_state(restate: Cluster) -> None:
+    """Goal: two that have read the same total do not both add to it."""
+    sent = await failed(restate, objects, "a", "b")
+    await refusal(sent, "same object's state")
+    await restate.call("Account/firm/add", "c")
+    await refusal(sent, "state of its object has changed")
+
+
+@pytest.mark.parametrize("stop", ["cancel", "kill"])
+async def test_a_stopped_run_goes_on(restate: Cluster, stop: str) -> None:
+    """Goal: its stopped callees keep their finished steps."""
+    slow.update(dict.fromkeys("345", DAY))
+    sent = await restate.send("Paper/p/run", "gather")
+    await restate.time.advance(HOUR)
+    await getattr(sent, stop)()
+    await restate.time.advance(HOUR)
+    await sent.retry()
+    assert (await sent.attach(), twice()) == (PIECES, [])
+
+
+async def test_which_failures_stay(restate: Cluster) -> None:
+    """Goal: two weeks, unless a client has got the error, or the user has set a retention."""
+    sent = await failed(restate, gather, "1", after=HOUR)
+    refused.update(("sent", "called", "brief"))
+    await restate.send(PROCESS, "sent")
+    await restate.send("Brief/process", "brief", idempotency_key="brief")
+    with pytest.raises(HandlerFailed):
+        await restate.call(PROCESS, "called", idempotency_key="called")
+    await restate.time.advance(13 * DAY)
+    assert (await failures(restate, PROCESS)).keys() == {"1", "sent"}
+    assert len(await restate.invocations()) == 3
+    await restate.time.advance(DAY)
+    with pytest.raises(NotFound):
+        await sent.status()
+
+
+async def test_the_key_of_a_failed_run_is_free_after_a_day(restate: Cluster) -> None:
+    """Goal: as for jobs, a new call with the key replaces it."""
+    await failed(restate, in_order, "1", after=DAY + HOUR)
+    assert await restate.call("Paper/p/run", "in_order") == PIECES
+
+
+async def test_steps_as_rows(restate: Cluster) -> None:
+    """Goal: one row for each step and call, with its outcome and times."""
+    slow["deposit"] = HOUR
+    sent = await failed(restate, transfer, "deposit", after=HOUR)
+    key = int.from_bytes(sent.raw_id[:8])
+    rows = await restate.rows(SYS_STEPS, key, invocation=sent.raw_id)
+    assert [(row["kind"], row["name"], row["outcome"], row["failure"]) for row in rows] == [
+        ("call", PROCESS, "success", None),
+        ("call", PROCESS, "failure", "[400] refused deposit"),
+        ("call", PROCESS, "success", None),
+    ]
+    assert rows[1]["duration_ms"] // 60_000 == 60
+    callee = restate.invocation(rows[1]["invoked_id"]).raw_id
+    rows = await restate.rows(SYS_STEPS, int.from_bytes(callee[:8]), invocation=callee)
+    assert [(row["name"], row["outcome"]) for row in rows] == [
+        ("prepare", "success"),
+        ("deposit", "failure"),
+    ]
