@@ -49,6 +49,8 @@ FIRST_SEEDS: Final = {
     "skip-trim-gap": 230,
     "slow-is-dead": 95,
     "start-before-durable": 4,
+    "stop-frees-key": 31,
+    "stop-frees-slot": 40,
     "successor-only-in-log": 44,
     "successor-repeats-ids": 9,
     "timer-early": 12,
@@ -80,6 +82,8 @@ TELLING: Final = {
     "tokens-pile-up": "F2",
     "last-come-first-served": "F3",
     "schedule-continues-from-now": "T1",
+    "stop-frees-key": "O3",
+    "stop-frees-slot": "O3",
 }
 """The invariant that must find each of these mutants. Findings of other checkers do not count."""
 RARE: Final = (
