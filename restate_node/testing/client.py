@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -24,14 +25,11 @@ from restate_node.cluster.metadata.client import MetadataUnavailable
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.cluster.stream_reader import next_events
-from restate_node.node.admin_services.replays import retry_planner
 from restate_node.node.node import Node
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.protocol.rule_book import DeleteRule, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
-from restate_node.roles.admin.rest.json_bodies import ApiError
-from restate_node.roles.admin.rest.retries import Retries
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.testing.errors import (
     HandlerFailed,
@@ -43,9 +41,9 @@ from restate_node.testing.errors import (
 )
 from restate_node.testing.machines import Machine, Machines
 from restate_node.testing.payloads import JSON, PayloadCodec, json_or_bytes
+from restate_node.testing.replays import retry_at
 from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
-from restate_node.types.execution.batches import BATCH_BITS
 from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
     CappedRetention,
@@ -73,7 +71,6 @@ from restate_node.types.messages.invocations import (
     AttachReply,
     AttachStatus,
     ControlAction,
-    ControlReply,
     ControlStatus,
     ReadRows,
     Rows,
@@ -364,21 +361,7 @@ class Client:
 
     async def retry(self, invocation: RawInvocationId, terms: RetryTerms) -> None:
         """Retry a failed invocation."""
-
-        async def perform(node: Node) -> ControlReply:
-            retries = Retries(retry_planner(node), terms, may_stop=True)
-            batch = node.ports.stream().getrandbits(BATCH_BITS)
-            return await retries.perform(id_text(invocation), "test", batch)
-
-        try:
-            done = await self._ask(perform)
-        except ApiError as refused:
-            raise NotPossible(refused.message) from None
-        if done.status is not ControlStatus.DONE:
-            reason = (
-                "it has not failed" if done.status is ControlStatus.ALREADY else done.status.name
-            )
-            raise NotPossible(f"cannot retry {id_text(invocation)}: {reason}")
+        await self._ask(partial(retry_at, invocation=invocation, terms=terms))
 
     async def _notify(self, awakeable: str, outcome: Outcome) -> None:
         invocation, number = parse_awakeable_id(awakeable)
@@ -530,16 +513,7 @@ class Invocation:
     async def retry(
         self, *, step: str | None = None, keep: Sequence[str] = (), repeat: Sequence[str] = ()
     ) -> None:
-        """Continue the failed invocation, as `restatectl invocations retry` does.
-
-        Args:
-            step: As `--from`.
-            keep: As `--keep`.
-            repeat: As `--repeat`.
-
-        Raises:
-            NotPossible: The retry is refused, or the invocation has not failed.
-        """
+        """Do as `restatectl invocations retry`; `step` is its `--from`. Raises NotPossible."""
         await self.client.retry(self.raw_id, RetryTerms(step, tuple(keep), tuple(repeat)))
 
     async def purge(self) -> None:

@@ -30,7 +30,8 @@ from restate_node.sim.restoring.harness import HarnessRun
 from restate_node.sim.restoring.site import URL, NodeDied, Site, SiteOptions, until
 from restate_node.sim.runner import run_to_end
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
-from restate_node.sim.workloads.fake_sdk import SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.registration import EXCLUSIVE, deployment_of
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.execution.schema import Overrides, Schema

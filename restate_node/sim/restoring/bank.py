@@ -28,7 +28,8 @@ from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.sim.restoring.site import POLL_SECONDS, NodeDied, Site, until
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.registration import EXCLUSIVE, PLAIN, deployment_of
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.rules import Limits, Rule, RuleBook

@@ -25,7 +25,8 @@ from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.sim.restoring.site import until
 from restate_node.sim.workers.application import application_of
 from restate_node.sim.workers.dialer import SimDialer
-from restate_node.sim.workloads.fake_sdk import SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.world import World
 from restate_node.types.workers.link import ServeRequest
 

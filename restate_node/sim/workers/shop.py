@@ -28,7 +28,8 @@ from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.sim.workers.application import application_of
 from restate_node.sim.workers.step_checker import StepChecker
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER
 
 ORDERS: Final = "Orders"

@@ -23,7 +23,8 @@ from restate_node.sim.history.failures import HookCalled, OrderRan, RestartResul
 from restate_node.sim.history.invocations import HandlerReturned, ReplayDiverged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.attempt_errors import RetryableError, TerminalError
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.registration import ORDERS, ORDERS_DEPLOYMENT
 from restate_node.sim.workloads.workload import WorkloadContext, pause
 from restate_node.sim.world import NodeIncarnation

@@ -14,7 +14,7 @@ position, or for a missing one, is cancelled, in every attempt at the same point
 up.
 
 The SDK checks the server. If the journal differs from the handler's commands, or a notification
-comes twice, it calls `on_broken` of `served`, and the attempt fails.
+comes twice, it calls `on_broken` of `fake_endpoint.served`, and the attempt fails.
 """
 
 from __future__ import annotations
@@ -26,13 +26,12 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from restate_node.runtime.simulated.services import CallerDisconnected, Service, ServiceCall
+from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.sim.workloads.attempt_errors import (
     Cancelled,
     HungStepError,
     NondeterminismError,
     ProtocolViolation,
-    RetryableError,
     SuspendedError,
     TerminalError,
 )
@@ -567,40 +566,3 @@ def _fill(message: pb.SuspensionMessage | pb.Future, awaited: tuple[Notification
                 message.waiting_signals.append(number)
             case SignalName(name):
                 message.waiting_named_signals.append(name)
-
-
-Handler = Callable[[SdkContext], Awaitable[bytes]]
-OnBroken = Callable[[str, str], None]
-"""Called with the invocation and the error in its journal."""
-
-
-def served(handlers: dict[str, Handler], on_broken: OnBroken | None = None) -> Service:
-    """Build a service that serves `/invoke/<service>/<handler>` from `handlers`.
-
-    The keys of `handlers` have the form `<service>/<handler>`.
-    """
-
-    async def service(call: ServiceCall) -> None:
-        conversation = SdkContext(call)
-        handler = handlers[call.head.path.removeprefix("/invoke/")]
-        try:
-            await conversation.begin()
-            try:
-                conversation.end(await handler(conversation))
-            except Cancelled:  # The replayed commands stay, wherever the signal is in the journal.
-                conversation.end_failed(409, "cancelled")
-            except TerminalError as failure:
-                conversation.end_failed(*failure.args)
-        except SuspendedError as waits:
-            conversation.suspend(waits.awaited)
-        except ProtocolViolation as broken:
-            if on_broken is None:
-                raise
-            on_broken(conversation.invocation, str(broken))
-            conversation.fail(broken)
-        except RetryableError as stumble:
-            conversation.fail(stumble, pauses=stumble.pauses)
-        except RuntimeError as error:
-            conversation.fail(error)
-
-    return service

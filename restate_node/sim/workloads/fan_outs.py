@@ -30,7 +30,8 @@ from restate_node.sim.history.invocations import ControlRequested, HandlerReturn
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.attempt_errors import Cancelled
 from restate_node.sim.workloads.batch_operations import read_rows
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.invocation_control import ControlClient
 from restate_node.sim.workloads.registration import FANS
 from restate_node.sim.workloads.workload import WorkloadContext, pause

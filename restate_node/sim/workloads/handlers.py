@@ -32,7 +32,8 @@ from restate_node.sim.history.invocations import (
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.attempt_errors import Cancelled, HungStepError, RetryableError
 from restate_node.sim.workloads.call_tracker import CallTracker
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Outcome, Success
 from restate_node.wire.pb import service_protocol_pb2 as pb
 

@@ -25,7 +25,8 @@ from restate_node.sim.operators.maintenance import keep_pinning, pin_somewhere
 from restate_node.sim.restoring.site import ConditionTimeout, until
 from restate_node.sim.workloads import races
 from restate_node.sim.workloads.failing_disk import is_tolerated
-from restate_node.sim.workloads.fake_sdk import SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.registration import SHIFTS
 from restate_node.sim.world import NodeIncarnation, World

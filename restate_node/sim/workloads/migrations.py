@@ -24,7 +24,8 @@ from restate_node.sim.history.invocations import HandlerReturned
 from restate_node.sim.history.migrations import JournalMismatched, StepRanInCheck
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.call_tracker import PlannedCall
-from restate_node.sim.workloads.fake_sdk import SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.registration import RELEASES
 from restate_node.sim.workloads.workload import WorkloadContext, pause
 from restate_node.sim.world import NodeIncarnation

@@ -16,7 +16,8 @@ from typing import Final
 
 from restate_node.sim.history.invocations import HandlerReturned
 from restate_node.sim.history.maintenance import RaceEnded, TimerWon
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext
+from restate_node.sim.workloads.fake_endpoint import Handler
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.world import World
 from restate_node.types.execution.invocations import Success, partition_key_of_id
 from restate_node.types.execution.journal import CompletionId, MessageType

@@ -29,7 +29,8 @@ from restate_node.sim.history.batches import PaidStepFinished, TransferEnded
 from restate_node.sim.history.invocations import HandlerReturned, ReplayDiverged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.attempt_errors import TerminalError
-from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.registration import PAPERS
 from restate_node.sim.workloads.workload import WorkloadContext, pause
 from restate_node.sim.world import NodeIncarnation

@@ -30,7 +30,8 @@ from restate_node.sim.history.invocations import HandlerReturned, ReplayDiverged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.streams import StreamRead
 from restate_node.sim.workloads.attempt_errors import RetryableError
-from restate_node.sim.workloads.fake_sdk import SdkContext, served
+from restate_node.sim.workloads.fake_endpoint import served
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.sim.workloads.workload import WorkloadContext, pause
 from restate_node.sim.world import NodeIncarnation, World
 from restate_node.types.execution.invocations import (

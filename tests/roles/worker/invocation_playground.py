@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.sim.workloads.fake_sdk import Handler, served
+from restate_node.sim.workloads.fake_endpoint import Handler, served
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, Retention, raw_id
 from restate_node.types.execution.schema import (
     Deployment,

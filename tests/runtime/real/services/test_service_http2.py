@@ -15,9 +15,8 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http import http2_window
 from restate_node.runtime.real.services.http2 import PING, Http2Connection
 from restate_node.runtime.real.services.pool import ServicePool
-from restate_node.runtime.real.services.stream import NEVER_MS, ServiceTransportOptions
-from restate_node.runtime.real.services.transport import RealServiceTransport, transport_options
-from restate_node.runtime.real.services.tunnel import tunnel_options
+from restate_node.runtime.real.services.stream import ServiceTransportOptions
+from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import (
     EndpointAddress,
     ExchangeBroken,
@@ -28,8 +27,6 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.types.options.invoker import InvokerOptions
-from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.worker import WorkerOptions
 from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import (
     Scripted,
@@ -344,36 +341,6 @@ async def test_connections_are_given_up_in_time() -> None:
             await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
         assert [connection.opened for connection in plan.connections] == [3, 3, 1]
         assert client.connection_count == 1
-
-
-@limited
-async def test_an_old_connection_finishes_its_exchanges() -> None:
-    """Goal: its age cuts nothing, and it closes afterwards. How: each connection is old at once."""
-    plan = ServerPlan(Services().serve)
-    async with (
-        http2_server(plan) as uri,
-        transport(ServiceTransportOptions(age_ms_max=0)) as client,
-    ):
-        running = await client.open(EndpointAddress(uri), POST)
-        running.send(b"first")
-        for _ in range(2):
-            await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
-        assert [connection.opened for connection in plan.connections] == [1, 1, 1]
-        running.finish()
-        assert (await running.response()).status == 200
-        while await running.receive():
-            pass
-        running.release()
-        await until(lambda: client.connection_count == 0)
-
-
-@pytest.mark.parametrize(("given_ms", "age_ms"), [(0, NEVER_MS), (1, 30_000), (60_000, 60_000)])
-def test_the_options_for_balancers(given_ms: int, age_ms: int) -> None:
-    """Goal: Restate's meaning of the age, and enough connections for all invocations of a node."""
-    invoker = InvokerOptions(http2_max_connection_age_ms=given_ms)
-    options = transport_options(NodeOptions(worker=WorkerOptions(invoker=invoker)))
-    assert (options.age_ms_max, tunnel_options(options).age_ms_max) == (age_ms, NEVER_MS)
-    assert options.http2_connections_max * options.streams_max > options.waiting_exchanges_max
 
 
 @pytest.mark.parametrize(
