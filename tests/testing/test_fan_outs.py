@@ -97,6 +97,16 @@ async def pay(ctx: sdk.Context, line: str) -> None:
     await sdk.gather(*map(call, range(CALLS)))
 
 
+@payroll.handler()
+async def dawdle(ctx: sdk.Context, cancels: bool) -> None:
+    """Gets to its cancellation only after a minute, as an SDK with a long journal does."""
+    calls = [ctx.scope("model").service_call(ask, number) for number in range(2000)]
+    await ctx.sleep(timedelta(seconds=1))
+    await asyncio.sleep(55)
+    if cancels:
+        await sdk.gather(*calls)
+
+
 APP = sdk.app([payroll, account, model])
 
 
@@ -178,3 +188,19 @@ async def test_only_a_waiting_handler_in_the_way_is_suspended(
     for _ in range(round(8 * IDLE_S)):
         await restate.time.idle()  # Each takes a quarter of a second, without a jump.
     assert (await holder.status()).status == expected
+
+
+@pytest.mark.restate(app=APP)
+@pytest.mark.parametrize("cancels", [True, False])
+async def test_a_slow_caller_starts_nothing_after_its_cancellation(
+    restate: Cluster, cancels
+) -> None:
+    """Goal: its waiting calls are postponed, and run if it does not cancel them."""
+    await restate.set_rule("model", concurrency=1)
+    caller = await restate.send("Payroll/dawdle", cancels)
+    await restate.time.advance(5)
+    await caller.cancel()
+    await restate.time.advance(100)
+    assert begun == [0]
+    await restate.time.advance(40)
+    assert len(begun) == (1 if cancels else 2)

@@ -82,6 +82,8 @@ TELLING: Final = {
     "tokens-pile-up": "F2",
     "last-come-first-served": "F3",
     "schedule-continues-from-now": "T1",
+    "retry-forgets-kept-calls": "O4",
+    "retry-keeps-refunds": "O5",
     "stop-frees-key": "O3",
     "stop-frees-slot": "O3",
 }

@@ -72,8 +72,13 @@ class InvokerOptions:
         float, ratio("Each connection gets up to this fraction more time.", maximum=1.0)
     ] = 0.1
     http2_streams_per_connection_limit: Annotated[
-        int, count("Exchanges at a time on one connection; the service may want fewer.", minimum=1)
-    ] = 16
+        int | None,
+        count(
+            "Exchanges at a time on one connection; the service may want fewer. Unset: 16, and 128 "
+            "on each connection beyond 64.",
+            minimum=1,
+        ),
+    ] = None
     http2_initial_stream_window_size_bytes: Annotated[
         int, size("What a service may send ahead in one exchange, at least 64KiB.")
     ] = 2 * MEBIBYTE

@@ -191,3 +191,14 @@ def test_a_killed_caller_kills_its_newest_call_first(written: Format) -> None:
     for command in sent:
         scope.write(7, command)
     assert {scope.stage(callee) for callee in callees} == {Stage.COMPLETED}
+
+
+def test_single_requests_for_running_calls_prolong_nothing() -> None:
+    """Goal: a stop button leaves no slot idle for long. How: another one is killed each period."""
+    scope = partition()
+    scope.rule("s", concurrency=4)
+    calls = [scope.add() for _ in range(8)]
+    for call in calls[:3]:
+        scope.order(KILL, call)
+        scope.wait(PERIOD_MS - 1)
+    assert calls[4] in scope.started

@@ -23,6 +23,7 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     complete,
     delete_journal,
     forget,
+    move,
     notify,
     owner_of,
     run,
@@ -44,7 +45,7 @@ from restate_node.protocol.partition.invocations.reservations import (
     stop_of_callees,
     stop_of_run,
 )
-from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.invocations.termination import ended_by, marked, stop_of
 from restate_node.protocol.partition.rows.invocation_table import (
     ExtendedRecord,
@@ -55,11 +56,13 @@ from restate_node.protocol.partition.rows.invocation_table import (
 )
 from restate_node.protocol.partition.rows.journal_table import (
     CancellingStop,
+    has_cancel_signal,
     journal_of,
     read_notification,
     write_event,
     write_stop,
 )
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECKS
 from restate_node.types.execution.invocations import (
@@ -80,6 +83,7 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.progress import PinnedDeployment
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
     ApplyBatchControl,
@@ -87,6 +91,7 @@ from restate_node.types.wal import (
     ApplyControlAs,
     EndCancelledJob,
     KillCall,
+    PostponeCall,
     Restart,
     Retry,
     Terminate,
@@ -95,6 +100,9 @@ from restate_node.types.wal import (
 KILLED_AT_ONCE_MAX: Final = 32
 """With more open calls, each is killed by a record of its own, also on the caller's partition. All
 replicas MUST use the same value."""
+POSTPONED_ABOVE_CALLS: Final = 200
+POSTPONED_MS_PER_CALL: Final = 60
+"""All replicas MUST use the same two values."""
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
@@ -202,7 +210,7 @@ def terminate(
     if record.entries > 1:
         _kill_calls(context, invocation, record, stop)
     if stop is not None:
-        note_progress(context, invocation, stop)
+        note_progress(context, invocation, stop, has_begun=record.has_begun)
         if record.target.kind.is_exclusive:
             reserve_key(context, invocation, owner_of(invocation, record), stop)
         is_running = record.target.scope and record.stage is Stage.INVOKED
@@ -245,6 +253,8 @@ def cancel(
     if stop is not None and context.has(Feature.RESERVATIONS):
         note_progress(context, invocation, stop)
         context.put(write_stop(invocation, CancellingStop(stop, record.run)))
+    if record.commands > POSTPONED_ABOVE_CALLS and context.has(Feature.RESERVATIONS):
+        _postpone_calls(context, invocation)
     context.put(*write_retry_time(context.rows, invocation, record, None))
     record = notify(context, invocation, record, signal)
     if record.stage in (Stage.PAUSED, Stage.READY):
@@ -252,6 +262,37 @@ def cancel(
     if record.stage is Stage.READY:
         context.effects.append(CancelledInLine(invocation))
     return ControlStatus.ACCEPTED
+
+
+def _postpone_calls(context: ApplyContext, invocation: RawInvocationId) -> None:
+    """Keep the waiting calls of a large fan-out from starting until its handler cancels them.
+
+    An SDK may need minutes for that, or the handler may have no worker. The calls are not ended,
+    because a handler may choose to let them run. After an earlier cancellation they may undo work.
+    """
+    if has_cancel_signal(context.rows, invocation):
+        return
+    callees = _open_calls(context, invocation, only_scoped=True)
+    for callee in callees if len(callees) > POSTPONED_ABOVE_CALLS else ():
+        postponement = PostponeCall(callee, invocation, POSTPONED_MS_PER_CALL * len(callees))
+        context.send_later(partition_key_of_id(callee), postponement)
+
+
+def postpone(context: ApplyContext, command: PostponeCall) -> None:
+    """Schedule a call for later, if it waits for its first slot, and only for this caller.
+
+    The calls of an object keep their order, so they are left alone.
+    """
+    invocation = command.invocation
+    record = read_invocation(context.rows, invocation)
+    if record is None or record.stage is not Stage.INBOXED or record.target.kind.is_exclusive:
+        return
+    if record.waiters or record.caller is None or record.caller.invocation != command.caller:
+        return
+    at_ms = context.now_ms + command.after_ms
+    times = {"start_at_ms": at_ms, "scheduled_at_ms": context.now_ms}
+    move(context, invocation, record, Stage.SCHEDULED, Phase.DELAYED, at_ms, **times)
+    context.set_timer(Timer(at_ms, TimerKind.START, invocation))
 
 
 def _operate(
@@ -357,7 +398,9 @@ def _purge(context: ApplyContext, command: ApplyControl, record: InvocationRecor
     return ControlStatus.DONE
 
 
-def _open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:
+def _open_calls(
+    context: ApplyContext, invocation: RawInvocationId, *, only_scoped: bool = False
+) -> list[RawInvocationId]:
     """Calls without an outcome in the journal. One-way calls do not count."""
     waiting: dict[int, int] = {}
     identities: dict[int, RawInvocationId] = {}
@@ -369,7 +412,8 @@ def _open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawI
                 identities[identity.number] = RawInvocationId(callee)
         elif row.entry.kind == MessageType.CALL_COMMAND:
             meaning = context.codec.meaning(row.entry)
-            if isinstance(meaning, Call) and meaning.completion is not None:
+            is_taken = isinstance(meaning, Call) and (meaning.scope or not only_scoped)
+            if is_taken and isinstance(meaning, Call) and meaning.completion is not None:
                 waiting[meaning.id_completion] = meaning.completion
     return [
         identities[id_completion]
@@ -387,5 +431,6 @@ COMMANDS: Final[Commands] = {
     ApplyBatchControl: operate_in_batch,
     Terminate: terminated,
     KillCall: terminated,
+    PostponeCall: postpone,
     EndCancelledJob: end_cancelled_job,
 }

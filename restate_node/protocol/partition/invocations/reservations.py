@@ -53,8 +53,16 @@ def stop_of_callees(stop: int, caller: InvocationRecord) -> int:
     return caller.random_seed | _OF_CALLER if stop == SINGLE_REQUESTS else stop
 
 
-def note_progress(context: ApplyContext, invocation: RawInvocationId, stop: int) -> None:
-    """Prolong the stop's reservation, if it has one for the key or the scope of this invocation."""
+def note_progress(
+    context: ApplyContext, invocation: RawInvocationId, stop: int, *, has_begun: bool = True
+) -> None:
+    """Prolong the stop's reservation, if it has one for the key or the scope of this invocation.
+
+    Single requests for calls that have begun are everyday events, as from a stop button. They must
+    not keep each other's slots idle.
+    """
+    if stop == SINGLE_REQUESTS and has_begun:
+        return
     identity = reservation_id(invocation, stop)
     found = read_reservation(context.rows, identity)
     if found is not None and not found.has_progressed:

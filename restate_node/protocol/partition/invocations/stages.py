@@ -12,7 +12,8 @@
 
 An operator can end an invocation in every stage. In a scope, each way to INVOKED leads through a
 queue (`flow.scheduler`), where the invocation has a *phase*. It waits there as INBOXED before its
-first run, and as READY later. Without a scope, it skips READY.
+first run, and as READY later. Without a scope, it skips READY. The cancellation of a large fan-out
+sends its waiting calls back to SCHEDULED.
 
 `lifecycle.move` takes each step, and checks it against `STAGES`.
 """
@@ -81,7 +82,7 @@ STAGES: Final = {
         ("pending",),
         "inbox",
         (Phase.LOCKED_OUT, Phase.IN_LINE),
-        (_INBOXED, _INVOKED, _COMPLETED),
+        (_SCHEDULED, _INBOXED, _INVOKED, _COMPLETED),
     ),
     _INVOKED: StageSpec(
         "invoked",

@@ -34,6 +34,7 @@ import math
 import ssl
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Final
 
 from restate_node.runtime.meters import Meters
@@ -52,6 +53,8 @@ from restate_node.runtime.services import (
 )
 from restate_node.types.monitoring import metrics
 
+FIRST_CONNECTIONS: Final = 64
+"""How many connections to an address get `first_streams_max`."""
 SLOTS_OPENING_MAX: Final = 256
 """The most slots for exchanges on all connections that are being opened."""
 WOKEN_AT_ONCE_MAX: Final = 32
@@ -81,7 +84,7 @@ class ServicePool:
         self._opening_count = 0
         self._line = OrderedDict[asyncio.Future[None], None]()
         http1 = peer.address.http_version is HttpVersion.HTTP_1_1
-        self._capacity = 1 if http1 else options.streams_max
+        self._capacity = 1 if http1 else options.first_streams_max or options.streams_max
         """The expected number of exchanges on the next connection. The last one had this many."""
         self._connections_max = (
             not http1 and options.http2_connections_max
@@ -178,10 +181,13 @@ class ServicePool:
 
     async def _open_connection(self) -> None:
         self._opening_count += 1
-        exchange_count = self._exchange_count
+        exchange_count, options = self._exchange_count, self._options
+        is_first = len(self._connections) + self._opening_count <= FIRST_CONNECTIONS
+        if is_first and options.first_streams_max is not None:
+            options = replace(options, streams_max=options.first_streams_max)
         try:
             security = None if self._security is None else await self._security()
-            connection = await connect(self.peer, self._options, self, security)
+            connection = await connect(self.peer, options, self, security)
         except ServiceUnreachable as error:
             self._opening_count -= 1
             self._counts[metrics.CONNECTIONS_FAILED] += 1

@@ -59,6 +59,9 @@ class ServiceTransportOptions:
     """The most connections to one address."""
     http2_connections_max: int | None = None
     """That limit for HTTP/2, if it differs."""
+    first_streams_max: int | None = None
+    """A lower `streams_max` for the first connections to an address, so that a balancer can spread
+    few calls. With it on all connections, many calls would use up the service's open files."""
     age_ms_max: int = NEVER_MS
     """After this, a new HTTP/2 connection takes over, and running exchanges go on. A TCP load
     balancer can only give a new connection to a new process of the service."""

@@ -53,6 +53,7 @@ def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOpti
     return replace(
         of_services,
         streams_max=STREAMS_MAX,
+        first_streams_max=None,
         age_ms_max=NEVER_MS,
         exchanges_per_connection_max=EXCHANGES_MAX,
         resets_per_connection_max=EXCHANGES_MAX,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from restate_node.runtime.real.services import pool
 from restate_node.runtime.real.services.stream import NEVER_MS, ServiceTransportOptions
 from restate_node.runtime.real.services.transport import transport_options
 from restate_node.runtime.real.services.tunnel import tunnel_options
@@ -17,6 +18,7 @@ from tests.runtime.real.services.test_service_http2 import (
     POST,
     ServerPlan,
     Services,
+    fetch,
     http2_server,
     limited,
     transport,
@@ -52,3 +54,15 @@ def test_the_options_for_balancers(given_ms: int, age_ms: int) -> None:
     options = transport_options(NodeOptions(worker=WorkerOptions(invoker=invoker)))
     assert (options.age_ms_max, tunnel_options(options).age_ms_max) == (age_ms, NEVER_MS)
     assert options.http2_connections_max * options.streams_max > options.waiting_exchanges_max
+
+
+@limited
+async def test_only_the_first_connections_take_few_exchanges(monkeypatch) -> None:
+    """Goal: many calls do not use up a service's open files. How: 3 + 3 + 14 exchanges."""
+    monkeypatch.setattr(pool, "FIRST_CONNECTIONS", 2)
+    plan, options = ServerPlan(Services().serve), ServiceTransportOptions(first_streams_max=3)
+    async with http2_server(plan) as uri, transport(options) as client:
+        exchanges = [await client.open(EndpointAddress(uri), POST) for _ in range(20)]
+        assert client.connection_count == 3
+        for exchange in exchanges:
+            exchange.abort()
