@@ -130,7 +130,7 @@ def test_the_admin_api_and_the_filters(tmp_path, nodes) -> None:
     for wrong, status in (("", 409), ("?dryrun=true", 400), ("?dry_run=1", 400), ("?keep=", 400)):
         assert patch(node, f"{id}/retry{wrong}")[0] == status
     status, plan = patch(node, f"{id}/retry?keep=Model/process&dry_run=true")
-    assert status == 200 and "1 failed call, and 1 step" in plan["notes"][0]
+    assert status == 200 and "1 failed call, and 1 failed step" in plan["notes"][0]
     assert result(node)[0] != 200
     assert patch(node, f"{id}/retry?keep=Model/process") == (200, plan)
     assert result(node) == (200, b"5")

@@ -97,6 +97,13 @@ async def collect(ctx):
     return done
 
 
+async def with_nonce(ctx):
+    try:
+        await ctx.service_call(process, "first")
+    finally:
+        await ctx.service_call(process, f"nonce.{len(refused)}")
+
+
 async def transfer(ctx):
     await ctx.service_call(process, "withdraw")
     try:
@@ -231,10 +238,39 @@ async def test_a_repeated_call_with_a_key_gets_its_answer(restate: Cluster) -> N
     assert (await sent.attach(), twice()) == (PIECES, ["1"])
 
 
+async def test_a_kept_call_with_other_bytes_is_not_made(restate: Cluster) -> None:
+    """Goal: only a further flag pays for it again."""
+    sent = await failed(restate, with_nonce, "first")
+    await sent.retry(keep=[PROCESS])
+    with pytest.raises(HandlerFailed, match="retry with --repeat Model/process"):
+        await sent.attach()
+    await restate.time.advance(3 * DAY)
+    assert paid["nonce.0"] == 0
+    await sent.retry(repeat=[PROCESS])
+    await sent.attach()
+    assert (paid["nonce.0"], twice()) == (1, ["first"])
+
+
+async def test_a_callee_that_was_retried_alone_stays(restate: Cluster) -> None:
+    """Goal: its caller's retry, days later, gets its result."""
+    sent = await failed(restate, gather, "1", after=HOUR)
+    await restate.invocation((await failures(restate, PROCESS))["1"]).retry()
+    await restate.time.advance(3 * DAY)
+    await sent.retry()
+    assert (await sent.attach(), twice(), paid["1"]) == (PIECES, ["1"], 2)
+
+
+async def test_an_open_call_is_not_repeated(restate: Cluster) -> None:
+    """Goal: it does not run twice at once."""
+    slow["5"] = DAY
+    await refusal(await failed(restate, in_order, "1", after=HOUR), "has not ended", step="1")
+
+
 async def test_a_refund_needs_a_decision(restate: Cluster) -> None:
     """Goal: no money is made. How: the handler that failed also refunds."""
     sent = await failed(restate, transfer, "deposit")
     await refusal(sent, "went on with")
+    await refusal(restate.invocation((await failures(restate, PROCESS))["deposit"]), "has a caller")
     await refusal(sent, "no such step", step="nothing")
     await sent.retry(step="1")
     assert await sent.attach() == "deposit"
@@ -244,9 +280,19 @@ async def test_a_refund_needs_a_decision(restate: Cluster) -> None:
 async def test_an_expired_deadline_is_refused(restate: Cluster) -> None:
     """Goal: Monday's retry does not refund by surprise, and its advice sets a new timer."""
     sent = await failed(restate, deadline, "ship")
-    anew, _ = await refusal(sent, "timer 'deadline' that has expired")
+    anew, _ = await refusal(sent, "expired since the failure: 'deadline'")
     await sent.retry(**anew)
     assert (await sent.attach(), twice(), paid["refund"]) == ("shipped", ["ship"], 0)
+
+
+@pytest.mark.parametrize(("hours", "refunds"), [(0.9, 0), (1.1, 1)])
+async def test_a_repeated_timer_has_its_whole_time(restate: Cluster, hours, refunds) -> None:
+    """Goal: it fires an hour after the retry."""
+    sent = await failed(restate, deadline, "charge")
+    slow["ship"] = hours * HOUR
+    await sent.retry(repeat=["deadline"])
+    await restate.time.advance(DAY)
+    assert paid["refund"] == refunds
 
 
 async def test_an_open_deadline_goes_on(restate: Cluster) -> None:
@@ -264,7 +310,9 @@ async def test_a_refunded_order_does_not_ship(restate: Cluster, handler: str) ->
     code.add(handler)
     slow["ship"] = 2 * HOUR
     sent = await failed(restate, deadline, "ship")
-    await refusal(sent, "would end without|timer", keep=["(timer)"])
+    await refusal(sent, "would end without", repeat=["deadline", "(timer)"])
+    callee = restate.invocation((await failures(restate, PROCESS))["ship"])
+    await refusal(callee, "has a caller .* that went on with 'Model/process'")
 
 
 async def test_only_the_failed_refund_is_retried(restate: Cluster) -> None:

@@ -123,7 +123,7 @@ def test_a_retry_shows_its_plan_first(page: Page, node: NodeProcess) -> None:
     press(page, "Close")
     auth(page, node, f"invocations/{first}")
     press(page, "Retry…")
-    see(page, "To run again: 1 failed call, and 1 step")
+    see(page, "To run again: 1 failed call, and 1 failed step")
     confirm(page, "Retry")
     see(page, "This invocation succeeded")
     auth(page, node, "invocations?service=Document")

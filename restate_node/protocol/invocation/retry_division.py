@@ -16,6 +16,7 @@ Driven by `roles.admin.replay.retry_planner`.
 from __future__ import annotations
 
 import shlex
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
@@ -31,7 +32,7 @@ from restate_node.protocol.invocation.replay_continuation import (
 )
 from restate_node.protocol.partition.apply_context import JournalCodec
 from restate_node.types.execution import journal_commands as does
-from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
     AwaitPoint,
@@ -42,6 +43,7 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.replays import Journal, Mismatch, ReplaySkipped, Verdict
 from restate_node.types.execution.retries import RetryTerms
+from restate_node.types.execution.targets import Target
 
 NAMES_MAX: Final = 20
 NAME_CHARACTERS_MAX: Final = 200
@@ -83,32 +85,37 @@ class Division:
     abandoned: frozenset[int]
     """The indexes of the steps and calls that the handler may have given up on. Their failures
     stay."""
+    timers: tuple[int, ...]
+    """The indexes of the timers that begin again."""
 
 
 def divide(
     journal: Journal, codec: JournalCodec, terms: RetryTerms, now_ms: int
 ) -> Generator[Sequence[Entry], Replayed, Division]:
     """Divide a failed journal. Raises RetryRefused and MalformedMessage."""
-    failed = _FailedJournal(journal, codec, terms)
+    failed = _FailedJournal(journal, codec, terms, now_ms)
     yield from failed.keep_siblings()
     failed.check_later_commands()
-    failed.check_timers(now_ms)
-    return failed.division((yield from failed.find_abandoned()))
+    abandoned = yield from failed.find_abandoned()
+    failed.check_timers()
+    return failed.division(abandoned)
 
 
-def retry_command(journal: Journal, terms: RetryTerms) -> str:
+def retry_command(invocation: RawInvocationId, terms: RetryTerms) -> str:
     """The command line for a retry with these terms."""
     flags = [("--from", terms.step)] if terms.step else []
     flags += (("--keep", name) for name in dict.fromkeys(terms.keep))
     flags += (("--repeat", name) for name in dict.fromkeys(terms.repeat))
     words = (f"{flag} {shlex.quote(name[:NAME_CHARACTERS_MAX])}" for flag, name in flags)
-    return " ".join(("restatectl invocations retry", id_text(journal.invocation), *words))
+    return " ".join(("restatectl invocations retry", id_text(invocation), *words))
 
 
 class _FailedJournal:
     """The commands of a journal before and behind its cut."""
 
-    def __init__(self, journal: Journal, codec: JournalCodec, terms: RetryTerms) -> None:
+    def __init__(
+        self, journal: Journal, codec: JournalCodec, terms: RetryTerms, now_ms: int
+    ) -> None:
         self._journal, self._entries, self._terms = journal, journal.entries, terms
         commands = recorded_commands(codec, journal.entries)
         signals = {
@@ -121,10 +128,19 @@ class _FailedJournal:
         self._cut, self._is_rewound = self._find_cut(commands)
         self._kept = [one for one in commands if one.index < self._cut]
         self._later = commands[len(self._kept) :]
+        # A timer that has fired while the handler ran is a fact: it may have acted on it.
+        ended_at, due_ms = _output_index(commands) or self._cut, now_ms + TIMER_MARGIN_MS
+        self._timers = {
+            one.index: one
+            for one in self._kept
+            if isinstance(one.meaning, does.Sleep)
+            and (one.result >= ended_at if one.result else one.meaning.wake_up_ms <= due_ms)
+            and _timer_name(one) not in terms.keep
+        }
+        """The timers that have expired since the failure, and must not stay so."""
 
     def _find_cut(self, commands: list[RecordedCommand]) -> tuple[int, bool]:
-        outputs = (one.index for one in commands if one.kind == MessageType.OUTPUT_COMMAND)
-        end, step = next(outputs, len(self._entries)), self._terms.step
+        end, step = _output_index(commands) or len(self._entries), self._terms.step
         named = commands if step is None else [one for one in commands if one.is_named(step)]
         failures = [one.result or end for one in named if one.failure]
         if step is None:
@@ -174,29 +190,18 @@ class _FailedJournal:
             f"Otherwise run `{self._command(RetryTerms(terms.step, keep, repeat))}`"
         )
 
-    def check_timers(self, now_ms: int) -> None:
+    def check_timers(self) -> None:
         """Refuse if a timer has expired since the failure: it may be a deadline."""
-        expired = [
-            one
-            for one in self._kept
-            if isinstance(one.meaning, does.Sleep)
-            and (one.result is None or one.result >= self._cut)
-            and (one.result is not None or one.meaning.wake_up_ms <= now_ms + TIMER_MARGIN_MS)
-            and _timer_name(one) not in self._terms.keep
-        ]
-        if not expired:
+        terms, expired = self._terms, map(_timer_name, self._timers.values())
+        if not (counts := Counter(name for name in expired if name not in terms.repeat)):
             return
-        terms, timer = self._terms, expired[-1]
-        following = self._with_effects(self._kept[timer.number :])
-        calls = (one.handler for one in following if one.handler)
-        steps = Counter(self._effect(one) or "" for one in following if not one.handler)
-        anew = RetryTerms(str(timer.number), (*terms.keep, *calls), terms.repeat)
-        as_it_is = RetryTerms(terms.step, (*terms.keep, _timer_name(timer)), terms.repeat)
+        names = list(counts)[:NAMES_MAX]
+        anew = RetryTerms(terms.step, terms.keep, (*terms.repeat, *names))
+        as_they_are = RetryTerms(terms.step, (*terms.keep, *names), terms.repeat)
         raise RetryRefused(
-            f"has a timer {_shown(_timer_name(timer))} that has expired. If that is a deadline, "
-            f"the handler would give up: `{self._command(anew)}` sets it anew"
-            f"{f', and repeats {_listed(steps)}' if steps else ''}. "
-            f"If it no longer matters, run `{self._command(as_it_is)}`"
+            f"has timers that have expired since the failure: {_listed(counts)}. At a deadline, "
+            f"the handler would give up. `{self._command(anew)}` lets them begin again, and "
+            f"`{self._command(as_they_are)}` leaves them expired"
         )
 
     def find_abandoned(self) -> Generator[Sequence[Entry], Replayed, frozenset[int]]:
@@ -231,6 +236,7 @@ class _FailedJournal:
             [one for one in later if one.handler in self._terms.keep],
             [one for one in later if one.handler not in self._terms.keep],
             abandoned,
+            tuple(self._timers),
         )
 
     def _left_behind(self, unfinished: list[RecordedCommand], replayed: Replayed) -> frozenset[int]:
@@ -261,8 +267,8 @@ class _FailedJournal:
         )
 
     def _ignores(self, replayed: Replayed) -> Generator[Sequence[Entry], Replayed, bool]:
-        """Whether the code reaches the recorded output without any failure behind the cut."""
-        failures = [one for one in (*self._kept, *self._later) if one.failure]
+        """Whether the code reaches the recorded output without the failures that are dropped."""
+        failures = [one for one in self._kept if one.failure and self._is_open(one)]
         has_output = any(one.kind == MessageType.OUTPUT_COMMAND for one in self._later)
         is_waiting = not _awaited(replayed).isdisjoint(one.completion for one in failures)
         if self._is_rewound or is_waiting or not has_output:
@@ -288,13 +294,13 @@ class _FailedJournal:
     def _kept_behind_cut(self, abandoned: frozenset[int]) -> list[int]:
         indexes: list[int | None] = [*self._signals]
         for one in self._kept:
-            is_dropped = one.failure and one.index not in abandoned
+            is_dropped = (one.failure and one.index not in abandoned) or one.index in self._timers
             indexes += (one.index, one.callee_index, None if is_dropped else one.result)
         return [index for index in indexes if index and index >= self._cut]
 
     def _is_open(self, one: RecordedCommand) -> bool:
         """Whether the command lacks its result once the failures behind the cut are dropped."""
-        if one.result is None:
+        if one.result is None or one.index in self._timers:
             return one.completion is not None
         return one.failure is not None and one.result >= self._cut
 
@@ -302,22 +308,53 @@ class _FailedJournal:
         return [one for one in commands if self._effect(one) is not None]
 
     def _effect(self, command: RecordedCommand) -> str | None:
-        """The name of a command whose effect a retry cannot take back. None for any other."""
-        match command.meaning:
-            case does.Call():
-                return command.handler
-            case does.SendSignal(signal=signal):
-                return None if signal == _CANCEL else "(signal)"
-            case does.CompletePromise():
-                return "(promise)"
-            case does.SetState() | does.ClearState() | does.ClearAllState():
-                return "(state)" if self._journal.target.kind.is_exclusive else None
-            case _:
-                is_step = command.kind == MessageType.RUN_COMMAND
-                return (command.name or "(unnamed)") if is_step else None
+        return effect_of(command, self._journal.target)
 
     def _command(self, terms: RetryTerms) -> str:
-        return retry_command(self._journal, terms)
+        return retry_command(self._journal.invocation, terms)
+
+
+def effect_of(command: RecordedCommand, target: Target) -> str | None:
+    """The name of a command whose effect a retry cannot take back. None for any other."""
+    match command.meaning:
+        case does.Call():
+            return command.handler
+        case does.SendSignal(signal=signal):
+            return None if signal == _CANCEL else "(signal)"
+        case does.CompletePromise():
+            return "(promise)"
+        case does.SetState() | does.ClearState() | does.ClearAllState():
+            return "(state)" if target.kind.is_exclusive else None
+        case _:
+            is_step = command.kind == MessageType.RUN_COMMAND
+            return (command.name or "(unnamed)") if is_step else None
+
+
+class CallerReactions:
+    """What a caller has done after each of its calls has failed. Raises MalformedMessage."""
+
+    def __init__(self, journal: Journal, codec: JournalCodec) -> None:
+        commands = recorded_commands(codec, journal.entries)
+        end = _output_index(commands) or len(journal.entries)
+        effects = ((effect_of(one, journal.target), one.index) for one in commands)
+        self._last = {name: index for name, index in effects if name is not None}
+        events = [at for at, entry in enumerate(journal.entries) if entry.kind in _FROM_OUTSIDE]
+        self._since: dict[RawInvocationId, int] = {}
+        for one in commands:
+            if one.callee is not None and one.completion is not None:
+                # Before its answer, a timer or an event may have made the caller give up on it.
+                following = events[(at := bisect_right(events, one.index)) : at + 1]
+                self._since[one.callee] = min((one.result or end, *following))
+
+    def unnamed(self, callee: RawInvocationId, terms: RetryTerms) -> list[str]:
+        """The caller's effects that may undo the work around this call, and are not kept."""
+        since = self._since.get(callee)
+        later = (name for name, index in self._last.items() if since and index > since)
+        return [name[:NAME_CHARACTERS_MAX] for name in later if name not in terms.keep][:NAMES_MAX]
+
+
+def _output_index(commands: list[RecordedCommand]) -> int | None:
+    return next((one.index for one in commands if one.kind == MessageType.OUTPUT_COMMAND), None)
 
 
 def _awaited(replayed: Replayed) -> set[int]:

@@ -69,7 +69,7 @@ class PaperService:
         """Listen at the address of the deployment."""
         handlers: dict[str, Handler] = {"Paper/run": self._run, "Model/process": self._process}
         # The fence of a replay check looks like a broken journal.
-        attempts, checks = served(handlers, self._broken), served(handlers, lambda *_: None)
+        attempts, checks = served(handlers, self._broken), served(handlers, lambda _id, _text: None)
 
         async def service(call: ServiceCall) -> None:
             await (checks if CHECK_HEADER in dict(call.head.headers) else attempts)(call)

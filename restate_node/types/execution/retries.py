@@ -21,7 +21,7 @@ class RetryTerms(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     keep: tuple[str, ...] = ()
     """The calls after the failure whose results still hold, and the timers that stay expired."""
     repeat: tuple[str, ...] = ()
-    """The steps and calls after the failure that may run again."""
+    """The steps and calls after the failure that may run again, and the timers that begin again."""
 
 
 class MadeCall(msgspec.Struct, frozen=True, array_like=True):
@@ -62,3 +62,7 @@ class RetryPlan(msgspec.Struct, frozen=True, array_like=True):
     """Whether the operator has chosen a step that has not failed. Then the later calls of earlier
     retries are made again, too."""
     pinned: PinnedDeployment | None
+    timers: tuple[int, ...] = ()
+    """The open commands that are timers, and begin again with their whole duration."""
+    repeatable: tuple[str, ...] = ()
+    """As in `RetriedRecord`."""

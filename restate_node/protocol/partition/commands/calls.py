@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from msgspec.structs import replace
 
@@ -10,10 +10,15 @@ from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.reservations import stop_of_callees
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, RetriedRecord
 from restate_node.protocol.partition.rows.journal_table import read_stop
-from restate_node.protocol.partition.rows.later_call_table import digest_of_call, find_later_call
+from restate_node.protocol.partition.rows.later_call_table import (
+    digest_of_call,
+    digest_of_handler,
+    find_later_call,
+)
 from restate_node.protocol.partition.rows.value_table import whole
 from restate_node.types.execution.invocations import (
     Caller,
+    Failure,
     Invocation,
     Origin,
     RawInvocationId,
@@ -40,6 +45,8 @@ from restate_node.types.partition_keys import (
 )
 from restate_node.types.texts import textual_ids
 from restate_node.types.wal import AttachTo, CancelCall, Invoke, Notify, RepeatCall, RetryCall
+
+_CALLS: Final = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
 
 
 def call(
@@ -79,6 +86,31 @@ def _reuse(
         made = kept.call if kept.retries == record.retries else MadeCall(kept.call.callee)
         ask_again(context, invocation, record, meaning, made)
     return ready
+
+
+def objection_to_call(
+    context: ApplyContext, invocation: RawInvocationId, record: RetriedRecord, entry: Entry
+) -> Failure | None:
+    """Why a retried invocation must end before this entry, or None.
+
+    If a call differs from all kept calls of its handler, it may be one of them with another time or
+    nonce in its input.
+    """
+    meaning = context.codec.meaning(entry) if entry.kind in _CALLS else None
+    if not isinstance(meaning, Call):
+        return None
+    name, rows = f"{meaning.service}/{meaning.handler}", context.rows
+    if name in record.repeatable or not find_later_call(
+        rows, invocation, digest_of_handler(meaning)
+    ):
+        return None
+    if find_later_call(rows, invocation, digest_of_call(meaning, whole(rows, meaning.argument))):
+        return None
+    return Failure(
+        412,
+        f"the retry has stopped before a call of {name} whose input differs from those that were "
+        f"kept. To make such calls, and perhaps pay twice, retry with --repeat {name}",
+    )
 
 
 def ask_again(

@@ -58,16 +58,17 @@ from restate_node.protocol.partition.rows.later_call_table import (
 from restate_node.protocol.partition.rows.promise_table import PromiseRecord, write_promise
 from restate_node.protocol.partition.rows.queue_table import read_lock
 from restate_node.protocol.partition.rows.stream_table import STREAM, read_head
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.invocations import (
     NOT_FOUND,
     Caller,
     Failure,
     RawInvocationId,
-    usual_retention,
 )
 from restate_node.types.execution.journal import CompletionId, MessageType, is_command
 from restate_node.types.execution.retries import RetryPlan
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import RepeatCall, RetryCall
 
@@ -115,7 +116,7 @@ def _arrived(
 ) -> Iterator[tuple[int, int | None]]:
     """The signals and successes that have arrived since the plan, each with its open command."""
     codec, rows = context.codec, journal[plan.entries :]
-    indexes = plan.open if rows else ()
+    indexes = sorted(plan.open.keys() - plan.timers) if rows else ()
     waiting = {codec.completions(journal[index].entry)[-1]: index for index in indexes}
     for row in rows:
         identity = codec.notification_id(row.entry)
@@ -132,7 +133,10 @@ def _reopened(
     plan: RetryPlan,
     kept: list[JournalRow],
 ) -> RetriedRecord:
-    """The record before its next run. `run` keeps counting, so that late reports are dropped."""
+    """The record before its next run. `run` keeps counting, so that late reports are dropped.
+
+    The retention of the failure stays, so that a later retry of a caller finds the new outcome.
+    """
     retried = RetriedRecord(*astuple(marked(context.rows, invocation, record)))
     is_locked = record.target.kind.is_exclusive and read_lock(
         context.rows, owner_of(invocation, record)
@@ -142,7 +146,7 @@ def _reopened(
         # Only a call that has not begun can wait for a key. But its cancellation deletes it.
         stage=Stage.SCHEDULED if is_locked else Stage.PAUSED,
         retries=retried.retries + 1,
-        retention=usual_retention(record.retention),
+        repeatable=plan.repeatable,
         pinned=plan.pinned,
         outcome=None,
         completed_at_ms=None,
@@ -214,18 +218,22 @@ def _renew(
     """Wait again for the open timers, promises and calls."""
     record = read_invocation(context.rows, invocation)
     assert record is not None, "it has just been reopened"
+    timers = set(plan.timers)
     for index, made in plan.open.items():
         if index in answered:
             continue
         entry = journal[index].entry
-        if made is not None:
-            meaning = context.codec.meaning(entry)
-            assert isinstance(meaning, does.Call), "only a call has a callee"
+        meaning = context.codec.meaning(entry)
+        if made is not None and isinstance(meaning, does.Call):
             ask_again(context, invocation, record, meaning, made)
-            continue
-        record, ready = perform(context, invocation, record, entry, None)
-        for answer in ready:
-            record = notify(context, invocation, record, answer)
+        elif index in timers and isinstance(meaning, does.Sleep):
+            at_ms = context.now_ms + max(0, meaning.wake_up_ms - journal[index].at_ms)
+            seed = record.waiter_seed
+            context.set_timer(Timer(at_ms, TimerKind.SLEEP, invocation, meaning.completion, seed))
+        else:
+            record, ready = perform(context, invocation, record, entry, None)
+            for answer in ready:
+                record = notify(context, invocation, record, answer)
 
 
 def retry_call(context: ApplyContext, message: RetryCall) -> None:

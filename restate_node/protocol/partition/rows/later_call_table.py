@@ -1,6 +1,6 @@
 """Rows of the calls that a retry has taken out of a journal, until the handler makes them again.
 
-    lc | invocation | digest of the call | ~retries u32 | position u32        KeptCall
+    lc | invocation | digest of handler, of call | ~retries u32 | position u32        KeptCall
 
 Equal calls are in the handler's order: those of a later retry came before those that it has not
 reached. Since format 13.
@@ -46,7 +46,12 @@ def digest_of_call(call: Call, argument: bytes) -> bytes:
     """A hash that is equal for calls with the same target and input, whose value is `argument`."""
     target = call.service, call.handler, call.key, call.scope, call.idempotency_key
     parts = target, call.completion is None, call.headers, argument
-    return blake2b(_encode(parts), digest_size=16).digest()
+    return digest_of_handler(call) + blake2b(_encode(parts), digest_size=16).digest()
+
+
+def digest_of_handler(call: Call) -> bytes:
+    """The beginning of `digest_of_call`, which is equal for all calls of a handler."""
+    return blake2b(_encode((call.service, call.handler)), digest_size=8).digest()
 
 
 def write_later_call(
@@ -60,7 +65,10 @@ def write_later_call(
 def find_later_call(
     tables: TableReader, invocation: RawInvocationId, digest: bytes
 ) -> tuple[Mutation, KeptCall] | None:
-    """The first call with this digest, after the mutation that removes it. Raises CorruptTable."""
+    """The first call whose digest begins so, after the mutation that removes it.
+
+    Raises CorruptTable.
+    """
     prefix = LATER_CALL + invocation + digest
     for key, raw in tables.scan(prefix, successor(prefix), rows_max=1):
         try:

@@ -20,10 +20,12 @@ from restate_node.protocol.invocation.call_chains import DEPTH_MAX
 from restate_node.protocol.invocation.recorded_commands import RecordedCommand
 from restate_node.protocol.invocation.replay import has_progress
 from restate_node.protocol.invocation.retry_division import (
+    CallerReactions,
     Division,
     Replayed,
     RetryRefused,
     divide,
+    effect_of,
     retry_command,
 )
 from restate_node.protocol.partition.rows.later_call_table import digest_of_call
@@ -36,7 +38,13 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import MalformedMessage
-from restate_node.types.execution.invocations import CANCELLED, KILLED, RawInvocationId, id_text
+from restate_node.types.execution.invocations import (
+    CANCELLED,
+    KILLED,
+    RawInvocationId,
+    id_text,
+    parse_id_text,
+)
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.progress import Callee, PinnedDeployment
@@ -77,6 +85,15 @@ class RetryCounts:
         self.repeated += other.repeated
 
 
+class Findings:
+    """What the plans of one request share, so that nothing is asked for each of them again."""
+
+    def __init__(self, checks: ReplayChecker) -> None:
+        self.replayer = Replayer(checks.transport, checks.in_thread)
+        self.callers: dict[RawInvocationId, CallerReactions | None] = {}
+        self.reading_callers = asyncio.Lock()
+
+
 @dataclass(frozen=True, slots=True)
 class RetryPlanner:
     """Plans retries, any number at once."""
@@ -93,18 +110,14 @@ class RetryPlanner:
         """Whether all nodes can apply a retry."""
         return self.cluster_format.has(Feature.RETRIES)
 
-    def replayer(self) -> Replayer:
-        """A replayer for the plans of one request. It stops asking a handler that is silent."""
-        return Replayer(self.checks.transport, self.checks.in_thread)
-
     async def plan(
-        self, invocation: RawInvocationId, terms: RetryTerms, replayer: Replayer, *, may_stop: bool
+        self, invocation: RawInvocationId, terms: RetryTerms, shared: Findings, *, may_stop: bool
     ) -> tuple[RetryPlan, RetryCounts] | None:
         """Plan a retry. None unless the invocation has failed. Raises NotRetried, LeaderTimeout.
 
         With `may_stop`, callees that were killed or cancelled are retried, too.
         """
-        tree = _Tree(self, replayer, self._turns, invocation, terms, may_stop)
+        tree = _Tree(self, shared, self._turns, invocation, terms, may_stop)
         found = await tree.plan(invocation, depth=0)
         if found is ControlStatus.JOURNAL_MISSING:
             raise NotRetried("its journal, and with it its input, is not kept")
@@ -116,7 +129,7 @@ class _Tree:
     """The planning of one retry, with the callees that it reaches."""
 
     planner: RetryPlanner
-    replayer: Replayer
+    shared: Findings
     turns: asyncio.Semaphore
     root: RawInvocationId
     terms: RetryTerms
@@ -151,6 +164,8 @@ class _Tree:
             raise RetryRefused(f"was {row['stop_reason']}: give the id {id_text(self.root)}")
         if depth > DEPTH_MAX:
             raise RetryRefused(f"has more than {DEPTH_MAX} callers: retry it by its id first")
+        if invocation == self.root:
+            await self._check_callers()
         terms = self.terms if invocation == self.root else replace(self.terms, step=None)
         async with self.turns, planner.checks.stored.journal(invocation) as journal:
             if journal is None:
@@ -160,7 +175,8 @@ class _Tree:
             digests = await planner.checks.in_thread(partial(_digests, division.reused))
             length, journal = len(journal.entries), replace(journal, entries=())
         await self._check_object(journal, division.cut)
-        self._count(division)
+        await for_each(division.repeated, self._check_has_ended)
+        self._count(division, journal.target)
         follow = partial(self._follow, journal, terms, division, depth + 1)
         opened = await for_each(division.open, follow)
         reused = await for_each(division.reused, follow)
@@ -179,7 +195,46 @@ class _Tree:
             ),
             division.is_rewound,
             None if version is None else PinnedDeployment(code.id, version),
+            division.timers,
+            terms.repeat,
         )
+
+    async def _check_callers(self) -> None:
+        """Refuse if a handler that has awaited the invocation may have undone related work."""
+        callee, controls = self.root, self.planner.controls
+        for _ in range(DEPTH_MAX):
+            row = await controls.columns_of(callee, ("invoked_by_id", "invoked_as"))
+            if row is None or row["invoked_as"] != "call":
+                return
+            caller = parse_id_text(row["invoked_by_id"])
+            reactions = await self._reactions_of(caller)
+            if names := reactions and reactions.unnamed(callee, self.terms):
+                anyway = replace(self.terms, keep=(*self.terms.keep, *names))
+                raise RetryRefused(
+                    f"has a caller {id_text(caller)} that went on with "
+                    f"{', '.join(map(repr, names))}: retry that caller. If it has undone nothing, "
+                    f"run `{retry_command(self.root, anyway)}`"
+                )
+            callee = caller
+
+    async def _reactions_of(self, caller: RawInvocationId) -> CallerReactions | None:
+        checks, known = self.planner.checks, self.shared.callers
+        async with self.shared.reading_callers:
+            if caller not in known:
+                async with checks.stored.journal(caller) as journal:
+                    read = journal and partial(CallerReactions, journal, journal_codec)
+                    known[caller] = read and await checks.in_thread(read)
+        return known[caller]
+
+    async def _check_has_ended(self, repeated: RecordedCommand) -> None:
+        if repeated.callee is None or repeated.completion is None or repeated.result is not None:
+            return
+        row = await self.planner.controls.columns_of(repeated.callee, ("status",))
+        if row is not None and row["status"] != COMPLETED:
+            raise RetryRefused(
+                f"would make its call {id_text(repeated.callee)} again, which has not ended: "
+                "wait for that call, cancel it, or name it with --keep"
+            )
 
     def _code_of(self, journal: Journal) -> Deployment:
         schema, target = self.planner.checks.schema.value, journal.target
@@ -198,9 +253,9 @@ class _Tree:
                 return asked
             part = replace(journal, entries=tuple(asked), awaiting=None, last_wait=None)
             if has_progress(part):
-                replayed = await self.replayer.ending(part, code)
+                replayed = await self.shared.replayer.ending(part, code)
             else:
-                replayed = await self.replayer.proof(part, code, None)
+                replayed = await self.shared.replayer.proof(part, code, None)
 
     async def _check_object(self, journal: Journal, cut: int) -> None:
         if not journal.target.kind.is_exclusive:
@@ -216,10 +271,12 @@ class _Tree:
                 "values: purge it, so that it begins anew"
             )
 
-    def _count(self, division: Division) -> None:
-        self.counts.steps += sum(one.kind == MessageType.RUN_COMMAND for one in division.open)
+    def _count(self, division: Division, target: Target) -> None:
+        steps = [one for one in division.open if one.kind == MessageType.RUN_COMMAND]
+        interrupted = [one for one in steps if one.failure is None]
+        self.counts.steps += len(steps) - len(interrupted)
         self.counts.abandoned += len(division.abandoned - {one.index for one in division.open})
-        names = (one.handler or one.name for one in division.repeated)
+        names = (effect_of(one, target) for one in (*interrupted, *division.repeated))
         self.counts.repeated.update(filter(None, names))
 
     async def _follow(
@@ -249,7 +306,7 @@ class _Tree:
             raise RetryRefused(f"has a call that was stopped: give the id {id_text(self.root)}")
         name = f"{call.service}/{call.handler}"
         if found is ControlStatus.NOT_FOUND and not command.failure and name not in terms.repeat:
-            again = retry_command(journal, replace(terms, repeat=(*terms.repeat, name)))
+            again = retry_command(journal.invocation, replace(terms, repeat=(*terms.repeat, name)))
             raise RetryRefused(
                 f"has a call {id_text(callee)} whose result is not known, and which may have "
                 f"succeeded. To make it again, run `{again}`"

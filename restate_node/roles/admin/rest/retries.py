@@ -18,8 +18,12 @@ from starlette.responses import Response
 
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.invocation_control import ControlRequest
-from restate_node.roles.admin.replay.replayer import Replayer
-from restate_node.roles.admin.replay.retry_planner import NotRetried, RetryCounts, RetryPlanner
+from restate_node.roles.admin.replay.retry_planner import (
+    Findings,
+    NotRetried,
+    RetryCounts,
+    RetryPlanner,
+)
 from restate_node.roles.admin.rest.authorization import audit, operator_of
 from restate_node.roles.admin.rest.invocations import STEP, parse_invocation, refusal_of
 from restate_node.roles.admin.rest.json_bodies import ApiError, json_response
@@ -56,7 +60,7 @@ class Retries:
         self._planner = planner
         self._terms = terms
         self._may_stop = may_stop
-        self._replayer: Replayer = planner.replayer()
+        self._findings = Findings(planner.checks)
         self._counts = RetryCounts()
         self._is_any_planned = False
 
@@ -68,7 +72,7 @@ class Retries:
         invocation, terms = parse_invocation(id), self._terms
         try:
             found = await self._planner.plan(
-                invocation, terms, self._replayer, may_stop=self._may_stop
+                invocation, terms, self._findings, may_stop=self._may_stop
             )
         except NotRetried as refused:
             raise ApiError(409, f"{id} is not retried: {refused}") from None
@@ -90,8 +94,11 @@ class Retries:
         counts, notes = self._counts, list[str]()
         names = counts.repeated.most_common(NAMES_SHOWN_MAX)
         if counts.calls or counts.steps:
-            calls, steps = counted(counts.calls, "failed call"), counted(counts.steps, "step")
-            notes.append(f"To run again: {calls}, and {steps} without a result.")
+            calls, steps = (
+                counted(counts.calls, "failed call"),
+                counted(counts.steps, "failed step"),
+            )
+            notes.append(f"To run again: {calls}, and {steps}.")
         elif self._is_any_planned and not (counts.anew or names):
             notes.append("No step or call runs again: only the code after the last one does.")
         if names:

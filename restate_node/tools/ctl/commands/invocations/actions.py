@@ -116,7 +116,9 @@ async def retry(
     ] = None,
     repeat: Annotated[
         list[str] | None,
-        typer.Option(metavar="STEP", help="Run these again, which followed the failure."),
+        typer.Option(
+            metavar="STEP", help="Run these steps or calls again, or let these timers begin again."
+        ),
     ] = None,
     rate: Rate = None,
     dry_run: DryRun = False,
