@@ -104,6 +104,14 @@ async def with_nonce(ctx):
         await ctx.service_call(process, f"nonce.{len(refused)}")
 
 
+async def nested(ctx):
+    try:
+        await ctx.workflow_call(run, "child", "with_nonce")
+    except sdk.TerminalError:
+        await ctx.sleep(HOUR)
+        raise
+
+
 async def transfer(ctx):
     await ctx.service_call(process, "withdraw")
     try:
@@ -116,7 +124,13 @@ async def transfer(ctx):
 async def deadline(ctx):
     late = ctx.sleep(HOUR, "deadline")
     for what in ("charge", "ship"):
-        if (await sdk.select(done=ctx.service_call(process, what), late=late))[0] == "late":
+        try:
+            first, _ = await sdk.select(done=ctx.service_call(process, what), late=late)
+        except sdk.TerminalError:
+            if "waits" in code:
+                await ctx.sleep(2 * HOUR)
+            raise
+        if first == "late":
             await ctx.service_call(process, "refund")
             if "lingers" in code:
                 await ctx.sleep(DAY / 2)
@@ -249,6 +263,36 @@ async def test_a_kept_call_with_other_bytes_is_not_made(restate: Cluster) -> Non
     await sent.retry(repeat=[PROCESS])
     await sent.attach()
     assert (paid["nonce.0"], twice()) == (1, ["first"])
+
+
+async def test_a_stopped_retry_does_not_fail_its_caller(restate: Cluster) -> None:
+    """Goal: the caller undoes nothing, and gets the outcome of its callee's next retry."""
+    sent = await failed(restate, nested, "first")
+    await sent.retry(keep=[PROCESS])
+    await restate.time.advance(DAY)
+    [child] = (await failures(restate, "Paper/child/run")).values()
+    await restate.invocation(child).retry(repeat=[PROCESS])
+    assert await sent.attach() is None
+
+
+async def test_a_callee_needs_a_caller_that_is_known(restate: Cluster) -> None:
+    """Goal: it does not ship beside a refund that is yet to come, or no longer recorded."""
+    refused.add("first")
+    sent = await restate.send("Paper/p/run", "nested")
+    await restate.time.advance(HOUR / 2)
+    [child] = map(restate.invocation, (await failures(restate, "Paper/child/run")).values())
+    await refusal(child, "still runs, is gone", keep=[PROCESS])
+    await restate.time.advance(HOUR)
+    await sent.purge()
+    [terms] = await refusal(child, "still runs, is gone", keep=[PROCESS])
+    await child.retry(**terms)
+
+
+async def test_a_deadline_that_fired_before_the_end_is_refused(restate: Cluster) -> None:
+    """Goal: the retry does not ship and refund at once. How: a wait after the failure."""
+    code.add("waits")
+    sent = await failed(restate, deadline, "ship")
+    await refusal(sent, "between the failure and its end", repeat=["deadline"])
 
 
 async def test_a_callee_that_was_retried_alone_stays(restate: Cluster) -> None:

@@ -138,6 +138,11 @@ class _FailedJournal:
             and _timer_name(one) not in terms.keep
         }
         """The timers that have expired since the failure, and must not stay so."""
+        self._fired = [
+            _timer_name(one)
+            for one in self._kept
+            if isinstance(one.meaning, does.Sleep) and self._cut <= (one.result or 0) < ended_at
+        ]
 
     def _find_cut(self, commands: list[RecordedCommand]) -> tuple[int, bool]:
         end, step = _output_index(commands) or len(self._entries), self._terms.step
@@ -193,6 +198,12 @@ class _FailedJournal:
     def check_timers(self) -> None:
         """Refuse if a timer has expired since the failure: it may be a deadline."""
         terms, expired = self._terms, map(_timer_name, self._timers.values())
+        if fired := Counter(name for name in self._fired if name not in terms.keep):
+            anyway = RetryTerms(terms.step, (*terms.keep, *list(fired)[:NAMES_MAX]), terms.repeat)
+            raise RetryRefused(
+                f"has timers that fired between the failure and its end: {_listed(fired)}. If one "
+                f"is a deadline, retry --from that timer. Otherwise run `{self._command(anyway)}`"
+            )
         if not (counts := Counter(name for name in expired if name not in terms.repeat)):
             return
         names = list(counts)[:NAMES_MAX]
@@ -340,11 +351,16 @@ class CallerReactions:
         self._last = {name: index for name, index in effects if name is not None}
         events = [at for at, entry in enumerate(journal.entries) if entry.kind in _FROM_OUTSIDE]
         self._since: dict[RawInvocationId, int] = {}
+        self._answered = {one.callee for one in commands if one.result}
         for one in commands:
             if one.callee is not None and one.completion is not None:
                 # Before its answer, a timer or an event may have made the caller give up on it.
                 following = events[(at := bisect_right(events, one.index)) : at + 1]
                 self._since[one.callee] = min((one.result or end, *following))
+
+    def is_known(self, callee: RawInvocationId, *, has_ended: bool) -> bool:
+        """Whether the journal shows all that the caller does about this call's failure."""
+        return callee in self._since and (has_ended or callee not in self._answered)
 
     def unnamed(self, callee: RawInvocationId, terms: RetryTerms) -> list[str]:
         """The caller's effects that may undo the work around this call, and are not kept."""

@@ -11,6 +11,7 @@ from restate_node.protocol.partition.commands.workflow_restart import send_workf
 from restate_node.protocol.partition.effects import (
     CancelledInLine,
     OperationApplied,
+    PostponeRun,
     RetryNow,
     StopRun,
 )
@@ -100,9 +101,10 @@ from restate_node.types.wal import (
 KILLED_AT_ONCE_MAX: Final = 32
 """With more open calls, each is killed by a record of its own, also on the caller's partition. All
 replicas MUST use the same value."""
-POSTPONED_ABOVE_CALLS: Final = 200
+POSTPONED_ABOVE_CALLS: Final = 50
+POSTPONED_MS_MIN: Final = 60_000
 POSTPONED_MS_PER_CALL: Final = 60
-"""All replicas MUST use the same two values."""
+"""All replicas MUST use the same three values."""
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
@@ -272,10 +274,10 @@ def _postpone_calls(context: ApplyContext, invocation: RawInvocationId) -> None:
     """
     if has_cancel_signal(context.rows, invocation):
         return
-    callees = _open_calls(context, invocation, only_scoped=True)
+    callees = _open_calls(context, invocation)
+    after_ms = max(POSTPONED_MS_MIN, POSTPONED_MS_PER_CALL * len(callees))
     for callee in callees if len(callees) > POSTPONED_ABOVE_CALLS else ():
-        postponement = PostponeCall(callee, invocation, POSTPONED_MS_PER_CALL * len(callees))
-        context.send_later(partition_key_of_id(callee), postponement)
+        context.send_later(partition_key_of_id(callee), PostponeCall(callee, invocation, after_ms))
 
 
 def postpone(context: ApplyContext, command: PostponeCall) -> None:
@@ -285,9 +287,13 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
     """
     invocation = command.invocation
     record = read_invocation(context.rows, invocation)
-    if record is None or record.stage is not Stage.INBOXED or record.target.kind.is_exclusive:
+    if record is None or record.target.kind.is_exclusive or record.waiters:
         return
-    if record.waiters or record.caller is None or record.caller.invocation != command.caller:
+    if record.caller is None or record.caller.invocation != command.caller:
+        return
+    if record.stage is Stage.INVOKED and record.entries == 1 and not record.target.scope:
+        context.effects.append(PostponeRun(invocation, command.after_ms))
+    if record.stage is not Stage.INBOXED:
         return
     at_ms = context.now_ms + command.after_ms
     times = {"start_at_ms": at_ms, "scheduled_at_ms": context.now_ms}
@@ -398,9 +404,7 @@ def _purge(context: ApplyContext, command: ApplyControl, record: InvocationRecor
     return ControlStatus.DONE
 
 
-def _open_calls(
-    context: ApplyContext, invocation: RawInvocationId, *, only_scoped: bool = False
-) -> list[RawInvocationId]:
+def _open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:
     """Calls without an outcome in the journal. One-way calls do not count."""
     waiting: dict[int, int] = {}
     identities: dict[int, RawInvocationId] = {}
@@ -412,8 +416,7 @@ def _open_calls(
                 identities[identity.number] = RawInvocationId(callee)
         elif row.entry.kind == MessageType.CALL_COMMAND:
             meaning = context.codec.meaning(row.entry)
-            is_taken = isinstance(meaning, Call) and (meaning.scope or not only_scoped)
-            if is_taken and isinstance(meaning, Call) and meaning.completion is not None:
+            if isinstance(meaning, Call) and meaning.completion is not None:
                 waiting[meaning.id_completion] = meaning.completion
     return [
         identities[id_completion]

@@ -55,6 +55,8 @@ from restate_node.types.execution.targets import Target
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.wire import journal_codec
 
+ANY_CALLER: Final = "(caller)"
+"""The name with which an operator accepts what an unknown caller has done."""
 _COLUMNS: Final = ("status", "completion_result", "completed_at", "stop_reason", "restarted_as")
 _OF_OBJECTS: Final = {
     ControlStatus.STATE_CHANGED: "would write old values, because the state of its object has "
@@ -208,6 +210,16 @@ class _Tree:
                 return
             caller = parse_id_text(row["invoked_by_id"])
             reactions = await self._reactions_of(caller)
+            above = await controls.columns_of(caller, ("status",))
+            has_ended = above is not None and above["status"] == COMPLETED
+            is_known = reactions and reactions.is_known(callee, has_ended=has_ended)
+            if not is_known and ANY_CALLER not in self.terms.keep:
+                anyway = replace(self.terms, keep=(*self.terms.keep, ANY_CALLER))
+                raise RetryRefused(
+                    f"has a caller {id_text(caller)} that still runs, is gone, or no longer has "
+                    "this call, and may undo the work or have done it again. If you know that it "
+                    f"does not, run `{retry_command(self.root, anyway)}`"
+                )
             if names := reactions and reactions.unnamed(callee, self.terms):
                 anyway = replace(self.terms, keep=(*self.terms.keep, *names))
                 raise RetryRefused(
@@ -227,7 +239,7 @@ class _Tree:
         return known[caller]
 
     async def _check_has_ended(self, repeated: RecordedCommand) -> None:
-        if repeated.callee is None or repeated.completion is None or repeated.result is not None:
+        if repeated.callee is None or repeated.result is not None:
             return
         row = await self.planner.controls.columns_of(repeated.callee, ("status",))
         if row is not None and row["status"] != COMPLETED:
