@@ -9,13 +9,17 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
-from typing import Final, Generic, TypeVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from restate_node.tasks import node_calls
 from restate_node.tasks.errors import JobNotFoundError
 from restate_node.tasks.node_access import ACCESS, aask, ask
 from restate_node.tasks.records import Json
 from restate_node.types.execution.jobs import JobStatus
+
+if TYPE_CHECKING:
+    from restate_node.tasks.django.outbox import PendingJob
 
 Result = TypeVar("Result", covariant=True)
 
@@ -24,7 +28,8 @@ RELAYED_WAIT_S_MAX: Final = 1.0
 so it splits longer waits."""
 NOT_COMMITTED: Final = (
     "the job is enqueued when its transaction commits, and that has not happened: use the job "
-    "after the commit, or send it with using(on_commit=False)"
+    "after the commit, or send it with using(on_commit=False). In a TestCase, see Django's "
+    "captureOnCommitCallbacks"
 )
 
 
@@ -39,10 +44,15 @@ class Job(Generic[Result]):
     ) -> None:
         self.id = id
         """The id of its invocation, such as `inv_1…`."""
-        self.awaits_commit = False
-        """Whether `delay` was called in a transaction that has not committed."""
+        self._pending: PendingJob | None = None
+        """Set if `delay` was called in a transaction."""
         self._restore = restore
         self._eager = eager
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether `delay` was called in a transaction, and has not sent the job since."""
+        return self._pending is not None and not self._pending.is_sent
 
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
@@ -74,6 +84,8 @@ class Job(Generic[Result]):
             None if the node does not have the job: its retention is over, or it was cancelled
             before it began.
         """
+        if not self._is_sent():
+            return None
         return "succeeded" if self.id in self._eager else ask(partial(node_calls.status, self.id))
 
     def cancel(self) -> bool:
@@ -90,7 +102,7 @@ class Job(Generic[Result]):
 
     async def aresult(self, timeout_s: float | None = None) -> Result:
         """The async form of `result`."""
-        self._check_sent()
+        await self._acheck_sent()
         if self.id in self._eager:
             return self.result()
         if ACCESS.relay is not None:
@@ -99,6 +111,8 @@ class Job(Generic[Result]):
 
     async def astatus(self) -> JobStatus | None:
         """The async form of `status`."""
+        if not await self._ais_sent():
+            return None
         return (
             "succeeded"
             if self.id in self._eager
@@ -107,11 +121,28 @@ class Job(Generic[Result]):
 
     async def acancel(self) -> bool:
         """The async form of `cancel`."""
-        self._check_sent()
+        await self._acheck_sent()
         return self.id not in self._eager and await aask(partial(node_calls.cancel, self.id))
 
+    def _is_sent(self) -> bool:
+        """False until the commit. After it, a job that is still in the outbox is sent now."""
+        if self._pending is None or self._pending.is_sent:
+            return True
+        is_sent = self._pending.send_if_left()
+        self.id = self._pending.id
+        return is_sent
+
+    async def _ais_sent(self) -> bool:
+        if not self.awaits_commit:
+            return True
+        return await import_module("asgiref.sync").sync_to_async(self._is_sent)()
+
     def _check_sent(self) -> None:
-        if self.awaits_commit:
+        if not self._is_sent():
+            raise JobNotFoundError(HTTPStatus.NOT_FOUND.value, NOT_COMMITTED)
+
+    async def _acheck_sent(self) -> None:
+        if not await self._ais_sent():
             raise JobNotFoundError(HTTPStatus.NOT_FOUND.value, NOT_COMMITTED)
 
     def _wait(self, timeout_s: float | None) -> Json:

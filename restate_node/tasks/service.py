@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import re
 from typing import Any, Final
+from weakref import WeakSet
 
 import restate
 
 from restate_node.client.api.declarations import DeclarationSync
 from restate_node.embedding import EmbeddedNode
+from restate_node.tasks.connections import relay_outbox
 from restate_node.tasks.execution import TaskFunction
 from restate_node.tasks.handler import TaskHandler
 from restate_node.tasks.options import TaskOptions
 from restate_node.tasks.records import JobRequest, Json, Retention
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+
+_relaying: Final = WeakSet[EmbeddedNode]()
 
 
 class TaskService(restate.Service):
@@ -54,3 +58,7 @@ class TaskService(restate.Service):
 
     async def __restate_node_set_up__(self, node: EmbeddedNode) -> None:
         await DeclarationSync(self.name, self._declared, node).start()
+        link = getattr(node, "_link", None)  # The node of the test fixture has none.
+        if link is not None and node not in _relaying:
+            _relaying.add(node)
+            link.spawn(relay_outbox(node))

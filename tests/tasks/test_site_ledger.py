@@ -17,7 +17,7 @@ from random import Random
 
 import pytest
 
-from tests.embedding.embedded_nodes import running
+from tests.embedding.embedded_nodes import output_of, running
 from tests.manual.test_transactions_page import postgres as postgres
 from tests.manual.test_transactions_page import query
 from tests.ports import HOST
@@ -150,6 +150,8 @@ async def test_ten_deploys(node: dict[str, str], tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         for deploy, release in enumerate((0, *RELEASES)):
             install(home := tmp_path / f"release-{release}", release, node)
+            if not deploy:
+                assert (await output_of("-m", "django", "migrate", cwd=home, env=env))[0] == 0
             for name in rng.sample(sorted(PROGRAMS), len(PROGRAMS)):
                 if name in processes:
                     processes[name].terminate()

@@ -4,6 +4,7 @@ from contextlib import suppress
 
 import django
 import pytest
+from django.core.management import call_command
 from django.db import transaction
 
 from restate_node.tasks import JobNotFoundError
@@ -11,6 +12,9 @@ from restate_node.tasks import JobNotFoundError
 django.setup()
 
 from tests.tasks.library.tasks import count, count_async, jobs  # noqa: E402
+
+for alias in ("default", "other"):
+    call_command("migrate", database=alias, verbosity=0)
 
 
 def statuses(*results):
@@ -42,8 +46,9 @@ assert [job.id for job in sent] == ids
 with transaction.atomic(using="other"):
     with transaction.atomic():
         in_both = count_async.delay(), count.enqueue()
-    assert statuses(*in_both) == [None, None]
-assert statuses(*in_both) == ["waiting", "waiting"]
+        named = count_async.using(on_commit="other").delay()
+    assert statuses(*in_both, named) == ["waiting", "waiting", None]
+assert statuses(named) == ["waiting"]
 
 jobs.eager, ran = True, []
 note = jobs.task(name="note")(lambda what: ran.append(what))

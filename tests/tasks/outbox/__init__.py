@@ -1,0 +1,1 @@
+"""The site and the programs of `test_outbox`."""

@@ -1,0 +1,246 @@
+"""The cases of the outbox, on one node. Django is global, so they need their own pytest."""
+
+import asyncio
+import io
+import json
+import time
+from base64 import b85decode, b85encode
+from contextlib import contextmanager, suppress
+from uuid import uuid4
+
+import pytest
+import restate
+from asgiref.sync import async_to_sync
+from django.core.management import call_command
+from django.db import connection, connections, transaction
+from django.db.models.signals import post_delete, post_save
+from django.dispatch import Signal
+from django.test import TestCase, override_settings
+from django.utils.connection import ConnectionDoesNotExist
+
+import restate_node
+from restate_node.embedding import ConfigurationError, NotSentError
+from restate_node.tasks import JobFailedError, JobNotFoundError, node_calls
+from tests.tasks.outbox.shop import HOME, LEDGER, insert, jobs, left, migrate, ship
+from tests.waiting import until
+
+from restate_node.tasks.django import outbox, relay  # isort: skip
+
+ROW_OF_0_15 = """{"task": ["Shop", "ship"], "limits": {"scope": "Shop.old", "rule": {"pattern":
+"Shop.old", "limits": {"concurrency": 2, "rate": null}}}, "retention": [86400.0, null], "arguments":
+{"text": "{\\"order\\": \\"of 0.15\\"}", "positions": 1, "signature": null, "unset": null,
+"changes": null, "zones": null, "reads_details": true}, "name": null, "key": "k", "after_s": 0,
+"at_s": 1700000000.0, "expires_s": null}"""
+"""Never change it: each later release must send it."""
+
+
+class Codec(restate.JournalValueCodec):
+    def encode(self, value: bytes) -> bytes:
+        return b"~" + b85encode(value)
+
+    async def decode(self, value: bytes) -> bytes:
+        return b85decode(value[1:]) if value.startswith(b"~") else value
+
+
+@pytest.fixture(scope="module", autouse=True)
+def site():
+    migrate()
+    relay.POLL_S = outbox.CALLER_S = relay.REFUSED_PAUSE_S = 0.05
+    with restate_node.embedded(None, HOME / "data"):
+        yield
+    connections.close_all()
+
+
+def worker(app=jobs):
+    return restate_node.embedded(app, HOME / "data", version=str(app is jobs))
+
+
+def wait(condition):
+    def check():  # Django refuses queries on an event loop.
+        try:
+            return condition()
+        finally:
+            connections.close_all()
+
+    asyncio.run(until(lambda: asyncio.to_thread(check)))
+
+
+def runs(order):
+    return LEDGER.read_text().splitlines().count(order)
+
+
+def sent(job):
+    return jobs.job(job.id).status() is not None
+
+
+def add_row(request: str):
+    due = outbox.from_now(0)
+    row = {"id": uuid4(), "task": "Shop/ship", "has_codec": False, "due_at": due}
+    outbox.rows("default").create(request=request.encode(), **row)
+
+
+@contextmanager
+def outage(call="send"):
+    calls = []
+
+    async def fail(*_):
+        calls.append(call)
+        raise NotSentError("no node answers")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node_calls, call, fail)
+        yield calls
+
+
+def test_the_caller_sends_at_the_commit():
+    heard = []
+    for signal in (post_save, post_delete):
+        signal.connect(lambda **_: heard.append(_), weak=False)
+    with transaction.atomic():
+        job = ship.delay("usual")
+        with suppress(OSError), transaction.atomic():
+            dropped = ship.delay("dropped")
+            raise OSError
+        assert (left(), job.status(), job.awaits_commit) == (1, None, True)
+    assert (left(), sent(job), dropped.status(), heard) == (0, True, None, [])
+
+
+def test_a_worker_sends_what_a_failed_callback_has_dropped():
+    with suppress(ZeroDivisionError), transaction.atomic(using="other"):
+        transaction.on_commit(lambda: 1 / 0, "other")
+        ship.delay("callback"), ship.delay_on_commit("callback")
+    assert left("other") == 2
+    with worker():
+        wait(lambda: runs("callback") == 2 and not left("other"))
+
+
+def test_a_commit_waits_for_an_outage_once_and_raises_nothing():
+    with outage() as calls, transaction.atomic():
+        first, second, _ = (ship.using(after_s=3600).delay("outage") for _ in range(3))
+    assert (len(calls), left()) == (1, 3)
+    assert (first.status(), second.cancel(), left()) == ("waiting", True, 1)
+    with worker():
+        wait(lambda: not left())
+    assert (runs("outage"), second.status()) == (0, None)
+
+
+def test_a_delay_that_raises_leaves_no_job():
+    with outage("id_of"), transaction.atomic():
+        with pytest.raises(NotSentError):
+            ship.delay("raised")
+        assert not left()
+        ship.delay_on_commit("needs no answer")
+    assert not left()
+
+
+def test_a_late_send_does_not_postpone_the_expiry():
+    with outage(), transaction.atomic():
+        job = ship.using(expires_s=0.2).delay("expired")
+    expired_s = time.time() + 0.2
+    wait(lambda: time.time() > expired_s)
+    with worker(), pytest.raises(JobFailedError, match="expired"):
+        job.result()
+
+
+@pytest.mark.parametrize("block", [transaction.atomic, suppress])
+def test_manual_commits(block):
+    transaction.set_autocommit(False)
+    try:
+        made = []
+        for end in (transaction.commit, transaction.commit, transaction.rollback):
+            insert(1)
+            with block():
+                made.append(ship.delay(block.__name__))
+            assert made[-1].status() is None
+            end()
+        assert made[0].status() == "waiting"
+        assert sent(ship.delay("after the last commit"))
+    finally:
+        transaction.set_autocommit(True)
+    with worker():
+        wait(lambda: runs(block.__name__) == 2 and not left())
+    with pytest.raises(JobNotFoundError):
+        made[2].result()
+
+
+def test_several_open_transactions():
+    with transaction.atomic(using="other"), transaction.atomic(using="bare"):
+        with pytest.raises(ConfigurationError, match="'other' and 'bare' are each"):
+            ship.delay("unclear")
+        with pytest.raises(ConnectionDoesNotExist):
+            ship.using(on_commit="typo").delay("unknown")
+        named = ship.using(on_commit="other").delay("named")
+        assert sent(ship.using(on_commit="default").delay("not open"))
+        with transaction.atomic():
+            of_default = ship.delay("default")
+        assert (sent(of_default), sent(named)) == (True, False)
+    assert sent(named)
+
+
+def test_without_the_table():
+    remedy = r"INSTALLED_APPS.*migrate --database \w+.*using\(on_commit=False\)"
+    for send in (ship.delay, ship.delay_on_commit):
+        with transaction.atomic(using="bare"), pytest.raises(ConfigurationError, match=remedy):
+            send("no table")
+    without_app = override_settings(INSTALLED_APPS=[])
+    with without_app, transaction.atomic(), pytest.raises(ConfigurationError, match=remedy):
+        ship.delay("no app")
+    for alias, is_reported in (("bare", True), ("default", False)):
+        call_command("check", deploy=True, databases=[alias], stderr=(output := io.StringIO()))
+        assert ("restate_node.W001" in output.getvalue()) is is_reported
+    call_command("makemigrations", "restate_node", check=True, dry_run=True)
+
+
+def test_an_async_receiver_joins_the_transaction():
+    async def receiver(**_):
+        return await ship.adelay("receiver")
+
+    (saved := Signal()).connect(receiver)
+    with suppress(OSError), transaction.atomic():
+        [(_, dropped)] = saved.send(None)
+        raise OSError
+    with transaction.atomic():
+        [(_, job)] = saved.send(None)
+        assert async_to_sync(job.astatus)() is None
+    assert (sent(dropped), sent(job), sent(saved.send(None)[0][1])) == (False, True, True)
+
+
+def test_in_a_test_case():
+    atomics = TestCase._enter_atomics()
+    try:
+        assert sent(ship.delay("plain"))
+        with TestCase.captureOnCommitCallbacks(execute=True) as callbacks:
+            with transaction.atomic():
+                captured = ship.delay("captured")
+            ship.delay_on_commit("captured")
+        with transaction.atomic():
+            used = ship.delay("used")
+        assert (sent(captured), len(callbacks), used.status()) == (True, 2, "waiting")
+    finally:
+        TestCase._rollback_atomics(atomics)
+
+
+def test_a_bad_row_blocks_no_other_and_is_reported_once(caplog, monkeypatch):
+    monkeypatch.setattr(relay, "BATCH_ROWS_MAX", 2)
+    of_later_release = json.dumps(json.loads(ROW_OF_0_15) | {"priority": 1})
+    for request in ("{", "[]", of_later_release, ROW_OF_0_15, ROW_OF_0_15):
+        add_row(request)
+    rows = outbox.rows("default")
+    for attempts in (2, 6):
+        with worker():
+            wait(lambda least=attempts: not rows.filter(attempts__lt=least).exists())
+            wait(lambda: runs("of 0.15"))
+    assert (left(), runs("of 0.15"), caplog.text.count("stays in the row")) == (3, 1, 3)
+    connection.cursor().execute("delete from restate_node_outbox")
+
+
+def test_a_codec_covers_the_row():
+    with outage(), transaction.atomic():
+        ship.delay("without codec")
+    caller = restate.app([], journal_value_codec=Codec())
+    with restate_node.embedded(caller, HOME / "data"), outage(), transaction.atomic():
+        ship.using(key="secret").delay("secret")
+    [request] = outbox.rows("default").filter(has_codec=True).values_list("request", flat=True)
+    assert b"secret" not in bytes(request)
+    with worker(restate.app([jobs.service], journal_value_codec=Codec())):
+        wait(lambda: runs("secret") and runs("without codec") and not left())

@@ -1,0 +1,116 @@
+"""A job exists exactly if its Django transaction has committed, on SQLite and on PostgreSQL."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from random import Random
+from subprocess import DEVNULL
+
+import pytest
+
+from tests.embedding.embedded_nodes import output_of, running
+from tests.manual.test_transactions_page import postgres as postgres
+from tests.ports import HOST, free_ports
+from tests.process.node_processes import NodeProcess, end
+from tests.waiting import until, whole_lines
+
+pytestmark = pytest.mark.process
+
+KILLS = int(os.environ.get("OUTBOX_KILLS", "30"))
+WITHIN_S = 900
+PROGRAMS = "-m", "tests.tasks.outbox.programs"
+
+
+@pytest.fixture(params=["sqlite", "postgresql"], autouse=True)
+def database(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("OUTBOX_HOME", str(tmp_path))
+    monkeypatch.delenv("PGHOST", raising=False)
+    if request.param == "postgresql":
+        request.getfixturevalue("postgres")
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[tuple[NodeProcess, str]]:
+    """A node, and the address of its workers' port."""
+    [port] = free_ports(1)
+    node = NodeProcess(tmp_path, "n1", ["default-num-partitions = 2"])
+    node.tables = [f"workers.bind-port = {port}"]
+    try:
+        node.start().wait_ready()
+        yield node, f"http://{HOST}:{port}"
+    finally:
+        end([node])
+
+
+def worker(address: str):
+    command = "-m", "restate_node", "worker", "tests.tasks.outbox.shop:jobs", "--no-job-log"
+    return running(*command, "--version=1", f"--connect={address}", stdout=DEVNULL)
+
+
+async def program(*arguments: str) -> str:
+    async with running(*PROGRAMS, *arguments) as process:
+        printed, _ = await process.communicate()
+    assert process.returncode == 0, printed
+    return printed.decode().strip()
+
+
+async def is_outbox_empty() -> bool:
+    return await program("left") == "0"
+
+
+@pytest.mark.medium
+@pytest.mark.slow_after(1)
+@pytest.mark.usefixtures("directory")
+async def test_the_cases() -> None:
+    """Goal: each kind of transaction, failure and row. How: `outbox.cases` has a test for each."""
+    flags = "--noconftest", "--tb=short", "-p", "no:cacheprovider"
+    code, printed = await output_of("-m", "pytest", *flags, "tests/tasks/outbox/cases.py")
+    assert code == 0, printed
+
+
+@pytest.mark.slow
+async def test_two_workers_send_many_left_rows(server, tmp_path: Path) -> None:
+    """Goal: each job runs once. How: the site dies at the commit of 100,000 jobs."""
+    count, (_, address) = 100_000, server
+    await program("migrate")
+    await program("leave_rows", address, str(count))
+    async with worker(address), worker(address), asyncio.timeout(WITHIN_S):
+        while len(whole_lines(tmp_path / "ledger")) < count:  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        await until(is_outbox_empty)
+    assert sorted(map(int, whole_lines(tmp_path / "ledger"))) == list(range(count))
+
+
+@pytest.mark.slow
+async def test_random_kills(server, tmp_path: Path) -> None:
+    """Goal: each committed row has its job, and no other has. How: kill the site, its worker and
+    its node under load. `OUTBOX_KILLS` sets how often.
+    """
+    (node, address), rng, ledger = server, Random(1), tmp_path / "ledger"
+    await program("migrate")
+    starts = {
+        "site": lambda: running(*PROGRAMS, "sell", address, stdout=DEVNULL),
+        "worker": lambda: worker(address),
+    }
+    async with AsyncExitStack() as site, AsyncExitStack() as of_worker:
+        blocks = {"site": site, "worker": of_worker}
+        for name, block in blocks.items():
+            await block.enter_async_context(starts[name]())
+        for _ in range(KILLS):
+            goal = ledger.stat().st_size + rng.randrange(1, 500)
+            await until(lambda goal=goal: ledger.stat().st_size > goal, WITHIN_S)
+            if (name := rng.choice(["site", "worker", "node"])) == "node":
+                node.kill()
+                node.start()
+            else:
+                await blocks[name].aclose()
+                await blocks[name].enter_async_context(starts[name]())
+        await site.aclose()
+        await until(is_outbox_empty, WITHIN_S)
+        committed = set((await program("orders")).split())
+        await until(lambda: committed <= set(whole_lines(ledger)), WITHIN_S)
+    assert committed == set(whole_lines(ledger))
