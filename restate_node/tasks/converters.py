@@ -21,8 +21,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, auto
 from functools import cache, partial
-from importlib import import_module
-from itertools import repeat
+from itertools import chain, repeat
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import (
@@ -39,8 +38,24 @@ from typing import (
 )
 from uuid import UUID
 
+from restate_node.tasks.details import ATOMS, is_model
+from restate_node.tasks.pydantic_values import (
+    converters_of_type,
+    encode_model,
+    is_pydantic_type,
+    keywords_of,
+)
+
 Converter: TypeAlias = Callable[[Any], object]
 """Converts the values of one annotation, in one direction. Raises MismatchError."""
+
+
+def _seconds_of(value: timedelta) -> float:
+    with suppress(OverflowError):
+        if timedelta(seconds=value.total_seconds()) == value:
+            return value.total_seconds()
+    raise MismatchError("is too long for its microseconds to arrive: round it to seconds")
+
 
 _SCALARS: Final[dict[type, tuple[Converter, Converter]]] = {
     UUID: (str, UUID),
@@ -49,7 +64,7 @@ _SCALARS: Final[dict[type, tuple[Converter, Converter]]] = {
     datetime: (datetime.isoformat, datetime.fromisoformat),
     date: (date.isoformat, date.fromisoformat),
     time: (time.isoformat, time.fromisoformat),
-    timedelta: (timedelta.total_seconds, lambda given: timedelta(seconds=given)),
+    timedelta: (_seconds_of, lambda given: timedelta(seconds=given)),
 }
 """For each scalar type, its converters to JSON and back."""
 TAG: Final = "$job-type"
@@ -62,7 +77,7 @@ _UNTAGGERS: Final[dict[object, Converter]] = {
     **{kind.__name__: restore for kind, (_, restore) in _TAGGED.items()},
     "dict": lambda pairs: {decode_untyped(key): decode_untyped(value) for key, value in pairs},
 }
-_ATOMS: Final = frozenset[type]((str, int, bool, NoneType))
+_AS_IN_JSON: Final = ATOMS - {float}
 """The types whose values JSON holds unchanged."""
 _PREFERRED: Final = list[object]((str, int, float))
 _SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
@@ -95,6 +110,10 @@ class UnsupportedTypeError(MismatchError):
     """No value of this annotation can be sent as JSON, such as a database session."""
 
 
+class _ArrivesAsTextError(MismatchError):
+    """The JSON of a value also fits the alternative `str` of its union."""
+
+
 def converter(hint: object, mode: Mode) -> Converter:
     """The converter for an annotation, in the direction of the mode."""
     hint = getattr(hint, "__supertype__", None) or hint
@@ -114,7 +133,7 @@ def converter(hint: object, mode: Mode) -> Converter:
         return _collection(hint, kind, mode)
     if kind in _MAPPINGS:
         return _mapping(hint, mode)
-    if kind in _ATOMS or kind in (float, bytes):
+    if kind in _AS_IN_JSON or kind in (float, bytes):
         return _atom(kind, mode)
     return _instance(kind, mode)
 
@@ -124,7 +143,7 @@ def converter(hint: object, mode: Mode) -> Converter:
 
 def encode_untyped(value: object) -> object:
     """The JSON of a value without an annotation. Raises MismatchError."""
-    if type(value) in _ATOMS:
+    if type(value) in _AS_IN_JSON:
         return value
     if _is_sequence(value):
         return _items(value, repeat(encode_untyped))
@@ -144,7 +163,7 @@ def encode_untyped(value: object) -> object:
 
 def decode_untyped(given: object) -> object:
     """Undo `encode_untyped`. Raises MismatchError."""
-    if type(given) in _ATOMS:
+    if type(given) in _AS_IN_JSON:
         return given
     if _is_sequence(given):
         return [decode_untyped(item) for item in given]
@@ -203,9 +222,7 @@ def _instance(kind: type[object], mode: Mode) -> Converter:
     convert = _converter_of_class(kind, mode)
     if convert is None:
         return partial(_refuse, kind)
-    checks_class = mode is Mode.ENCODE and not (
-        typing.is_typeddict(kind) or _is_pydantic_type(kind)
-    )
+    checks_class = mode is Mode.ENCODE and not (typing.is_typeddict(kind) or is_pydantic_type(kind))
 
     def checked(value: object) -> object:
         if checks_class and not _is_instance(value, kind):
@@ -227,16 +244,17 @@ def _instance(kind: type[object], mode: Mode) -> Converter:
 
 
 def _converter_of_class(kind: type[object], mode: Mode) -> Converter | None:
-    if _is_pydantic_type(kind):
-        return _pydantic_type(kind, mode)
+    if is_pydantic_type(kind):
+        return converters_of_type(kind)[0 if mode is Mode.ENCODE else 1]
     if kind in _SCALARS:
         return _SCALARS[kind][0 if mode is Mode.ENCODE else 1]
     if typing.is_typeddict(kind):
         return partial(_typed_dict, kind, mode)
     if issubclass(kind, Enum):
         return partial(_enum_member, kind, mode)
-    if restore := getattr(kind, "model_validate_json", None):
-        return _encoded_model if mode is Mode.ENCODE else lambda given: restore(json.dumps(given))
+    if is_model(kind):
+        restore = cast(Any, kind).model_validate_json
+        return encode_model if mode is Mode.ENCODE else lambda given: restore(json.dumps(given))
     if (names := _field_names(kind)) is None:
         return None
     if mode is Mode.ENCODE:
@@ -247,19 +265,22 @@ def _converter_of_class(kind: type[object], mode: Mode) -> Converter | None:
 
 
 def _record(kind: type[object], mode: Mode, given: Mapping[str, object]) -> object:
-    """Convert a dataclass or a named tuple.
+    """Convert a dataclass or a named tuple."""
+    return kind(**keywords_of(kind, _fields(given, kind, mode)))
 
-    A Pydantic dataclass needs care: it ignores the name of a field that has an alias, and refuses a
-    None that only the field's default allows.
+
+def derive_again(record: Any) -> None:
+    """Run a dataclass's constructor again, if the record has more than its arguments.
+
+    The constructor has first seen each datetime without its zone. The arguments stay as they are.
     """
-    fields, declared = _fields(given, kind, mode), getattr(kind, "__pydantic_fields__", {})
-    for name in declared.keys() & fields.keys():
-        value, alias = fields.pop(name), declared[name].validation_alias or declared[name].alias
-        if value is not None or declared[name].default is not None:
-            by_alias = getattr(kind, "__pydantic_config__", {}).get("validate_by_alias", True)
-            choices = getattr(alias, "choices", [alias]) if by_alias else ()
-            fields[next((one for one in choices if isinstance(one, str)), name)] = value
-    return kind(**fields)
+    kind = cast(object, record).__class__
+    fields = {name: getattr(record, name) for name in _field_names(kind) or ()}
+    attributes = {*getattr(record, "__dict__", ()), *record.__dataclass_fields__}
+    if attributes - fields.keys():
+        record.__init__(**keywords_of(kind, dict(fields)))
+        for name, value in fields.items():
+            object.__setattr__(record, name, value)
 
 
 def _refuse(kind: type[object], _value: object) -> object:
@@ -272,30 +293,6 @@ def _enum_member(kind: type[Enum], mode: Mode, value: object) -> object:
     return encode_untyped(kind(value).value) if mode is Mode.ENCODE else kind(decode_untyped(value))
 
 
-def _is_pydantic_type(kind: type[object]) -> bool:
-    """Whether this is a Pydantic type such as `EmailStr`, whose values need not be its
-    instances.
-    """
-    is_pydantic = kind.__module__.startswith(("pydantic.", "pydantic_extra_types."))
-    is_model = hasattr(kind, "model_validate_json")
-    return is_pydantic and hasattr(kind, "__get_pydantic_core_schema__") and not is_model
-
-
-def _pydantic_type(kind: type[object], mode: Mode) -> Converter:
-    adapter = import_module("pydantic").TypeAdapter(kind)
-
-    def decode(given: object) -> object:
-        restored = adapter.validate_json(json.dumps(given))
-        return given if type(restored) is str else restored  # A direct call normalizes no text.
-
-    def encode(value: object) -> object:
-        if decode(given := adapter.dump_python(value, mode="json", warnings=False)) != value:
-            raise ValueError("its JSON does not restore it")
-        return given
-
-    return encode if mode is Mode.ENCODE else decode
-
-
 def _is_instance(value: object, kind: type[object]) -> bool:
     """Whether the value can be sent as this class.
 
@@ -304,30 +301,6 @@ def _is_instance(value: object, kind: type[object]) -> bool:
     """
     is_exact = kind is date or kind not in _SCALARS
     return type(value) is kind if is_exact else isinstance(value, kind)
-
-
-def _encoded_model(model: Any) -> object:
-    text = model.model_dump_json(by_alias=True, round_trip=True)
-    given = json.loads(text)
-    try:
-        restored = model.model_validate_json(text)
-    except ValueError as refusal:  # With `name: str = None`, only an absent field may be None.
-        for error in cast("Any", refusal).errors():
-            _drop_null(given, error["loc"])
-        restored = model.model_validate_json(json.dumps(given))
-    if restored != model:
-        raise ValueError("its JSON does not restore it, as with a SecretStr")
-    return given
-
-
-def _drop_null(given: Any, place: Sequence[str | int]) -> None:
-    """Remove the field at the place of a validation error, if that field is null."""
-    for step in place:
-        with suppress(LookupError, TypeError):  # The step names an alternative of a union.
-            if given[step] is None and isinstance(step, str):
-                del given[step]
-                return
-            given = given[step]
 
 
 def _typed_dict(kind: type[object], mode: Mode, value: Mapping[str, object]) -> object:
@@ -516,6 +489,7 @@ def _union(hints: Sequence[object], mode: Mode) -> Converter:
         mode = Mode.DECODE  # Only their fields tell records apart.
     ordered = sorted(hints, key=lambda hint: hint not in _PREFERRED)
     converters = [converter(hint, mode) for hint in ordered]
+    preferred = [hint for hint in hints if hint in _PREFERRED]
     decode = _union(hints, Mode.DECODE) if mode is Mode.ENCODE else None
 
     def convert(value: object) -> object:
@@ -526,12 +500,24 @@ def _union(hints: Sequence[object], mode: Mode) -> Converter:
             except MismatchError as error:
                 errors.append(error)
                 continue
-            if decode is not None and not isinstance(value, str | int | float | None):
-                _check_arrival(value, decode(result))
+            if decode is not None and not (value is None or type(value) in preferred):
+                return _unambiguous(value, result, decode)
             return result
         raise next((one for one in errors if "NoneType" not in str(one)), errors[0])
 
     return convert
+
+
+def _unambiguous(value: object, encoded: object, decode: Converter) -> object:
+    """The JSON of a union's value: `encoded`, or one with tags if that would arrive as text."""
+    try:
+        _check_arrival(value, decode(encoded))
+    except _ArrivesAsTextError as error:
+        try:
+            _check_arrival(value, decode(encoded := encode_untyped(value)))
+        except MismatchError:
+            raise error from None
+    return encoded
 
 
 def _check_arrival(sent: object, arrived: object) -> None:
@@ -541,13 +527,18 @@ def _check_arrival(sent: object, arrived: object) -> None:
     """
     kind = type(arrived)
     if _is_mapping(arrived) and _is_mapping(sent):
-        pairs = zip(sent.values(), arrived.values(), strict=False)
+        pairs = zip(chain(*sent.items()), chain(*arrived.items()), strict=False)
     elif kind in (list, tuple) and _is_sequence(arrived) and _is_sequence(sent):
         pairs = zip(sent, arrived, strict=False)
-    elif isinstance(arrived, str) or isinstance(sent, arrived.__class__):
+    elif _is_set(arrived) and _is_set(sent):
+        if arrived != sent:
+            raise MismatchError("has items that would arrive changed: annotate one type")
+        return
+    elif isinstance(sent, arrived.__class__) or _is_lazy_text(sent):
         return
     else:
-        raise MismatchError(f"would arrive as a {_type_of(arrived)}: annotate one type")
+        error = _ArrivesAsTextError if kind is str else MismatchError
+        raise error(f"would arrive as a {_type_of(arrived)}: annotate one type")
     for one, other in pairs:
         _check_arrival(one, other)
 

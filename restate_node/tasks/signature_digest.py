@@ -14,7 +14,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from enum import Enum
 from types import UnionType
-from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, Union, cast, get_args, get_origin, get_type_hints
+
+from restate_node.tasks.details import is_model
 
 _OF_PROCESS: Final = re.compile(r" at 0x[0-9a-f]+")
 _UNORDERED: Final = list[object]((Union, UnionType, Literal))
@@ -65,9 +67,9 @@ def _parts(hint: object) -> list[object]:
             return [getattr(hint, "__supertype__", None), getattr(hint, "__value__", None)]
         if issubclass(hint, Enum):
             return [member.value for member in hint]
-        if (fields := getattr(hint, "model_fields", None)) is not None:
+        if is_model(hint):
             parts.append(getattr(hint, "model_config", {}).get("extra"))
-            for name, one in fields.items():
+            for name, one in cast(Any, hint).model_fields.items():
                 parts += name, one.annotation, one.alias, one.is_required(), *one.metadata
             return parts
         parts += sorted(getattr(hint, "__required_keys__", ()))

@@ -8,32 +8,31 @@ The header maps the place of each datetime to its zone.
 from __future__ import annotations
 
 import dataclasses
-import json
 import re
-import zlib
-from base64 import b64decode, b64encode
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
+from functools import partial
 from itertools import chain
 from typing import Any, Final, cast
 from zoneinfo import ZoneInfo
 
-from restate_node.tasks.unset_fields import TEXT_BYTES_MAX
+from restate_node.tasks.details import ATOMS, decoded_header, encode_header, is_model
 
+_TIME: Final = re.compile(r'"[0-9]{2}:[0-9]{2}')
 _OFFSET: Final = re.compile(r':[0-9]{2}(?:\.[0-9]+)?(?:Z|[+-][0-9:]+)"')
-_ATOMS: Final = frozenset[type]((str, int, float, bool, type(None)))
 
 
 def may_have_zones(text: str) -> bool:
-    """Whether the JSON may have a datetime with a zone. That is much quicker than a search."""
-    return _OFFSET.search(text) is not None
+    """Whether the JSON may have a value with a zone. That is much quicker than a search."""
+    return bool(_OFFSET.search(text) or _TIME.search(text))
 
 
 def encode_zones(values: Mapping[str, object], task: str, bytes_max: int) -> str | None:
     """The header for these values. None if no datetime has a named zone.
 
-    Raises TypeError for a zone without a name, and ValueError if the header is too large.
+    Raises TypeError for a zone that would not arrive, and ValueError if the header is too large.
     """
     zones: dict[str, list[str | None]] = {}
 
@@ -42,31 +41,61 @@ def encode_zones(values: Mapping[str, object], task: str, bytes_max: int) -> str
         return moment
 
     for name, value in values.items():
-        _Walk(note).changed(value, name)
+        _Walk(note, check=partial(_check, task)).changed(value, name)
     if not (named := {path: names for path, names in zones.items() if any(names)}):
         return None
-    if len(header := b64encode(zlib.compress(json.dumps(named).encode()))) > bytes_max:
-        raise ValueError(f"{task}(): too many datetimes have different time zones: pass fewer")
-    return header.decode()
+    refusal = f"{task}(): too many datetimes have different time zones: pass fewer"
+    return encode_header(named, bytes_max, refusal)
 
 
-def with_zones(values: dict[str, object], header: str | None) -> dict[str, object]:
-    """The decoded values with the sender's zones. Raises TypeError."""
+def with_zones(
+    values: dict[str, object], header: str | None, on_record: Callable[[Any], None] | None = None
+) -> dict[str, object]:
+    """The decoded values with the sender's zones. Raises TypeError.
+
+    `on_record` gets each dataclass within which a datetime has got its zone, inner ones first.
+    """
     if header is None:
         return values
-    try:
-        named = json.loads(zlib.decompressobj().decompress(b64decode(header), TEXT_BYTES_MAX))
+    with decoded_header(header, "time zones") as named:
         zones = {path: iter(names) for path, names in named.items()}
 
         def restore(path: str, moment: datetime) -> datetime:
             name = next(zones[path], None) if path in zones else None
-            return moment if name is None else _in_zone(moment, ZoneInfo(name))
+            return moment if name is None else _in_zone(moment, _zone(name))
 
-        return {name: _Walk(restore).changed(value, name) for name, value in values.items()}
+        walk = _Walk(restore, on_record=on_record)
+        return {name: walk.changed(value, name) for name, value in values.items()}
+
+
+def is_restored(decoded: object, sent: object) -> bool:
+    """Whether the values are equal once the decoded one has its zones.
+
+    In a repeated or skipped hour, a datetime equals none of another zone (PEP 495).
+    """
+    if decoded == sent:
+        return True
+    header = encode_zones({"": sent}, "delay", sys.maxsize)
+    return with_zones({"": decoded}, header)[""] == sent
+
+
+def _zone(name: str) -> ZoneInfo:
+    try:
+        return ZoneInfo(name)
     except KeyError as error:
         raise TypeError(f"{error.args[0]}: pip install tzdata") from None
-    except (ValueError, AttributeError, OSError, zlib.error):
-        raise TypeError("the header with the time zones of the job cannot be read") from None
+
+
+def _check(task: str, value: Any) -> None:
+    """Raise TypeError for a value whose zones the header cannot restore."""
+    if isinstance(value, time) and value.tzinfo is not None and value.utcoffset() is None:
+        raise TypeError(f"{task}(): the time {value} would lose its zone: pass the zone's name")
+    if _is_one_of(cast(object, value).__class__, Mapping, set, frozenset):
+        # In a repeated or skipped hour, one instant can be two keys (PEP 495).
+        members = cast("Iterable[object]", value)
+        instants = [_place(one) for one in members if isinstance(one, datetime)]
+        if len(set(instants)) < len(instants):
+            raise TypeError(f"{task}(): two datetimes would arrive as one key: use a list")
 
 
 def _name_of(moment: datetime, task: str) -> str | None:
@@ -83,8 +112,10 @@ def _name_of(moment: datetime, task: str) -> str | None:
 
 def _in_zone(moment: datetime, zone: ZoneInfo) -> datetime:
     """The same instant in the zone. It keeps a wall time that daylight saving skips."""
-    local = moment.replace(tzinfo=zone)
-    return local if local.utcoffset() == moment.utcoffset() else moment.astimezone(zone)
+    for fold in (0, 1):
+        if (local := moment.replace(tzinfo=zone, fold=fold)).utcoffset() == moment.utcoffset():
+            return local
+    return moment.astimezone(zone)
 
 
 class _Walk:
@@ -94,19 +125,35 @@ class _Walk:
     has moves no other datetime.
     """
 
-    def __init__(self, change: Callable[[str, datetime], datetime]) -> None:
+    def __init__(
+        self,
+        change: Callable[[str, datetime], datetime],
+        *,
+        check: Callable[[Any], None] | None = None,
+        on_record: Callable[[Any], None] | None = None,
+    ) -> None:
         self._change = change
+        self._check = check
+        self._on_record = on_record
+        self._change_count = 0
         self._ancestors: set[int] = set()
         """A derived field may refer to its record's parent."""
 
     def changed(self, value: Any, path: str) -> Any:
         """The value with its datetimes replaced. Dictionaries and records change in place."""
         if isinstance(value, datetime):
-            return self._change(path, value) if value.tzinfo else value
-        if type(value) in _ATOMS or id(value) in self._ancestors:
+            moment = self._change(path, value) if value.tzinfo else value
+            self._change_count += moment is not value
+            return moment
+        if type(value) in ATOMS or id(value) in self._ancestors:
             return value
+        if self._check:
+            self._check(value)
         self._ancestors.add(id(value))
+        count_before = self._change_count
         changed = self._with_parts_changed(value, path)
+        if self._on_record and self._change_count > count_before and _is_record(value):
+            self._on_record(value)
         self._ancestors.remove(id(value))
         return changed
 
@@ -147,8 +194,12 @@ def _is_one_of(kind: type, *bases: type) -> bool:
     return issubclass(kind, bases)
 
 
+def _is_record(value: object) -> bool:
+    return dataclasses.is_dataclass(value)
+
+
 def _fields(value: object) -> list[tuple[str, object]]:
     """The fields of a dataclass or of a Pydantic model."""
     if dataclasses.is_dataclass(value):
         return [(one.name, getattr(value, one.name, None)) for one in dataclasses.fields(value)]
-    return list(vars(value).items()) if hasattr(type(value), "model_fields_set") else []
+    return list(vars(value).items()) if is_model(type(value)) else []

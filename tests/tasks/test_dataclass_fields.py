@@ -16,7 +16,7 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from restate_node.tasks import changed_fields
-from restate_node.tasks.unset_fields import HEADER_BYTES_MAX
+from restate_node.tasks.details import HEADER_BYTES_MAX
 from restate_node.tasks.values import Signature
 from tests.tasks.test_task_values import echo_of
 
