@@ -10,16 +10,14 @@ from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from restate_node.tasks import node_calls
+from restate_node.tasks.connections import PendingJob
 from restate_node.tasks.errors import JobNotFoundError
 from restate_node.tasks.node_access import ACCESS, aask, ask
 from restate_node.tasks.records import Json
 from restate_node.types.execution.jobs import JobStatus
-
-if TYPE_CHECKING:
-    from restate_node.tasks.django.outbox import PendingJob
 
 Result = TypeVar("Result", covariant=True)
 

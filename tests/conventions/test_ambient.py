@@ -119,6 +119,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/client/api/worker_cli.py": "a step in a thread must not hold up its end",
     "restate_node/client/connection/socket_pipe.py": "pings go on while the loop is blocked",
     "restate_node/client/host/web_servers.py": "only the main thread can handle signals",
+    "restate_node/tasks/django/relay.py": "the queries of Django block, and must delay no exit",
 }
 
 OWNERS = {

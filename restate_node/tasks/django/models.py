@@ -1,6 +1,7 @@
 """The table of the outbox. It is stored data: each later release MUST send its rows."""
 
-# pyright: reportMissingTypeStubs=false, reportUnknownVariableType=false
+# pyright: reportMissingTypeStubs=false, reportUnknownVariableType=false, reportArgumentType=false
+# Django has no annotations.
 
 from django.db import models
 

@@ -11,8 +11,6 @@ so a second send does nothing. No query here sends a signal of Django, whose rec
 
 from __future__ import annotations
 
-import math
-import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
@@ -43,11 +41,11 @@ _with_table: Final = set[tuple[str, str]]()
 """The alias and the name of each database whose table was found. A test changes the name."""
 
 
-class PendingJob:
-    """A job that this process has stored in an open transaction."""
+class OutboxJob:
+    """Implements `PendingJob`."""
 
-    _outage_s: ClassVar[float] = -math.inf
-    """When a send at a commit has last found the node unavailable."""
+    _outages: ClassVar[int] = 0
+    """How often a send at a commit has found the node unavailable."""
 
     def __init__(self, connection: Any, request: JobRequest) -> None:
         """Store the job. Raises ConfigurationError without the table, and the errors of `ask`."""
@@ -55,7 +53,7 @@ class PendingJob:
             raise ConfigurationError(NO_OUTBOX.format(connection.alias))
         self._alias: str = connection.alias
         self._request = replace(request, key=uuid4().hex) if request.key is None else request
-        self._row, self._stored_s = uuid4(), time.monotonic()
+        self._row, self._outages_before = uuid4(), OutboxJob._outages
         self._id: str | None = None
         self.is_sent = False
         stored = ask(partial(stored_jobs.encode, self._request))
@@ -85,7 +83,7 @@ class PendingJob:
             self._try_to_send()
             then()
 
-        connection: Any = connections[self._alias]
+        connection = cast(Any, connections[self._alias])
         if is_manual(connection):
             then()
         else:
@@ -96,7 +94,7 @@ class PendingJob:
 
         Raises the errors of the node and of the database.
         """
-        connection: Any = connections[self._alias]
+        connection = cast(Any, connections[self._alias])
         if not (self.is_sent or is_in_transaction(connection)):
             try:
                 row = rows(self._alias).filter(id=self._row).values_list("request", "has_codec")
@@ -110,13 +108,12 @@ class PendingJob:
 
     def _try_to_send(self) -> None:
         """The commit has happened, so an error must not reach the caller, who might repeat it."""
-        if self.is_sent or self._stored_s < PendingJob._outage_s:  # A commit waits only once.
-            return
+        if self.is_sent or self._outages_before < OutboxJob._outages:
+            return  # A commit with many jobs waits for an outage only once.
         try:
             self._send(partial(node_calls.send, self._request))
         except Exception as error:
-            if is_outage(error):
-                PendingJob._outage_s = time.monotonic()
+            OutboxJob._outages += is_outage(error)
             logger.warning("a job of %s is left to a worker: %r", self._request.task, error)
 
     def _send(self, call: NodeCall[str]) -> None:

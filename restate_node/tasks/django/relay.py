@@ -46,7 +46,7 @@ REFUSED: Final = "a job of %s stays in the row %s of the table %s, and is tried 
 
 async def run(node: EmbeddedNode) -> None:
     """Watch each database that may have the table, until cancelled."""
-    aliases = cast("list[str]", list(connections))
+    aliases: list[str] = list(cast(Any, connections))
     await asyncio.gather(*(_watch(alias, node) for alias in aliases if is_expected(alias)))
 
 
@@ -131,7 +131,7 @@ async def _in_thread(alias: str, work: Callable[[], Result]) -> Result:
 
     def query() -> None:
         try:
-            connection: Any = connections[alias]
+            connection = cast(Any, connections[alias])
             try:
                 connection.set_autocommit(True)
                 result = work()

@@ -1,6 +1,7 @@
 """Creates the table of the outbox."""
 
-# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportArgumentType=false
+# Django has no annotations.
 
 from django.db import migrations, models
 
