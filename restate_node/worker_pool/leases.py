@@ -81,6 +81,7 @@ class LeaseManager:
         third node after ours, so we go on reporting them for `LEASE_S`: no table may lack their
         leases meanwhile."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._is_port_closed = False
         self._is_refresh_due = False
         self.table = Watch(LeaseTable())
         fabric.router.on(FenceAttempts, self._on_fence)
@@ -98,6 +99,13 @@ class LeaseManager:
             if node == self.me.id and self._absent.get(holder.process) == holder:
                 self._timers.pop(holder.process).cancel()
                 self._await(holder, LEASE_S)
+
+    def close_port(self) -> None:
+        """Record that the node stops, and refuses workers.
+
+        They may know no other node, so no lease expires here from now on.
+        """
+        self._is_port_closed = True
 
     def connect(self, worker: Worker, invocations: Iterable[str]) -> None:
         """Record the leases that an admitted worker reports."""
@@ -281,6 +289,9 @@ class LeaseManager:
         self._forget(holder.process)
         living = self.table.value.living(holder.process)
         if holder.state not in GONE and living and living.state is not HolderState.CONNECTED:
+            if self._is_port_closed:
+                self._await(holder, LEASE_S)
+                return
             self._await(replace(living, state=HolderState.EXPIRED), GONE_KEPT_S)
             process = holder.process[:SHOWN_ID_CHARACTERS]
             logger.info("lease of a worker has expired", uri=holder.uri, process=process)

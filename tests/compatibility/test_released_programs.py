@@ -39,7 +39,12 @@ LEFT_OUT = {
     "test_it_waits_for_the_last_node": "it patches the format to that of 0.13.0",
 }
 """With the reason. It is never that a user's program has broken."""
-CHANGED: dict[str, str] = {}
+CHANGED = {
+    "test_a_job_waits_for_the_commit": "a job in a transaction needs `migrate`",
+    "test_ten_deploys": "a job in a transaction needs `migrate`",
+    "test_a_site_that_is_its_own_worker": "it counts the connections of a worker, which polls now",
+    "test_an_error_during_a_stop_repeats_no_such_job": "the job now fails with its own error",
+}
 """The tests of a default that has changed on purpose. The changelog has the step for each."""
 
 

@@ -14,7 +14,7 @@ CALLS = re.compile(
 )
 OF_OWN_OBJECTS = {"error.args", "deadline.daemon", "forking.blocked"}
 FROZEN = {
-    "api.worker_cli": "disabled signal",
+    "api.worker_cli": "disabled signal signal",
     "connection.liveness": "start_helper",
     "connection.local_dialer": "start_helper",
     "connection.socket_pipe": "register_at_fork",
@@ -27,7 +27,7 @@ FROZEN = {
     "reaper_client": "start_helper",
     "recycling": "limit_max_requests max_requests",
     "temporary_worker": "_initializing fork signal signal signal signal",
-    "web_servers": "post_fork_hook signal wsgi",
+    "web_servers": "atexit post_fork_hook signal wsgi",
     "witness": "fork signal",
     "witness_client": "register_at_fork start_helper",
     "steps.loop_hooks": "run_in_executor run_in_executor run_sync_in_worker_thread "

@@ -32,6 +32,7 @@ from restate_node.client.errors import (
 )
 from restate_node.client.host.graceful_shutdown import interruptible
 from restate_node.client.host.loop_thread import LoopThread
+from restate_node.client.host.request_waits import WebServer
 from restate_node.client.host.stop_signals import Interrupts
 from restate_node.client.steps.attempt import CURRENT
 from restate_node.client.streams.relay import StreamRelay
@@ -271,6 +272,7 @@ class StartedNode(BlockingNode):
 
     def wind_down(self) -> None:
         """Stop this process's attempts at program exit, unless a thread still waits for a call."""
+        WebServer.is_program_ending = True
         if not hasattr(sys, "ps1"):  # An interactive session outlives its uncaught exceptions.
             self._note_end(getattr(sys, "last_value", None))
         thread = self._threads.get(os.getpid())

@@ -8,6 +8,7 @@ import re
 import secrets
 from collections.abc import AsyncGenerator, Mapping
 from datetime import timedelta, tzinfo
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
@@ -24,9 +25,11 @@ from restate_node.client.api.schedules import (
 from restate_node.client.connection.reconnecting_client import ReconnectingClient
 from restate_node.client.errors import ConfigurationError, OutcomeUnknownError
 from restate_node.client.host.recycling import RequestLimit
+from restate_node.client.steps.callees import Callee
 from restate_node.client.streams.reader import read_stream
 from restate_node.client.streams.relay import StreamRelay, open_relay
 from restate_node.runtime.terminal import visible
+from restate_node.types.execution.jobs import ON_WORKER_FIELD, STATUS_PARAMETER
 from restate_node.types.execution.streams import StreamEvent
 from restate_node.types.workers.link import ADMIN, IDLE, METRICS
 
@@ -98,7 +101,8 @@ class EmbeddedNode:
             if answer.status_code == NOT_READY:
                 raise TimeoutError
         else:
-            async with asyncio.timeout(timeout_s), self._ingress.calling():
+            callee = Callee(invocation_id, partial(self._is_under_way, path))
+            async with asyncio.timeout(timeout_s), self._ingress.calling(callee):
                 answer = await self._ingress.request("GET", f"{path}/attach", {}, b"")
         value = answer.checked().content
         if (codec := getattr(self.client, "journal_codec", None)) is not None:
@@ -281,6 +285,11 @@ class EmbeddedNode:
         """
         answer = await self._admin("DELETE", f"/schedules/{_segment(name)}")
         return answer.status_code != 404 and bool(_blamed(answer).checked())
+
+    async def _is_under_way(self, path: str) -> bool:
+        """Whether a worker runs the invocation at this path, or its outcome is there."""
+        found = await self.request("GET", f"{path}/status?{STATUS_PARAMETER}=true")
+        return ON_WORKER_FIELD in found or found["stage"] == "completed"
 
     async def _admin(
         self, method: str, path: str, document: object = None, *, may_repeat: bool = True

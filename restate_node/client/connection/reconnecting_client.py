@@ -31,6 +31,7 @@ from restate_node.client.errors import (
 )
 from restate_node.client.host.log_forwarding import logger
 from restate_node.client.steps.attempt_runner import AttemptRunner, HandlerConfig
+from restate_node.client.steps.callees import Callee
 from restate_node.client.steps.execution import Execution
 from restate_node.client.steps.stale_attempts import StaleAttemptFilter
 from restate_node.client.streams.transports import TRANSPORT, run_on
@@ -213,9 +214,9 @@ class ReconnectingClient:
             return Outage(self.loop.time() - self._unlinked_s, self._problem)
         return Outage(link.silences if link.silences >= SILENT_S_MIN else 0, NO_ANSWER)
 
-    def calling(self) -> AbstractAsyncContextManager[None]:
+    def calling(self, callee: Callee | None = None) -> AbstractAsyncContextManager[None]:
         """A block in which an attempt waits for a call. See `AttemptRunner.calling`."""
-        return self._attempts.calling() if self._attempts else nullcontext()
+        return self._attempts.calling(callee) if self._attempts else nullcontext()
 
     async def open_get(self, path: str, headers: Sequence[tuple[str, str]]) -> LinkStream:
         """Send a GET request to the ingress.

@@ -18,7 +18,8 @@ Patches:
     django_connections  the health check of a connection: a step is no request, so Django would keep
                         a dead one
     recycling           gunicorn's `max_requests`: a worker that waits for a step serves no pages
-    web_servers         gunicorn's `wsgi` and uWSGI's `post_fork_hook`: workers link after the fork
+    web_servers         gunicorn's `wsgi` and uWSGI's `post_fork_hook`: workers link after the fork.
+                        uWSGI's `atexit`: its gevent loop skips Python's exit hooks
     temporary_worker    the master's open imports, in its fork: they never end there
     loop_thread         greenlet's trace: under gevent, Django must not see our loop as running
 
@@ -44,5 +45,6 @@ Helper processes, of which `helper_processes` starts the first four:
     temporary_worker          runs the handlers while a server's master waits for a result
 
 `log_forwarding` and `tracing` change nothing. They pass the node's log to Python's logging, and the
-caller's context to OpenTelemetry and Sentry. `stop_signals` only reads what handlers have noted.
+caller's context to OpenTelemetry and Sentry. `stop_signals` only reads what handlers have noted,
+and `request_waits` the options of a web server.
 """

@@ -26,6 +26,7 @@ from typing import ClassVar, NoReturn, TypeAlias
 from restate_node.client.connection.reconnecting_client import ReconnectingClient
 from restate_node.client.host.long_steps import Conflict, LongSteps
 from restate_node.client.host.recycling import RequestLimit
+from restate_node.client.host.request_waits import WebServer
 from restate_node.client.host.stop_signals import Interrupts, StopSignals
 from restate_node.client.steps import threads
 
@@ -108,6 +109,7 @@ class GracefulShutdown:
         if self._is_open and not self._is_installed():
             return  # A later handler of the program has passed the signal on, and decides.
         StopSignals.note()
+        WebServer.find()  # `uvicorn.run` raises its signal again, after its last request.
         signal.signal(signal.SIGTERM, self._former)
         leaves = [
             asyncio.run_coroutine_threadsafe(link.leave(), link.loop)

@@ -10,10 +10,12 @@ from restate_node.client.host.log_forwarding import logger
 
 LONG_S: Final = 5.0
 """A longer wait for a step is logged."""
+STEP_TIMEOUT_S: Final = 3600.0
+"""The longest default wait of a stop: as long as any step may take. So the supervisor decides,
+whose SIGKILL repeats no more work than a shorter timeout would.
+"""
 NAMED_MAX: Final = 5
-WAITS: Final = (
-    "the stop waits up to %.0f minutes for the running steps of %s%s: Ctrl-C ends them now"
-)
+WAITS: Final = "the stop waits up to %s for the running steps of %s%s: Ctrl-C ends them now"
 
 
 class Conflict(StrEnum):
@@ -36,12 +38,16 @@ class LongSteps:
     worker` sets it. During the stop, it returns to 0 once no step needs it.
     """
 
+    is_dedicated: ClassVar[bool] = False
+    """Whether this process is `restate-node worker`, whose stop closes nothing that a step uses."""
+
     @classmethod
-    def announce_wait(cls, handlers: Mapping[str, str]) -> None:
+    def announce_wait(cls, handlers: Mapping[str, str], left_s: float) -> None:
         """Log what the stop waits for. `handlers` has the handler's path of each invocation."""
         named = [f"{one} of {path.removeprefix('/invoke/')}" for one, path in handlers.items()]
         more = f" and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
-        logger.warning(WAITS, cls.timeout_s / 60, ", ".join(named[:NAMED_MAX]), more)
+        limit = f"{left_s / 60:.0f} minutes" if left_s >= 120 else f"{left_s:.0f} s"
+        logger.warning(WAITS, limit, ", ".join(named[:NAMED_MAX]), more)
 
     @classmethod
     def warn(cls, conflict: Conflict, invocation: str = "") -> None:

@@ -2,6 +2,7 @@
 
     attempt_runner  runs the attempts that nodes send, within the limit, and drains them
     stale_attempts  drops those that the node has taken back while the loop was blocked
+    callees         the invocations for which their steps wait
     loop_hooks      tracks their threads and tasks
     runner          the invocations of which this process has attempts, steps or results
     execution       one of them

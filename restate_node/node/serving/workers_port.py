@@ -43,8 +43,7 @@ async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | Non
     multiplexer = PortMultiplexer(
         address, accept_link, accept_other, options, MAGIC, tls=tls, on_lost=port.log_early_end
     )
-    node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
-    node.tasks.spawn(TaskKind.INGRESS, "workers port", multiplexer.run())
+    node.tasks.spawn(TaskKind.INGRESS, "workers", port.run(multiplexer.listening()))
     await multiplexer.started.wait()
 
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from restate_node.runtime.asgi import Receive, Send
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
-from restate_node.types.execution.jobs import STATUS_PARAMETER
+from restate_node.types.execution.jobs import ON_WORKER_FIELD, STATUS_PARAMETER
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.schedules import utc_of
 from restate_node.types.messages.invocations import AttachReply, AttachStatus
@@ -89,6 +89,8 @@ def status_answer(
         content["stage"] = "started" if attached.has_begun else "created"
     if is_job:
         content[STATUS_PARAMETER] = attached.job_status
+        if attached.is_on_worker:
+            content[ON_WORKER_FIELD] = True
     if isinstance(attached.outcome, Failure):
         content["error"] = _described(attached.outcome)
     return json_answer(200, content, headers)

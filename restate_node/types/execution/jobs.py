@@ -21,6 +21,8 @@ to format 9 lack it.
 """
 STATUS_PARAMETER: Final = "job"
 """With this query parameter, the ingress adds a `JobStatus` of the same name to a status."""
+ON_WORKER_FIELD: Final = "onWorker"
+"""The ingress then also adds this field, if a worker has an attempt of the invocation."""
 INPUT_ROUTE: Final = "/internal/invocations/{invocation}/input"
 NO_WORKER: Final = "no worker can run this job yet: "
 """The prefix of the reason why a job waits for other code. A worker declines a job with such an

@@ -21,9 +21,10 @@ from threading import Event
 from time import monotonic
 from typing import Any
 
+from restate_node.node.draining import WAITING
 from tests.embedding.uwsgi_program import GRACEFUL_STOP, install_uwsgi
 from tests.ports import HOST, free_ports
-from tests.process.node_processes import NodeProcess, end, guarded
+from tests.process.node_processes import NodeProcess, end, guarded, http
 from tests.tasks.endings import rules
 from tests.tasks.endings.rules import Ending, Host, Kind, Outcome
 from tests.waiting import whole_lines
@@ -47,6 +48,7 @@ class HostDriver:
         self._ledger, self._log = home / "ledger", home / "log"
         self._ledger.touch()
         self._rounds = 0
+        self._neighbours: list[subprocess.Popen[str]] = []
         self._outcomes: dict[tuple[Ending, int], dict[Kind, list[Outcome]] | Exception] = {}
         self._servers: list[NodeProcess] = []
         self._node = self._start_node()
@@ -70,12 +72,15 @@ class HostDriver:
 
     def close(self) -> None:
         self._kill_host()
+        self._end_neighbours()
         self._caller.communicate()
         end(self._servers)
 
     def _run_round(self, ending: Ending) -> dict[Kind, Outcome]:
         self._rounds += 1
         names = {kind: f"{self._rounds}/{kind}" for kind in rules.kinds_of(self._host, ending)}
+        if ending is Ending.NODE_STOPS:
+            self._start_neighbours()
         os.mkfifo(path := self._home / f"gate-{self._rounds}")
         with path.open("r+b", buffering=0) as gate:
 
@@ -87,6 +92,7 @@ class HostDriver:
             self._wait(lambda: all("waits" in self._notes(name) for name in names.values()))
             self._end(ending, list(ids.values()), open_gate)
             statuses = {kind: self._final_status(job_id) for kind, job_id in ids.items()}
+        self._end_neighbours()
         return {kind: self._outcome(name, statuses[kind]) for kind, name in names.items()}
 
     def _enqueue(self, kind: Kind, ending: Ending, name: str) -> str:
@@ -113,6 +119,8 @@ class HostDriver:
             os.killpg(process.pid, signal.SIGINT if is_ctrl_c else signal.SIGTERM)
         elif ending is Ending.SIGKILL:
             self._kill_host()
+        elif ending is Ending.NODE_STOPS:
+            self._restart_node_during_step()
         elif ending in LEAVING:
             assert process.stdin is not None
             before = self._log.read_text().count("leaving\n")
@@ -124,6 +132,33 @@ class HostDriver:
             self._wait(lambda: process.poll() is not None)
             self._kill_host()
             self._process = self._start_host()
+
+    def _start_neighbours(self) -> None:
+        """Start two more workers, and an HTTP service whose step then runs."""
+        [server], [port] = self._servers, free_ports(1)
+        connected = server.log.read_text().count("worker connected")
+        service = self._spawn("-m", "hypercorn", "http_service:app", f"--bind={HOST}:{port}")
+        self._neighbours += service, self._start_host(), self._start_host()
+        self._wait(lambda: server.log.read_text().count("worker connected") >= connected + 2)
+        deployment = json.dumps({"uri": f"http://{HOST}:{port}", "force": True}).encode()
+        self._wait(lambda: http(f"{server.admin}/deployments", deployment)[0] in (200, 201))
+        assert http(f"{server.ingress}/Web/export/send", b'"all"')[0] == 202
+        self._wait((self._home / "http-step").exists)
+
+    def _end_neighbours(self) -> None:
+        while self._neighbours:
+            os.killpg((process := self._neighbours.pop()).pid, signal.SIGKILL)
+            process.communicate()
+
+    def _restart_node_during_step(self) -> None:
+        [server] = self._servers
+        notices = server.log.read_text().count(WAITING)
+        server.running.terminate()
+        self._wait(lambda: server.log.read_text().count(WAITING) >= notices + 2)  # After 11 s.
+        (self._home / "http-step").unlink()
+        assert server.ended() == 0
+        connected = server.start().log.read_text().count("worker connected")
+        self._wait(lambda: server.log.read_text().count("worker connected") >= connected + 3)
 
     def _outcome(self, name: str, status: str) -> Outcome:
         notes = self._notes(name)

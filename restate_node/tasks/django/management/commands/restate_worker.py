@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from typing import Final
 
@@ -40,6 +41,7 @@ class Command(BaseCommand):
         program = [sys.executable, "-m", "restate_node", "worker"]
         paths = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
         sys.stdout.flush()
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # The worker unblocks it.
         os.execve(
             sys.executable,
             [*program, "restate_node.tasks.django.worker", *flags],
