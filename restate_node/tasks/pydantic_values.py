@@ -93,16 +93,22 @@ def _parts(value: Any, given: Any) -> Iterable[tuple[object, object]]:
     if issubclass(kind, Mapping):
         return zip(value.values(), given.values(), strict=False)
     fields: dict[str, object]
+    declared: dict[str, object]
     if is_model(kind):
-        fields, declared = dict(vars(value)), cast(Any, kind).model_fields
+        fields, declared = (
+            {**cast("dict[str, object]", value.__dict__)},
+            cast(Any, kind).model_fields,
+        )
         fields.update(value.model_extra or ())
     elif dataclasses.is_dataclass(kind):
         fields = {one.name: getattr(value, one.name, None) for one in dataclasses.fields(kind)}
         declared = getattr(kind, "__pydantic_fields__", {})
     else:
         return ()
-    keys = (getattr(declared.get(name), "serialization_alias", None) or name for name in fields)
-    return zip(fields.values(), map(given.get, keys), strict=True)
+    keys: Iterable[str] = (
+        getattr(declared.get(name), "serialization_alias", None) or name for name in fields
+    )
+    return zip(fields.values(), map(cast("dict[str, object]", given).get, keys), strict=True)
 
 
 def _drop_null(given: Any, place: Sequence[str | int]) -> None:

@@ -54,7 +54,7 @@ def is_expected(alias: str) -> bool:
     """Whether `migrate` creates the table in this database."""
     settings = cast(Any, connections).settings[alias]
     is_configured = settings["ENGINE"] != "django.db.backends.dummy"
-    return is_configured and bool(router.allow_migrate_model(alias, OutboxRow))
+    return is_configured and bool(cast(Any, router).allow_migrate_model(alias, OutboxRow))
 
 
 async def _watch(alias: str, node: EmbeddedNode) -> None:
@@ -82,7 +82,7 @@ async def _send_batch(alias: str, node: EmbeddedNode) -> float:
 
 def _claim(alias: str) -> list[Any] | None:
     """Claim the next rows. None without the table."""
-    if not outbox.has_table(connections[alias]):
+    if not outbox.has_table(cast(Any, connections[alias])):
         return None
     due, claim = outbox.rows(alias).filter(due_at__lte=Now()), uuid4()
     sized = due.order_by("attempts", "due_at").values_list("id", Length("request"))
