@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import psutil
@@ -14,13 +15,13 @@ import pytest
 import restate_node
 from tests.embedding.embedded_nodes import END_S_MAX, running
 from tests.embedding.uwsgi_program import GRACEFUL_STOP, install_uwsgi
-from tests.ports import HOST
+from tests.ports import HOST, free_ports
 from tests.waiting import until, whole_lines
 
 pytestmark = pytest.mark.process
 
 SITE = """
-import asyncio, pathlib, restate_node
+import asyncio, pathlib, sys, restate_node
 jobs = restate_node.Tasks("Jobs")
 
 @jobs.task
@@ -35,6 +36,7 @@ def block():
     return restate_node.embedded(jobs, "data", version="1")
 
 async def asgi(scope, receive, send):
+    assert scope["type"] == "lifespan"
     await receive()
     async with block():
         await send({"type": "lifespan.startup.complete"})
@@ -43,22 +45,21 @@ async def asgi(scope, receive, send):
 
 def started():
     block().start()
-    async def application(*_): ...
-    return application
+    return lambda *_: 1 / 0
 
 if __name__ == "__main__":
     import uvicorn
-    uvicorn.run(started(), port=0, lifespan="off")
+    uvicorn.run(started(), port=int(sys.argv[1]), lifespan="off")
 """
-UVICORN = "-m", "uvicorn", f"--host={HOST}", "--port=0"
-GUNICORN = "-m", "gunicorn", f"--bind={HOST}:0", "--no-control-socket"
-HYPERCORN = "-m", "hypercorn", f"--bind={HOST}:0"
-UWSGI = f"--http-socket={HOST}:0", "--master", "--module=shop:started()", *GRACEFUL_STOP
+UVICORN = "-m", "uvicorn", f"--host={HOST}", "--port=PORT"
+GUNICORN = "-m", "gunicorn", f"--bind={HOST}:PORT", "--no-control-socket"
+HYPERCORN = "-m", "hypercorn", f"--bind={HOST}:PORT"
+UWSGI = f"--http-socket={HOST}:PORT", "--master", "--module=shop:started()", *GRACEFUL_STOP
 WAITING = {
     "uvicorn": (*UVICORN, "shop:asgi"),
     "uvicorn with start": (*UVICORN, "--factory", "--lifespan=off", "shop:started"),
     "uvicorn with workers": (*UVICORN, "--workers=2", "shop:asgi"),
-    "uvicorn.run": ("shop.py",),
+    "uvicorn.run": ("shop.py", "PORT"),
     "gunicorn": (*GUNICORN, "shop:started()"),
     "gunicorn with preload": (*GUNICORN, "--preload", "shop:started()"),
     "gunicorn with gevent": (*GUNICORN, "--worker-class=gevent", "shop:started()"),
@@ -70,7 +71,8 @@ WAITING = {
 QUICK = {
     "uvicorn reloads": ((*UVICORN, "--reload", "shop:asgi"), signal.SIGTERM),
     "gunicorn reloads": ((*GUNICORN, "--reload", "shop:started()"), signal.SIGTERM),
-    "Ctrl-C": (WAITING["uvicorn"], signal.SIGINT),
+    "Ctrl-C for uvicorn": (WAITING["uvicorn"], signal.SIGINT),
+    "Ctrl-C for gunicorn": (WAITING["gunicorn"], signal.SIGINT),
     "short timeout": ((*WAITING["uvicorn"], "--timeout-graceful-shutdown=1"), signal.SIGTERM),
 }
 
@@ -85,21 +87,38 @@ def home(directory: Path):
         yield directory.parent
 
 
+@asynccontextmanager
+async def serving(home: Path, command, program=sys.executable):
+    """A server that runs the job, and has answered a request: the job may begin before that."""
+    [port] = free_ports(1)
+
+    async def has_answered() -> bool:
+        with suppress(OSError):
+            reader, writer = await asyncio.open_connection(HOST, port)
+            with closing(writer):
+                writer.write(b"GET / HTTP/1.0\r\nhost: shop\r\n\r\n")
+                await reader.read()
+                return True
+        return False
+
+    flags = (one.replace("PORT", str(port)) for one in command)
+    async with running(*flags, program=program, cwd=home) as server, asyncio.timeout(END_S_MAX):
+        await until(lambda: whole_lines(home / "ledger"), END_S_MAX)
+        await until(has_answered, END_S_MAX)
+        yield server
+
+
 @pytest.mark.medium
 @pytest.mark.slow_after(1)
 @pytest.mark.parametrize("host", WAITING)
 async def test_a_web_server_waits_for_its_job(home: Path, host: str) -> None:
     """Goal: beyond the 5 s of other programs. How: the job ends once the stop has said so."""
     program = install_uwsgi(home / "uwsgi") if "uwsgi" in host else sys.executable
-    async with running(*WAITING[host], program=program, cwd=home) as server:
-        await until(lambda: whole_lines(home / "ledger"), END_S_MAX)
-        async with asyncio.timeout(END_S_MAX):
-            if host == "uvicorn.run":  # Its job begins before its server.
-                await server.stdout.readuntil(b"Uvicorn running")
-            server.terminate()
-            await server.stdout.readuntil(b"the stop waits up to")
-            (home / "go").touch()
-            await until(lambda: server.returncode is not None, END_S_MAX)
+    async with serving(home, WAITING[host], program) as server:
+        server.terminate()
+        await server.stdout.readuntil(b"the stop waits up to")
+        (home / "go").touch()
+        await until(lambda: server.returncode is not None, END_S_MAX)
     assert whole_lines(home / "ledger") == ["start", "end"]
 
 
@@ -108,9 +127,8 @@ async def test_a_web_server_waits_for_its_job(home: Path, host: str) -> None:
 async def test_a_web_server_that_does_not_wait(home: Path, case: str) -> None:
     """Goal: a developer's server, or a short timeout, ends the job. How: it never ends itself."""
     command, number = QUICK[case]
-    async with running(*command, cwd=home) as server, asyncio.timeout(END_S_MAX):
-        await until(lambda: whole_lines(home / "ledger"), END_S_MAX)
-        server.send_signal(number)
+    async with serving(home, command) as server:
+        (os.killpg if number == signal.SIGINT else os.kill)(server.pid, number)
         assert b"the stop waits" not in await server.stdout.readuntil(b"interrupts a job")
 
 

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final
 
 from restate_node.client.host.recycling import RequestLimit
 from restate_node.client.host.stop_signals import interrupt_handler
+from restate_node.client.host.witness_client import WITNESS
 
 KILL_MARGIN_S: Final = 2.0
 """Steps are given up this long before the server would kill the process, which is a crash."""
@@ -47,15 +48,16 @@ class WebServer:
 
     @classmethod
     def request_wait_s(cls) -> float:
-        """The time for a request in the present stop. 0 if no server stops, or if it reloads code
-        for a developer.
+        """The time for a request in the present stop. 0 if no server stops, after Ctrl-C, and if
+        the server reloads code for a developer.
         """
         limits = {"uvicorn": _of_uvicorn, "gunicorn": _of_gunicorn, "hypercorn": _of_hypercorn}
         try:
             waits_s = (limits[package](server) for package, server in cls._found.items())
-            return min(waits_s, default=None) or _of_uwsgi()
+            wait_s = min(waits_s, default=None) or _of_uwsgi()
         except (AttributeError, TypeError, ValueError):  # Another release has other options.
             return 0.0
+        return wait_s if wait_s and not WITNESS.has_seen_ctrl_c() else 0.0
 
 
 def _of_uvicorn(server: Any) -> float:

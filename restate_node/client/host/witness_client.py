@@ -56,15 +56,21 @@ class WitnessClient:
 
     def last_signal_s(self) -> float:
         """The time of the last stop signal, by `time.monotonic`."""
+        return self._ask()[0]
+
+    def has_seen_ctrl_c(self) -> bool:
+        return self._ask()[1]
+
+    def _ask(self) -> tuple[float, bool]:
         with self._asking:
             if self._channel is None:
-                return -inf
+                return -inf, False
             with suppress(OSError, struct.error):
                 self._channel.send(b"?", getattr(_socket, "MSG_NOSIGNAL", 0))
-                return witness.ANSWER.unpack(self._channel.recv(witness.ANSWER.size))[0]
+                return witness.ANSWER.unpack(self._channel.recv(witness.ANSWER.size))
             logger.warning(NO_WITNESS, "the helper process that notes signals has ended")
             self._close()
-            return -inf
+            return -inf, False
 
     def _close(self) -> None:
         if self._channel is not None:
