@@ -56,6 +56,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/client/api/open_nodes.py": "the clock of a user's program",
     "restate_node/tasks/job.py": "it times a wait, without a loop",
     "restate_node/tools/ctl/settings.py": "it waits for a socket, before the loop runs",
+    "restate_node/tasks/django/outbox.py": "it times a transaction, without a loop",
     "restate_node/tasks/job_log.py": "it times a job, also in a thread",
     "restate_node/client/api/worker_cli.py": "its last deadline must not need the loop",
     "restate_node/tasks/job_process.py": "it times a process, without a loop",

@@ -11,8 +11,8 @@ so a second send does nothing. No query here sends a signal of Django, whose rec
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -21,7 +21,7 @@ from typing import Any, ClassVar, Final, cast
 from uuid import UUID, uuid4
 
 import restate
-from django.db import Error, connections
+from django.db import OperationalError, connections
 from django.db.models.functions import Now
 
 from restate_node.embedding import ConfigurationError, NotSentError, OutcomeUnknownError
@@ -35,6 +35,12 @@ from restate_node.tasks.stored_jobs import StoredJob
 
 CALLER_S: Final = 2.0
 """How long workers leave a new row to its caller."""
+CLAIM_S: Final = 15.0
+"""How long others leave a row to the process that has claimed it."""
+SQLITE_LOCKED: Final = (
+    "A job in a transaction is a write. SQLite lets that wait for other writers only with "
+    "'transaction_mode': 'IMMEDIATE' in the OPTIONS of the database."
+)
 TABLE: Final = "restate_node_outbox"
 
 _with_table: Final = set[tuple[str, str]]()
@@ -47,31 +53,26 @@ class OutboxJob:
     _outages: ClassVar[int] = 0
     """How often a send at a commit has found the node unavailable."""
 
-    def __init__(self, connection: Any, request: JobRequest) -> None:
+    def __init__(self, connection: Any, request: JobRequest, *, needs_id: bool) -> None:
         """Store the job. Raises ConfigurationError without the table, and the errors of `ask`."""
         if not has_table(connection):
             raise ConfigurationError(NO_OUTBOX.format(connection.alias))
         self._alias: str = connection.alias
         self._request = replace(request, key=uuid4().hex) if request.key is None else request
         self._row, self._outages_before = uuid4(), OutboxJob._outages
-        self._id: str | None = None
         self.is_sent = False
+        # The node is asked first: if it fails no row is left, and while it waits no lock is held.
+        self.id = ask(partial(node_calls.id_of, self._request)) if needs_id else ""
         stored = ask(partial(stored_jobs.encode, self._request))
+        self._stored_s = time.monotonic()
         name, due = request.name or str(request.task), from_now(CALLER_S)
         row = OutboxRow(id=self._row, task=name, due_at=due, **stored._asdict())
-        rows(self._alias).bulk_create([row])
-
-    @property
-    def id(self) -> str:
-        """The id of the job. Before the send, this asks the node, and raises its errors."""
-        if self._id is None:
-            try:
-                self._id = ask(partial(node_calls.id_of, self._request))
-            except BaseException:
-                with suppress(Error):  # The caller may catch the error, and commit.
-                    delete(self._alias, [self._row])
-                raise
-        return self._id
+        try:
+            rows(self._alias).bulk_create([row])
+        except OperationalError as error:
+            if "database is locked" in str(error):
+                error.add_note(SQLITE_LOCKED)
+            raise
 
     def send_at_commit(self, then: Callable[[], object] = lambda: None) -> None:
         """Send the job at the commit, and call `then`.
@@ -111,13 +112,23 @@ class OutboxJob:
         if self.is_sent or self._outages_before < OutboxJob._outages:
             return  # A commit with many jobs waits for an outage only once.
         try:
-            self._send(partial(node_calls.send, self._request))
+            if self._claim():
+                self._send(partial(node_calls.send, self._request))
         except Exception as error:
             OutboxJob._outages += is_outage(error)
             logger.warning("a job of %s is left to a worker: %r", self._request.task, error)
 
+    def _claim(self) -> bool:
+        """Whether the row is still this caller's. After a long transaction, a worker may have sent
+        the job, and the node may even have forgotten its key.
+        """
+        if time.monotonic() < self._stored_s + CALLER_S / 2:
+            return True
+        unclaimed = rows(self._alias).filter(id=self._row, claim=None)
+        return bool(unclaimed.update(claim=uuid4(), due_at=from_now(CLAIM_S)))
+
     def _send(self, call: NodeCall[str]) -> None:
-        self._id, self.is_sent = ask(call), True
+        self.id, self.is_sent = ask(call), True
         delete(self._alias, [self._row])
 
 

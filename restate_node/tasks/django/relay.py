@@ -38,7 +38,6 @@ NO_TABLE_POLL_S: Final = 30.0
 BATCH_ROWS_MAX: Final = 500
 BATCH_BYTES_MAX: Final = 16 * 1024 * 1024
 SEND_S_MAX: Final = 10.0
-CLAIM_S: Final = 15.0
 REFUSED_PAUSE_S: Final = 60.0
 """The pause before a row is sent again whose fault is not an outage of the node."""
 REFUSED: Final = "a job of %s stays in the row %s of the table %s, and is tried each minute: %s"
@@ -90,7 +89,7 @@ def _claim(alias: str) -> list[Any] | None:
         return []
     before = accumulate((size for _, size in found), initial=0)
     ids = [one for (one, _), size in zip(found, before, strict=False) if size < BATCH_BYTES_MAX]
-    until = outbox.from_now(CLAIM_S)
+    until = outbox.from_now(outbox.CLAIM_S)
     due.filter(id__in=ids).update(claim=claim, due_at=until, attempts=F("attempts") + 1)
     claimed = outbox.rows(alias).filter(id__in=ids, claim=claim)
     fields = "id", "task", "request", "has_codec", "error"

@@ -3,16 +3,17 @@
 import asyncio
 import io
 import json
+import sqlite3
 import time
 from base64 import b85decode, b85encode
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from uuid import uuid4
 
 import pytest
 import restate
 from asgiref.sync import async_to_sync
 from django.core.management import call_command
-from django.db import connection, connections, transaction
+from django.db import OperationalError, connection, connections, transaction
 from django.db.models.signals import post_delete, post_save
 from django.dispatch import Signal
 from django.test import TestCase, override_settings
@@ -46,6 +47,7 @@ class Codec(restate.JournalValueCodec):
 def site():
     migrate()
     relay.POLL_S = outbox.CALLER_S = relay.REFUSED_PAUSE_S = 0.05
+    outbox.CLAIM_S = 2
     with restate_node.embedded(None, HOME / "data"):
         yield
     connections.close_all()
@@ -124,6 +126,33 @@ def test_a_commit_waits_for_an_outage_once_and_raises_nothing():
     assert (runs("outage"), second.status()) == (0, None)
 
 
+def test_the_caller_skips_a_row_that_a_worker_has_taken():
+    def until_worker_has_sent():
+        with worker():
+            wait(lambda: not left())
+        assert jobs.job(job.id).cancel()  # That frees its key.
+
+    with transaction.atomic():
+        transaction.on_commit(until_worker_has_sent)
+        job = ship.using(after_s=3600).delay("taken")
+    assert not sent(job)
+
+
+def test_a_locked_sqlite_names_its_option():
+    with closing(sqlite3.connect(HOME / "other.db")) as writer, transaction.atomic(using="other"):
+        left("other")
+        writer.execute("begin immediate")
+        with pytest.raises(OperationalError, match="IMMEDIATE"):
+            ship.delay("locked")
+
+
+def test_a_database_that_may_not_have_the_table():
+    made = []
+    with transaction.atomic(using="bare"):
+        transaction.on_commit(lambda: made.append(ship.delay("bare")), "bare")
+    assert sent(made[0])
+
+
 def test_a_delay_that_raises_leaves_no_job():
     with outage("id_of"), transaction.atomic():
         with pytest.raises(NotSentError):
@@ -178,7 +207,7 @@ def test_several_open_transactions():
 
 
 def test_without_the_table():
-    remedy = r"INSTALLED_APPS.*migrate --database \w+.*using\(on_commit=False\)"
+    remedy = r"INSTALLED_APPS.*migrate --database \w+.*0001_initial.*using\(on_commit=False\)"
     for send in (ship.delay, ship.delay_on_commit):
         with transaction.atomic(using="bare"), pytest.raises(ConfigurationError, match=remedy):
             send("no table")
