@@ -56,6 +56,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/client/api/open_nodes.py": "the clock of a user's program",
     "restate_node/tasks/job.py": "it times a wait, without a loop",
     "restate_node/tools/ctl/settings.py": "it waits for a socket, before the loop runs",
+    "restate_node/tasks/django/outbox.py": "it times a transaction, without a loop",
     "restate_node/tasks/job_log.py": "it times a job, also in a thread",
     "restate_node/client/api/worker_cli.py": "its last deadline must not need the loop",
     "restate_node/tasks/job_process.py": "it times a process, without a loop",
@@ -119,6 +120,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/client/api/worker_cli.py": "a step in a thread must not hold up its end",
     "restate_node/client/connection/socket_pipe.py": "pings go on while the loop is blocked",
     "restate_node/client/host/web_servers.py": "only the main thread can handle signals",
+    "restate_node/tasks/django/relay.py": "the queries of Django block, and must delay no exit",
 }
 
 OWNERS = {
