@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 import restate
@@ -32,6 +33,7 @@ def test_calls_that_wait_for_a_worker_are_postponed(cancels: bool) -> None:
     @parent.handler()
     async def spread(ctx: restate.Context) -> None:
         calls = [ctx.service_call(one, number) for number in range(CALLS)]
+        await ctx.sleep(timedelta(seconds=1))  # The SDK sends the calls when the handler waits.
         await asyncio.sleep(4 * STEP_S)
         if cancels:
             await restate.gather(*calls)
@@ -43,7 +45,7 @@ def test_calls_that_wait_for_a_worker_are_postponed(cancels: bool) -> None:
         caller = await world.connect(None)
         invocation = await send(caller, "/Parent/spread")
         await until(lambda: len(sent) == SLOTS)
-        await asyncio.sleep(1)
+        await asyncio.sleep(2)
         await caller.run(caller.node.admin("PATCH", f"/invocations/{invocation}/cancel"))
         await asyncio.sleep(POSTPONED_MS_MIN / 1000 - 1)
         assert len(sent) == SLOTS
