@@ -256,7 +256,7 @@ async def test_a_kept_call_with_other_bytes_is_not_made(restate: Cluster) -> Non
     """Goal: only a further flag pays for it again."""
     sent = await failed(restate, with_nonce, "first")
     await sent.retry(keep=[PROCESS])
-    with pytest.raises(HandlerFailed, match="retry with --repeat Model/process"):
+    with pytest.raises(HandlerFailed, match=r"retry inv_.* with --repeat Model/process"):
         await sent.attach()
     await restate.time.advance(3 * DAY)
     assert paid["nonce.0"] == 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import timedelta
 
 import pytest
 import restate
@@ -19,7 +18,7 @@ CALLS, SLOTS, STEP_S = 60, 2, 5
 
 @pytest.mark.parametrize("cancels", [True, False])
 def test_calls_that_wait_for_a_worker_are_postponed(cancels: bool) -> None:
-    """Goal: none begins while the caller is slow, and all run if it does not cancel them."""
+    """Goal: none begins. If the caller has no worker to cancel them, all run after a minute."""
     parent, mail, sent = restate.Service("Parent"), restate.Service("Mail"), list[int]()
 
     async def deliver(number: int) -> None:
@@ -32,20 +31,18 @@ def test_calls_that_wait_for_a_worker_are_postponed(cancels: bool) -> None:
 
     @parent.handler()
     async def spread(ctx: restate.Context) -> None:
-        calls = [ctx.service_call(one, number) for number in range(CALLS)]
-        await ctx.sleep(timedelta(seconds=1))  # The SDK sends the calls when the handler waits.
-        await asyncio.sleep(4 * STEP_S)
-        if cancels:
-            await restate.gather(*calls)
+        await restate.gather(*(ctx.service_call(one, number) for number in range(CALLS)))
 
     async def scenario(world: WorkerWorld) -> None:
         await world.cluster()
-        await world.connect(restate.app([parent]), name="parent")
+        worker = await world.connect(restate.app([parent]), name="parent")
         await world.connect(restate.app([mail]), name="mail", slots=SLOTS)
         caller = await world.connect(None)
         invocation = await send(caller, "/Parent/spread")
         await until(lambda: len(sent) == SLOTS)
         await asyncio.sleep(2)
+        if not cancels:
+            worker.kill()
         await caller.run(caller.node.admin("PATCH", f"/invocations/{invocation}/cancel"))
         await asyncio.sleep(POSTPONED_MS_MIN / 1000 - 1)
         assert len(sent) == SLOTS

@@ -22,6 +22,7 @@ from restate_node.types.execution.invocations import (
     Invocation,
     Origin,
     RawInvocationId,
+    id_text,
     partition_key_of_id,
     raw_id,
 )
@@ -109,7 +110,8 @@ def objection_to_call(
     return Failure(
         412,
         f"the retry has stopped before a call of {name} whose input differs from those that were "
-        f"kept. To make such calls, and perhaps pay twice, retry with --repeat {name}",
+        f"kept. To make such calls, and perhaps pay twice, retry {id_text(invocation)} "
+        f"with --repeat {name}",
     )
 
 
