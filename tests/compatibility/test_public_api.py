@@ -9,8 +9,6 @@ import pytest
 from tests.compatibility.public_api import public_api
 
 RECORDED = Path(__file__).with_name("public_api_0.14.0.txt")
-REMOVED = ["codes of findings: nodes-port-open"]
-"""Only a node of 0.13.0 could cause this finding."""
 
 
 @pytest.mark.medium
@@ -23,4 +21,4 @@ def test_the_public_api_of_the_last_release_is_there() -> None:
         missing += [owner] * (owner not in today)
         missing += [f"{owner}: {name}" for name in set(names.split()) - today.get(owner, set())]
     assert "--dry-run" in today["restatectl invocations purge"]
-    assert missing == REMOVED
+    assert missing == []

@@ -237,6 +237,18 @@ def releases(cluster: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
+def side_doors(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if nodes := [n for n, answer in cluster.answers.items() if answer.security.has_side_door]:
+        yield FindingCode.NODES_PORT_OPEN.finding(
+            Severity.WARNING,
+            node_ids(nodes),
+            f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
+            "can do everything without a token.",
+            (f"N{node} is at {cluster.nodes[node].address}" for node in sorted(nodes)),
+            Remediation("Set cluster-secret on all nodes, restart them, and then run", WAIT),
+        )
+
+
 def mounted_files(cluster: ClusterAnalysis) -> Iterator[Finding]:
     files = [
         (node, path, is_replaced)
@@ -307,6 +319,7 @@ RULES: Final = (
     options,
     pending_restarts,
     releases,
+    side_doors,
     mounted_files,
     open_ports,
     idle_cores,

@@ -489,6 +489,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "warning file-mounted-alone",
         "/t",
     ),
+    ([node(2, security=f.SecurityFacts(has_side_door=True))], "warning nodes-port-open", "secret"),
     ([node(2, awaiting_restart=("bind-port",))], "note restart-pending", "bind-port"),
     ([node(1, frozen_leaders={2: 3})], "warning leader-frozen", "leadership unfreeze 2"),
     ([lambda facts: replace(facts, layout=None)], "error not-joined", "majority"),
