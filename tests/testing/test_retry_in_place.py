@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 from collections import Counter
 from datetime import timedelta
@@ -213,6 +214,14 @@ async def test_a_fan_out_pays_only_for_its_failures(restate: Cluster, shape) -> 
     assert (await sent.attach(), twice()) == (PIECES, ["1", "3"])
     with pytest.raises(NotPossible, match="has not failed"):
         await sent.retry()
+
+
+async def test_two_retries_at_once_pay_once(restate: Cluster) -> None:
+    """Goal: both plan from the same failure, and only one of the plans is applied."""
+    sent = await failed(restate, gather, "1")
+    ends = await asyncio.gather(sent.retry(), sent.retry(), return_exceptions=True)
+    assert sum(isinstance(one, NotPossible) for one in ends) == 1
+    assert (await sent.attach(), twice(), paid["1"]) == (PIECES, ["1"], 2)
 
 
 async def test_a_running_callee_is_awaited(restate: Cluster) -> None:

@@ -8,7 +8,7 @@ from playwright.sync_api import Page, expect
 
 from tests.process.node_processes import NodeProcess
 from tests.process.sdk_services import serve_here
-from tests.process.test_retries import Pipeline
+from tests.process.test_retry_commands import Pipeline
 from tests.web_ui.shop import register, send
 from tests.web_ui.steps import MARKUP, auth, confirm, press, see
 

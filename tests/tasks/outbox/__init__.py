@@ -1,1 +1,1 @@
-"""The site and the programs of `test_outbox`."""
+"""The site and the programs of `test_django_outbox`."""

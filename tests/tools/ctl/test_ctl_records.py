@@ -18,6 +18,7 @@ from restate_node.tools.ctl.output.record_rows import RecordFormatter, record_li
 from restate_node.tools.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.types.execution.invocations import CappedRetention
 from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.retries import MadeCall
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
 from restate_node.types.wal import Command, EnqueueStatePatch, Envelope, PatchState
@@ -59,6 +60,10 @@ def serving(*answers: LogStretch | Refusal, tail: int = 100) -> Operable:
 def example(kind: inspect.Type, choice: int) -> Any:
     """A value of any type in a record. All bytes are the secret, and all texts are hostile."""
     match kind:
+        case inspect.StructType(cls=cls) if cls is MadeCall:  # its plan contains such calls
+            return MadeCall(
+                example(kind.fields[0].type, choice), anew=example(kind.fields[2].type, choice)
+            )
         case inspect.StructType() | inspect.DataclassType() | inspect.NamedTupleType():
             return kind.cls(**{field.name: example(field.type, choice) for field in kind.fields})
         case inspect.UnionType():
@@ -71,7 +76,7 @@ def example(kind: inspect.Type, choice: int) -> Any:
         case inspect.VarTupleType():
             return (example(kind.item_type, choice),)
         case inspect.DictType():
-            return {OBEYED: example(kind.value_type, choice)}
+            return {example(kind.key_type, choice): example(kind.value_type, choice)}
         case inspect.EnumType():
             return next(iter(kind.cls))
         case inspect.LiteralType():

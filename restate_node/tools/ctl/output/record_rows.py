@@ -53,7 +53,7 @@ ITEMS_MAX: Final = 20
 all."""
 
 _INVOCATION_IDS: Final = frozenset(
-    ["id", "invocation", "waiter", "new_invocation", "restarted_from"]
+    ["id", "invocation", "waiter", "new_invocation", "restarted_from", "callee"]
 )
 _OTHER_IDS: Final = frozenset(["ticket", "producer"])
 _ONLY_IN_JSON: Final = re.compile(
@@ -136,6 +136,9 @@ class RecordFormatter:
                 return self._struct(value)
             case tuple() | list():
                 return self._items(name, cast("Sequence[Any]", value))
+            case dict() if name == "open":  # the commands of a retry, by their entry
+                commands = cast("Mapping[int, Any]", value).items()
+                return [{"entry": entry, "call": self._value("", call)} for entry, call in commands]
             case dict():  # the state of a key, whose names must not count as those of fields
                 state = cast("Mapping[str, bytes]", value)
                 return [{"key": key} | self._content(content) for key, content in state.items()]

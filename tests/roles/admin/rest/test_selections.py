@@ -11,7 +11,8 @@ from msgspec.structs import asdict
 
 from restate_node.client.api import invocations
 from restate_node.protocol.partition.invocations.stages import STAGES
-from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _needed
+from restate_node.roles.admin.rest.batch_selection import narrowed
+from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _RULES
 from restate_node.types.execution.batches import BatchAction, BatchRequest
 from restate_node.types.execution.invocation_filters import (
     SelectedRow,
@@ -66,7 +67,7 @@ def test_both_forms_select_the_same() -> None:
     engine.from_arrow(table, "invocations")
     conditions = [
         *(selection.condition() for selection in SELECTIONS),
-        *(_needed(BatchRequest(action, Selection())) for action in BatchAction),
+        *(narrowed(BatchRequest(one, Selection()), _RULES[one].needed) for one in BatchAction),
         _HANDLED_CALLEES,
     ]
     for condition in conditions:

@@ -122,6 +122,8 @@ COMMANDS = (
     command("workers unpin", CHECKED_SWAP, "versions", "jobs"),
     *(command(f"invocations {verb}", BATCH, subject, subject)
       for verb, subject in (*SUBJECTS.items(), ("restart", "<done>"), ("purge", "<done>"))),
+    Writer("invocations retry", "the partition compares the completion that was planned for",
+           tested_in="tests/testing/test_retry_in_place.py"),
     *(Writer(f"tokens {verb}", "a lock on the file's directory",
              tested_in="tests/access/test_token_commands.py") for verb in ("create", "revoke")),
     Writer("provision", "only one request founds the cluster; the other compares its flags",
@@ -168,6 +170,7 @@ ROUTES = (
     *(route(f"PATCH {ONE}/{verb}", IN_PARTITION, SUBJECTS.get(verb, "<done>"),
             f"/invocations/{SUBJECTS.get(verb, '<done>')}/{verb}") for verb in VERBS),
     *(Writer(f"POST {MANY}/{verb}", f"it runs `PATCH {ONE}/{verb}` for each id") for verb in VERBS),
+    Writer(f"PATCH {ONE}/retry", "the code of `invocations retry`"),
     Writer(f"POST {ONE}/signals/{{signal}}", BLIND),
     route(f"DELETE {ONE}", BLIND, "<open>", "/invocations/<open>?mode=kill"),
     Writer("POST /internal/batches/apply", "the second half of the commands `invocations …`"),
