@@ -95,6 +95,7 @@ def test_a_restored_run_is_retried(tmp_path, nodes, retries_before: int) -> None
     old.ctl_json("backup", "create")
     old.kill()
     nodes.append(new := NodeProcess(tmp_path, "new", ["auto-provision = false"]).start())
+    eventually(lambda: "restatectl provision" in new.log.read_text(), 60, "the node's port", [new])
     new.ctl_json("restore", "--from", url, "-n", "4")
     retry = "invocations", "retry", "--service", "Document", *KEEP, "--yes"
     assert "Retried 1 of 1" in new.wait_ready().ctl(*retry).out

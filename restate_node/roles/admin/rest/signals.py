@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from starlette.requests import Request
@@ -35,7 +35,12 @@ class SignalRoutes:
     def __init__(self, controls: InvocationControl) -> None:
         self._controls = controls
 
-    @serves("POST /invocations/{invocation}/signals/{signal}", {202: None}, role=AccessRole.OPERATE)
+    @serves(
+        "POST /invocations/{invocation}/signals/{signal}",
+        {202: None},
+        role=AccessRole.OPERATE,
+        body=Any,
+    )
     async def send_invocation_signal(self, request: Request) -> Response:
         """Resolve a signal with the body, or reject it."""
         invocation = parse_invocation(request.path_params["invocation"])

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.roles.admin.rest import batches
+from restate_node.roles.admin.rest import batch_selection, batches
 from restate_node.testing import cluster
 from restate_node.types.execution.batches import APPLY_PATH, PLAN_PATH
 from tests.roles.admin.rest.test_openapi import Tour
@@ -37,7 +37,8 @@ async def test_each_invocation_has_its_own_outcome() -> None:
 @pytest.mark.parametrize("action", ["cancel", "kill"])
 async def test_a_stop_takes_the_holder_last(action: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: also if one batch cannot take all calls. How: batches of three, for five calls."""
-    monkeypatch.setattr(batches, "SELECTED_MAX", 3)
+    for module in (batches, batch_selection):
+        monkeypatch.setattr(module, "SELECTED_MAX", 3)
     async with cluster() as restate:
         await restate.register(APP)
         tour = await asyncio.to_thread(Tour, restate.admin_url)
