@@ -27,7 +27,12 @@ from benchmarks.common.markdown import figure, markdown_table, ratios
 from benchmarks.common.workplace import workplace
 
 JOBS: Final = 2000
-TASKS: Final = {"plain": "two numbers", "rows": "100 rows", "limited": "time limit"}
+TASKS: Final = {
+    "plain": "two numbers",
+    "rows": "100 rows",
+    "limited": "time limit",
+    "reused": "time limit, `reuse_process`",
+}
 OURS: Final = "Tasks on an embedded node"
 CELERY: Final = "Celery on Redis"
 COLUMNS: Final = {

@@ -14,7 +14,7 @@ app = celery.Celery(broker=f"redis+socket://{HOME}/redis", backend=f"redis+socke
 app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
 plain = app.task(name="plain")(job_bodies.add)
 rows = app.task(name="rows")(job_bodies.count_rows)
-limited = app.task(name="limited", time_limit=60)(job_bodies.add)
+limited = reused = app.task(name="limited", time_limit=60)(job_bodies.add)
 
 
 def open_queue() -> list[int]:

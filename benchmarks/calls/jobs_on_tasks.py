@@ -13,8 +13,13 @@ plain = jobs.task(job_bodies.add)
 rows = jobs.task(job_bodies.count_rows)
 
 
-@jobs.task(time_limit_s=60, reuse_process=True)
+@jobs.task(time_limit_s=60)
 def limited(first: int, second: int) -> int:
+    return job_bodies.add(first, second)
+
+
+@jobs.task(time_limit_s=60, reuse_process=True)
+def reused(first: int, second: int) -> int:
     return job_bodies.add(first, second)
 
 

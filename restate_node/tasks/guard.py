@@ -1,17 +1,22 @@
-"""A program that is the parent of a job's process, and ends it with all its descendants.
+"""The fork server of jobs: a program that imports the library once, and forks a guard per job.
 
-    python guard.py LIFELINE CHANNEL WORKER_PID
+    python guard.py REQUESTS WORKER_PID
 
-It needs neither the job's GIL nor a living worker. It kills the job when the socket LIFELINE
-closes, or when the worker dies. It writes the job's exit code there when no descendant is left. On
+    worker ─ lifeline, channel ─▶ server ─ fork ─▶ guard ─ fork ─▶ the job's process
+
+A guard ends the job's process with all its descendants. It needs neither the job's GIL, nor a
+living worker or server. It writes one byte to the lifeline when it starts, and the job's exit code
+when no descendant is left. It kills the job when the lifeline closes, or when the worker dies. On
 Linux, it adopts each orphan, so it also finds those that have left its process group.
 
-It imports only the standard library before the fork, so the job inherits no thread and no lock.
+The server imports no code of the user, so a job inherits no thread, no lock and no connection.
+`fork_server` is the worker's side.
 """
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import json
 import os
 import select
@@ -19,32 +24,90 @@ import signal
 import socket
 import sys
 import threading
+import time
 from contextlib import suppress
-from importlib import import_module
+from importlib import import_module, invalidate_caches
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 POLL_S: Final = 0.05
+IDLE_S_MAX: Final = 60
+"""How long the server, or a process that is reused, waits for a further job."""
 PR_SET_CHILD_SUBREAPER: Final = 36
+JOB_MAIN: Final = "restate_node.tasks.process_main"
 
 
-def main(lifeline: int, channel: int, worker: int) -> None:
+def main(requests: socket.socket, worker: int) -> None:
     # systemd signals all processes of a unit, but only the worker decides when its jobs end.
     signal.signal(signal.SIGTERM, _ignore)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit code is kept.
+    requests.setblocking(True)  # Under gevent, the worker makes no blocking sockets.
+    with requests.makefile("rb", buffering=0) as stream:  # A buffer would take the first request.
+        sys.path[:] = json.loads(stream.readline())
+    if sys.platform == "linux":  # The system libraries of macOS are not safe to load before a fork.
+        import_module(JOB_MAIN)
+        gc.freeze()  # A collection in a fork would copy the pages that they share.
+    _serve(requests, worker)
+    os._exit(0)
+
+
+def _serve(requests: socket.socket, worker: int) -> None:
+    """Fork a guard for each request, until the worker dies or needs this server no longer."""
+    lifelines, poll = dict[int, socket.socket](), select.poll()
+    poll.register(requests, select.POLLIN)
+    is_open, used_s = True, time.monotonic()
+    while os.getppid() == worker:
+        if poll.poll(POLL_S * 1000):
+            if not (ends := socket.recv_fds(requests, 1, 2)[1]):
+                is_open = False
+                poll.unregister(requests)
+            elif (guard := os.fork()) == 0:
+                for other in (requests, *lifelines.values()):
+                    other.close()
+                _guard(ends[0], ends[1], worker)
+            else:
+                lifelines[guard] = socket.socket(fileno=ends[0])
+                os.close(ends[1])
+        while lifelines and (guard := os.waitpid(-1, os.WNOHANG)[0]):
+            if guard in lifelines:
+                with suppress(OSError):  # A guard that was killed has left its job behind.
+                    os.killpg(guard, signal.SIGKILL)
+                _cut(lifelines.pop(guard))
+        if lifelines:
+            used_s = time.monotonic()
+        elif not is_open or time.monotonic() > used_s + IDLE_S_MAX:
+            break
+    for lifeline in lifelines.values():
+        _cut(lifeline)
+
+
+def _cut(lifeline: socket.socket) -> None:
+    """Close a lifeline for the guard and the worker, even if a fork of the worker has a copy."""
+    with lifeline, suppress(OSError):
+        lifeline.shutdown(socket.SHUT_RDWR)
+
+
+def _guard(lifeline: int, channel: int, worker: int) -> NoReturn:
+    os.setpgid(0, 0)
     adopt_orphans()
+    try:
+        os.write(lifeline, b"\0")
+    except OSError:  # The worker waits no longer.
+        os._exit(0)
     if (job := os.fork()) == 0:
         os.close(lifeline)
         _let_sigterm_end_forks()
         os.set_inheritable(channel, False)
-        stream = socket.socket(fileno=channel).makefile("rwb")
-        sys.path[:] = json.loads(stream.readline())["path"]
-        import_module("restate_node.tasks.process_main").serve(channel, stream, adopt_orphans)
+        os.set_blocking(channel, True)
+        invalidate_caches()  # The server has listed the directories of `sys.path`.
+        import_module(JOB_MAIN).serve(channel, adopt_orphans)
     os.close(channel)
     threading.Thread(target=_kill_when_asked, args=(job, lifeline, worker), daemon=True).start()
     while (ended := os.wait())[0] != job:
         pass
     with suppress(OSError):
+        os.waitpid(-1, os.WNOHANG)  # It raises if no child is left, which saves the scan.
         while orphans := _children():
             for pid in orphans:
                 os.kill(pid, signal.SIGKILL)
@@ -52,6 +115,7 @@ def main(lifeline: int, channel: int, worker: int) -> None:
     with suppress(OSError):
         os.write(lifeline, str(os.waitstatus_to_exitcode(ended[1])).encode())
     os.killpg(0, signal.SIGKILL)
+    os._exit(1)
 
 
 def adopt_orphans() -> None:
@@ -87,12 +151,14 @@ def _let_sigterm_end_forks() -> None:
 def _kill_when_asked(job: int, lifeline: int, worker: int) -> None:
     """Kill the job's process when the worker closes the `lifeline` socket, or exits.
 
-    The socket alone would not show the exit, because a fork of the worker may keep it open.
+    A fork of the worker may keep the socket open. The server then cuts it, but may have died, too.
     """
     poll = select.poll()
     poll.register(lifeline, select.POLLIN)
-    while os.getppid() == worker and not poll.poll(POLL_S * 1000):
-        pass
+    with suppress(ProcessLookupError):
+        while not poll.poll(POLL_S * 1000):
+            with suppress(PermissionError):
+                os.kill(worker, 0)
     with suppress(ProcessLookupError):
         os.kill(job, signal.SIGKILL)
 
@@ -108,4 +174,4 @@ def _children() -> list[int]:
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main(socket.socket(fileno=int(sys.argv[1])), int(sys.argv[2]))

@@ -6,22 +6,20 @@ A fork of the worker would inherit the locks and the database connections of its
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import pickle
+import select
 import signal
 import socket
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from contextvars import copy_context
 from functools import partial
 from io import BufferedReader, RawIOBase
-from pathlib import Path
 from queue import Empty, SimpleQueue
 from types import ModuleType
 from typing import Any, Final
@@ -29,21 +27,24 @@ from typing import Any, Final
 import restate
 
 import restate_node
-from restate_node.client.host.helper_processes import interpreter
 from restate_node.tasks.errors import CodeChangedError, JobProcessError
 from restate_node.tasks.execution import TaskFunction
+from restate_node.tasks.fork_server import ForkServer
+from restate_node.tasks.guard import POLL_S
 from restate_node.tasks.node_access import NodeCall, ask
 from restate_node.tasks.process_messages import Call, Ended, Order, Outcome, Started, outcome_of
 from restate_node.tasks.records import JobAttempt
 
-POLL_S: Final = 0.05
 START_S_MAX: Final = 300
+SERVERS_MAX: Final = 3
+"""How many fork servers may end before one has started the process of a job."""
 LAST_MESSAGE_S_MAX: Final = 1.0
 """How long to wait for the last messages of a process that has ended."""
 
 _LOADED_AT_S: Final = time.time()
 _idle: Final[dict[int, list[_JobProcess]]] = {}
 """The processes that wait for a further job, by their worker's id: a fork must not use them."""
+_servers: Final[dict[int, ForkServer]] = {}
 
 
 def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: bool) -> str:
@@ -55,7 +56,7 @@ def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: 
     order, idle = _order(function, attempt, reuses), _idle.setdefault(os.getpid(), [])
     while True:
         former = _newest(idle) if reuses else None
-        process = former or _JobProcess()
+        process = former or _new_process(function)
         try:
             talk = process.run(order, limit_s)
         except BaseException:
@@ -68,14 +69,44 @@ def run(function: TaskFunction, attempt: JobAttempt, limit_s: float, *, reuses: 
         has_started = talk.started_s is not None
         if former is not None and not has_started and talk.ended is None:
             continue  # It had ended while idle.
-        if not has_started and (file := _changed_file()) is not None:
-            raise CodeChangedError(
-                f"a new process cannot start {function.task}, and {file} has changed: "
-                "restart the worker"
-            )
+        if not has_started:
+            _check_files(function)
         if talk.ended is None:
             raise JobProcessError(f"the process of the job has ended {how}")
         return talk.ended.outcome.unwrap()
+
+
+def _new_process(function: TaskFunction) -> _JobProcess:
+    server = _servers.setdefault(os.getpid(), ForkServer())
+    check = partial(_check_wait, time.monotonic() + START_S_MAX)
+    for _ in range(SERVERS_MAX):
+        with ExitStack() as sockets:
+            lifeline, its_lifeline = map(sockets.enter_context, socket.socketpair())
+            channel, its_channel = map(sockets.enter_context, socket.socketpair())
+            if server.fork(lifeline, [its_lifeline.fileno(), its_channel.fileno()], check):
+                sockets.pop_all()
+                its_lifeline.close()
+                its_channel.close()
+                return _JobProcess(lifeline, channel)
+    _check_files(function)
+    raise JobProcessError("the process of the job cannot start: see the output of the worker")
+
+
+def _check_wait(start_end_s: float) -> None:
+    """Raise if the job is cancelled, or if its process should have started by now."""
+    if restate_node.should_stop():
+        raise restate.TerminalError("cancelled", 409)
+    if time.monotonic() > start_end_s:
+        raise TimeoutError(f"the process of the job has not started in {START_S_MAX} s")
+
+
+def _check_files(function: TaskFunction) -> None:
+    """Raise CodeChangedError if a deploy may be the reason why a job has not started."""
+    if (file := _changed_file()) is not None:
+        raise CodeChangedError(
+            f"a new process cannot start {function.task}, and {file} has changed: "
+            "restart the worker"
+        )
 
 
 def _changed_file() -> str | None:
@@ -113,20 +144,16 @@ class _JobProcess:
     The owner MUST call `end`.
     """
 
-    def __init__(self) -> None:
-        self._lifeline, its_lifeline = socket.socketpair()
-        self._channel, its_channel = socket.socketpair()
-        with its_lifeline, its_channel:
-            self._guard = _start_guard(its_lifeline.fileno(), its_channel.fileno())
-        with suppress(OSError):  # `run` notices that the process has died.
-            self._channel.sendall(json.dumps({"path": list(map(str, sys.path))}).encode() + b"\n")
-        self._channel.settimeout(POLL_S)
+    def __init__(self, lifeline: socket.socket, channel: socket.socket) -> None:
+        self._lifeline, self._channel = lifeline, channel
+        lifeline.settimeout(None)
+        channel.settimeout(POLL_S)
 
     def run(self, order: Order, limit_s: float) -> _Conversation:
         """Wait until the job or the process ends. Raises TimeoutError, and TerminalError if the job
         is cancelled.
         """
-        talk = _Conversation(self._channel, self._guard, limit_s)
+        talk = _Conversation(self._channel, self._lifeline, limit_s)
         talk.talk(order)
         return talk
 
@@ -136,28 +163,7 @@ class _JobProcess:
             with suppress(OSError):
                 self._lifeline.shutdown(socket.SHUT_WR)
             code = int(self._lifeline.recv(16) or -signal.SIGKILL)
-            with suppress(OSError):  # The guard itself may have been killed.
-                os.killpg(self._guard.pid, signal.SIGKILL)
-            self._guard.wait()
         return f"by the signal {-code}" if code < 0 else f"with the exit code {code}"
-
-
-def _start_guard(lifeline: int, channel: int) -> subprocess.Popen[bytes]:
-    """Start a guard. SIGTERM stays blocked in the guard until it has set its handler."""
-    # Under uWSGI, `sys.executable` is the server. Elsewhere it may be a Python with an unusual
-    # name, which `interpreter` would replace or refuse.
-    python = interpreter() if "uwsgi" in sys.modules else sys.executable
-    program = [python, "-P", str(Path(__file__).with_name("guard.py"))]
-    former = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    try:
-        return subprocess.Popen(
-            [*program, *map(str, (lifeline, channel, os.getpid()))],
-            stdin=subprocess.DEVNULL,
-            pass_fds=(lifeline, channel),
-            process_group=0,
-        )
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, former)
 
 
 class _Conversation(RawIOBase):
@@ -171,11 +177,10 @@ class _Conversation(RawIOBase):
     ended: Ended | None = None
     """The last message of the job. It stays None if the process dies."""
 
-    def __init__(
-        self, channel: socket.socket, guard: subprocess.Popen[bytes], limit_s: float
-    ) -> None:
+    def __init__(self, channel: socket.socket, lifeline: socket.socket, limit_s: float) -> None:
         self._channel = channel
-        self._guard = guard
+        self._end_of_guard = select.poll()
+        self._end_of_guard.register(lifeline, select.POLLIN)
         self._limit_s = limit_s
         self._start_end_s = time.monotonic() + START_S_MAX
         self._last_message_s = math.inf
@@ -235,13 +240,10 @@ class _Conversation(RawIOBase):
     def _check(self) -> None:
         """Raise if the wait must end. EOFError means that the process has ended."""
         now_s = time.monotonic()
-        if restate_node.should_stop():
-            raise restate.TerminalError("cancelled", 409)
-        if self.started_s is None and now_s > self._start_end_s:
-            raise TimeoutError(f"the process of the job has not started in {START_S_MAX} s")
+        _check_wait(self._start_end_s if self.started_s is None else math.inf)
         if now_s > (self.started_s or math.inf) + self._limit_s:
             raise TimeoutError(f"the job was ended at its time limit of {self._limit_s:g} s")
-        if self._guard.poll() is not None:
+        if self._end_of_guard.poll(0):
             self._last_message_s = min(self._last_message_s, now_s + LAST_MESSAGE_S_MAX)
         if now_s > self._last_message_s:
             raise EOFError

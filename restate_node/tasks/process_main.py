@@ -11,6 +11,7 @@ import os
 import pickle
 import resource
 import select
+import socket
 import sys
 import threading
 from collections.abc import Callable
@@ -29,6 +30,7 @@ from restate_node.client.host.django_connections import check_connections
 from restate_node.embedding import ConfigurationError
 from restate_node.tasks.connections import closing_connections
 from restate_node.tasks.execution import TaskFunction
+from restate_node.tasks.guard import IDLE_S_MAX
 from restate_node.tasks.kept_loop import ProcessLoop
 from restate_node.tasks.node_access import ACCESS, NodeCall, Result
 from restate_node.tasks.process_messages import (
@@ -42,7 +44,6 @@ from restate_node.tasks.process_messages import (
 )
 from restate_node.tasks.records import TaskName
 
-IDLE_S_MAX: Final = 60
 GROWTH_MAX: Final = 3
 """A process takes no further job once its peak memory has grown by this factor since its
 imports.
@@ -51,10 +52,11 @@ FUNCTIONS: Final[dict[TaskName, TaskFunction]] = {}
 """The tasks with a time limit that this process has defined."""
 
 
-def serve(channel: int, stream: BufferedIOBase, adopt_orphans: Callable[[], None]) -> NoReturn:
-    """Run the jobs that the worker orders, and end the process. `stream` wraps `channel`. After
-    `adopt_orphans`, each process that a job leaves behind is a child of this one.
+def serve(channel: int, adopt_orphans: Callable[[], None]) -> NoReturn:
+    """Run the jobs that the worker orders, and end the process. After `adopt_orphans`, each process
+    that a job leaves behind is a child of this one.
     """
+    stream = socket.socket(fileno=channel).makefile("rwb")
     runner, orders = _JobRunner(stream, adopt_orphans), select.poll()
     ACCESS.relay = runner.relay
     orders.register(channel, select.POLLIN)

@@ -3,14 +3,17 @@
 import asyncio
 import multiprocessing
 import os
+import random
 import re
 import signal
 import subprocess
 import time
+from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
 from uuid import UUID
 
+import psutil
 import restate
 
 import restate_node
@@ -56,6 +59,25 @@ def in_a_process(what: str) -> int:
         case "term":
             os.killpg(0, signal.SIGTERM)
     return double.delay(4).result()
+
+
+@dataclass
+class Surroundings:
+    server: int
+    earlier_jobs: int
+    random: float
+    zone: str
+    directory: str
+
+
+earlier_jobs: list[None] = []
+
+
+@jobs.task(time_limit_s=300)
+def surroundings() -> Surroundings:
+    server, count = psutil.Process(os.getppid()).ppid(), len(earlier_jobs)
+    earlier_jobs.append(None)
+    return Surroundings(server, count, random.random(), time.tzname[0], os.getcwd())
 
 
 def hang(file: Path) -> None:
