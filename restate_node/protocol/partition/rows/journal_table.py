@@ -115,6 +115,11 @@ def journal_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[Jou
         yield decode_entry(key, value)[1]
 
 
+def entry_range(invocation: RawInvocationId, start: int, end: int) -> tuple[bytes, bytes]:
+    """The range of keys that has the journal entries `[start, end)`."""
+    return _entry_key(invocation, start), _entry_key(invocation, end)
+
+
 def read_journal(
     tables: TableReader, invocation: RawInvocationId, length: int, start: int = 0
 ) -> list[Entry]:
@@ -126,7 +131,7 @@ def read_journal(
     if length - start <= POINT_READS_MAX:
         found = (read_entry(tables, invocation, index) for index in range(start, length))
         return [entry for entry in found if entry is not None]
-    rows = rows_between(tables, _entry_key(invocation, start), _entry_key(invocation, length))
+    rows = rows_between(tables, *entry_range(invocation, start, length))
     return [decode_entry(key, value)[1].entry for key, value in rows]
 
 

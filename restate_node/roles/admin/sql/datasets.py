@@ -19,7 +19,6 @@ For invocations and state, a scan need not always read all rows:
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from operator import itemgetter
@@ -28,6 +27,7 @@ from typing import Any, Final
 from restate_node.roles.admin.sql.arrow import RecordBatch, Schema, ds, pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of, schema_of
 from restate_node.roles.admin.sql.planning.limit_pushdown import TopN
+from restate_node.roles.admin.sql.planning.plans import columns_in
 from restate_node.roles.admin.sql.planning.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction, unless_it_fails
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATE, STATUSES
@@ -55,6 +55,8 @@ class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
         self.first: TopN | None = None
         """The first rows that the query needs, if it does not need all. Set before the query runs.
         """
+        self.likely_rows = 0
+        """As `Restriction.first`, for a limit without an order. It only sizes the first pages."""
         self.is_grouped_by_key = False
         """Whether one completed invocation for each service and key is sufficient."""
         self.is_whole = False
@@ -98,8 +100,7 @@ class TableScanner:
         self._columns = list(table.names) if columns is None else columns
         self._expression = expression
         self._first = dataset.first
-        names = table.known.intersection(re.findall(r"\w+", str(expression)))
-        self._names = names.union(self._columns)
+        self._names = columns_in(table, str(expression)).union(self._columns)
 
     @property
     def projected_schema(self) -> Schema:
@@ -117,7 +118,7 @@ class TableScanner:
         with unless_it_fails():
             return self._fewer_rows(restriction)
         self._dataset.is_whole = True
-        return self._all_rows(restriction)
+        return self._all_rows(replace(restriction, first=self._dataset.likely_rows))
 
     def _fewer_rows(self, restriction: Restriction) -> Iterable[RecordBatch]:
         """Scan with a shortcut that reads fewer rows. Raises OnlyByKey if none applies."""

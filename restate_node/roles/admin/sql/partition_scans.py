@@ -63,7 +63,7 @@ def open_scan(
     """Open the scan that the restriction requests. Raises OnlyByKey."""
     reads, reading = plan_reads(table, restriction, partitions), restriction.reading
     if reading is Reading.BY_KEY:
-        return PartitionScan(read_page, reads, memory, is_exact=False)
+        return PartitionScan(read_page, reads, memory, is_exact=False, first=restriction.first)
     if not reads or any(read.reading is not reading for read in reads):
         raise OnlyByKey
     if reading in (Reading.COUNTED, Reading.COUNTED_BUT_INVOKED, Reading.ONE_OF_EACH_KEY):
@@ -99,9 +99,18 @@ class PartitionScan:
     is_narrow = True
 
     def __init__(
-        self, read_page: ReadPage, reads: list[ReadRows], memory: Reservation, *, is_exact: bool
+        self,
+        read_page: ReadPage,
+        reads: list[ReadRows],
+        memory: Reservation,
+        *,
+        is_exact: bool,
+        first: int = 0,
     ) -> None:
-        """Scan these reads. With `is_exact`, reject rows that were not read as requested."""
+        """Scan these reads. With `is_exact`, reject rows that were not read as requested. `first`
+        has the same meaning as in `Restriction`.
+        """
+        self._first = first
         self._read_page = read_page
         self._reads = [
             replace(read, rows_max=FIRST_PAGE_ROWS, row_bytes_max=ROW_BYTES_MAX) for read in reads
@@ -140,6 +149,9 @@ class PartitionScan:
         if at_once == 1:
             await self._memory.hold(row_bytes)
         asked, rest = self._reads[:at_once], self._reads[at_once:]
+        if (wanted := self._first - self._returned_rows) > 0:
+            share = FIRST_ROWS + wanted // len(asked)
+            asked = [r if r.after else replace(r, rows_max=min(r.rows_max, share)) for r in asked]
         pages = await read_pages(self._read_page, asked, is_exact=self._is_exact)
         unfinished = [
             replace(

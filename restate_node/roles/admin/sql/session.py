@@ -27,7 +27,11 @@ from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused, Query
 from restate_node.roles.admin.sql.json_calls import JsonQuery, json_query
 from restate_node.roles.admin.sql.json_functions import register
 from restate_node.roles.admin.sql.planning.count_pushdown import counted_frame
-from restate_node.roles.admin.sql.planning.limit_pushdown import first_rows, grouped_by_key
+from restate_node.roles.admin.sql.planning.limit_pushdown import (
+    first_rows,
+    grouped_by_key,
+    scan_limits,
+)
 from restate_node.roles.admin.sql.planning.plans import has_misread_filter, is_volatile
 from restate_node.roles.admin.sql.sources import unless_it_fails
 from restate_node.types.sql_table import SqlTable
@@ -119,6 +123,8 @@ def _narrow_scans(optimized: Any, datasets: Mapping[str, TableDataset]) -> None:
             datasets[name].first = first
         if (grouped := grouped_by_key(optimized)) is not None:
             datasets[grouped].is_grouped_by_key = True
+        for name, count in scan_limits(optimized):
+            datasets[name].likely_rows = count
 
 
 def _counted(frame: Any, new_context: Callable[[], Any], read: ReadTable) -> list[Any] | None:

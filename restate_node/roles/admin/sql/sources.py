@@ -60,6 +60,10 @@ class Restriction:
     is_unscoped: bool = False
     """Only rows outside of all scopes count."""
     key_prefix: str = ""
+    indexes: tuple[tuple[int, int], ...] | None = None
+    """The positions in a journal, as ascending ranges `[start, end)`."""
+    texts: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """The further columns of text, with their values."""
 
     @property
     def is_of_one_object(self) -> bool:

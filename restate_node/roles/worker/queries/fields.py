@@ -13,7 +13,7 @@ The modules `*_rows` declare the fields. `introspection` and `invocation_lists` 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, compress, repeat
@@ -139,14 +139,25 @@ class TableLayout:
     """False for a stored row that the table leaves out."""
     contents: frozenset[str] = frozenset()
     """The columns that need the pieces of a large value."""
+    verbatim: frozenset[str] = frozenset()
+    """The columns whose text is part of the stored row, so a filter can skip rows undecoded."""
 
     def needs_values(self, names: Iterable[str]) -> bool:
         """Whether the keys of the stored rows are not sufficient for these columns."""
         fields = (self.is_row, *map(self.columns.get, names))
         return any(field is not None and VALUE in field.sources for field in fields)
 
-    def select(self, batch: RowBatch, filters: Mapping[str, Container[Any]]) -> RowBatch:
+    def text_filters(self, texts: Iterable[tuple[str, Iterable[str]]]) -> dict[str, set[str]]:
+        """Those of `ReadRows.texts` that `select` can apply. Large values are read later."""
+        names = self.columns.keys() - self.contents
+        return {name: set(values) for name, values in texts if name in names}
+
+    def select(self, batch: RowBatch, filters: Mapping[str, Collection[str]]) -> RowBatch:
         """The rows of the table in which each of these columns has one of the given values."""
+        for name in self.verbatim.intersection(filters):
+            if len(filters[name]) == 1:
+                [text] = map(str.encode, filters[name])
+                batch = batch.where([row.find(text) >= 0 for row in batch[VALUE]])
         if self.is_row is not None:
             batch = batch.where(batch[self.is_row])
         for name, allowed in filters.items():

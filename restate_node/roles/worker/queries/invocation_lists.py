@@ -212,7 +212,8 @@ def _page_of(
     may_end_with: Callable[[IndexedInvocation], bool] = lambda _: True,
 ) -> Rows:
     """Read the rows of these invocations, until the page is full or late."""
-    filters = {} if request.statuses is None else {"status": request.statuses}
+    filters = {} if request.statuses is None else {"status": set(request.statuses)}
+    filters |= layout.text_filters(request.texts)
     rows: list[list[Any]] = []
     some: list[RawInvocationId] = []
 

@@ -71,7 +71,7 @@ def test_scopes_are_found() -> None:
     """Goal: a scope, or none, only if the filter demands it. How: table."""
     scope = pc.field("scope")
     for expression, restriction in [
-        (scope == text("s"), Restriction(scopes=frozenset({"s"}))),
+        (scope == text("s"), Restriction(scopes=frozenset({"s"}), texts=(("scope", ("s",)),))),
         (scope.is_null(), Restriction(is_unscoped=True)),
         (scope.is_null() | (scope == text("s")), Restriction()),
         (scope.is_null() | (text("a") == KEY), Restriction()),

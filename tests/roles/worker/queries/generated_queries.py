@@ -19,6 +19,7 @@ TEXTS = {
 OTHER_TEXTS = {
     "target_service_key": ["m", "yours", ""],
     "scope": ["acme", ""],
+    "idempotency_key": ["greet", "gree", "ü", ""],
     "target": ["Greeter/greet", "Counter/mine/add"],
 }
 TIMES = ["created_at", "modified_at", "completed_at"]
@@ -69,6 +70,18 @@ def some_query(rng: Random, ids: list[str]) -> str:
             )
         case _:
             return f"select id from $T where {condition} order by id"
+
+
+def some_journal_query(rng: Random, ids: list[str]) -> str:
+    """A query of a few positions in the journals of these invocations."""
+    numbers = [*map(str, range(12)), "-1", "2.5", str(2**32 - 2), str(2**32 - 1), str(2**40)]
+    one, two, three = (_comparison(rng, "index", numbers) for _ in range(3))
+    kind = _comparison(rng, "entry_type", ["'Command: Sleep'", "'Command: Run'", "'7'"])
+    form = rng.choice(["{0}", "{0} and {1}", "({0} or {1}) and {2}", "{0} and {3}", "{0} or {3}"])
+    listed = ", ".join(f"'{one}'" for one in rng.sample(ids, rng.choice([1, 2])))
+    table = "sys_journal" if "{3}" in form else rng.choice(["sys_journal", "sys_steps"])
+    condition = form.format(one, two, three, kind)
+    return f"select id, index from {table} where id in ({listed}) and ({condition}) order by 1, 2"
 
 
 def _count(rng: Random, condition: str) -> str:

@@ -80,6 +80,7 @@ def some_record(rng: Random) -> InvocationRecord:
     record = InvocationRecord(
         stage, rng.choice(TARGETS), *times, 1, retention, outcome=outcome, pinned=pinned
     )
+    record = record.with_(idempotency_key=[None, "greet", "ü", ""][sum(times) % 4])
     if stage is not Stage.COMPLETED:
         return record
     return record.with_(completed_at_ms=times[0] + rng.randrange(-1, 8))  # a clock was set back
@@ -125,6 +126,7 @@ class Leaders:
         self.indexed = indexed
         self.by_key = 0
         """Pages that were read by key."""
+        self.sent_rows = 0
 
     def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
         if table.source is not Source.PARTITIONS:
@@ -142,4 +144,5 @@ class Leaders:
             request = replace(request, reading=Reading.BY_KEY)
         page = read_rows(self.views[request.partition], request)
         self.by_key += page.reading is Reading.BY_KEY and request.table in LISTED_TABLES
+        self.sent_rows += len(page.rows)
         return page

@@ -10,31 +10,40 @@ import pytest
 
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.rows.journal_table import write_entry
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.planning.plans import VOLATILE_FUNCTIONS
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction
-from restate_node.types.execution.invocations import Retention, raw_id
-from restate_node.types.introspection import LISTED_TABLES, SYS_INVOCATION_STATE
+from restate_node.types.execution.invocations import Retention, id_text, raw_id
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.introspection import (
+    LISTED_TABLES,
+    SYS_INVOCATION_STATE,
+    SYS_JOURNAL,
+    SYS_STEPS,
+)
+from restate_node.types.sql_table import SqlTable
 from tests.roles.admin.sql.sql_world import engine_of, rows_of, whole
-from tests.roles.worker.queries.generated_queries import some_query
-from tests.roles.worker.queries.listed_rows import TARGETS, Leaders
+from tests.roles.worker.queries.generated_queries import some_journal_query, some_query
+from tests.roles.worker.queries.listed_rows import TARGETS, Leaders, some_record
 
 
 async def answer_of(engine: QueryEngine, sql: str) -> list[dict[str, Any]]:
     return pa.ipc.open_stream(await whole(engine, sql, ResultFormat.ARROW)).read_all().to_pylist()
 
 
-async def plain_context(leaders: Leaders) -> Any:
+async def plain_context(leaders: Leaders, *further: SqlTable) -> Any:
     """DataFusion alone, over all rows in memory."""
     context = datafusion.SessionContext(datafusion.SessionConfig().with_target_partitions(1))
-    for table in (*LISTED_TABLES.values(), SYS_INVOCATION_STATE):
-        scan, rows = leaders.open(table, Restriction()), list[list[Any]]()
+    for table in (*LISTED_TABLES.values(), SYS_INVOCATION_STATE, *further):
+        names = table.known & {"id", "index", "entry_type"} if table in further else table.known
+        scan, rows = leaders.open(table, Restriction(columns=names)), list[list[Any]]()
         while portion := await scan.next_rows():
             rows += portion
-        context.register_record_batches(table.name, [[batch_of(table, rows, table.known)]])
+        context.register_record_batches(table.name, [[batch_of(table, rows, names)]])
     return context
 
 
@@ -50,6 +59,50 @@ async def test_generated_queries_answer_as_without_shortcuts(seed: int) -> None:
     for _ in range(100 if seed < 2 else 1000):
         sql = some_query(rng, ids).replace("$T", rng.choice(list(LISTED_TABLES)))
         assert await answer_of(engine, sql) == plain.sql(sql).to_pylist(), sql
+
+
+def with_journals(leaders: Leaders, length: int) -> list[str]:
+    """Give three neighbouring invocations a journal each, and return their ids."""
+    ids, kinds = (
+        [raw_id(0, uuid) for uuid in range(3)],
+        (MessageType.SLEEP_COMMAND, MessageType.RUN_COMMAND),
+    )
+    for id in ids:
+        entries = (Entry(kinds[index % 2], b"") for index in range(length))
+        leaders.tables[0].write([write_entry(id, at, one, 5) for at, one in enumerate(entries)])
+    return list(map(id_text, ids))
+
+
+@pytest.mark.slow_after(1)
+@pytest.mark.medium
+@pytest.mark.parametrize("count", [40, 2000])
+async def test_parts_of_journals_answer_as_without_shortcuts(count: int) -> None:
+    """Goal: as above. How: random filters on `index`, also beyond the range of its type."""
+    rng, leaders = Random(count), Leaders(0, indexed=3, writes=0)
+    ids = with_journals(leaders, 10)
+    leaders.tables[0].commit([write_invocation(raw_id(0, 0), some_record(rng))], 1)
+    engine, plain = engine_of(leaders), await plain_context(leaders, SYS_JOURNAL, SYS_STEPS)
+    for _ in range(count):
+        sql = some_journal_query(rng, ids)
+        assert await answer_of(engine, sql) == plain.sql(sql).to_pylist(), sql
+
+
+@pytest.mark.parametrize(
+    ("sql", "answered", "sent"),
+    [
+        ("select index from sys_journal where id = ID and index = 5", 1, 1),
+        ("select index from sys_steps where id = ID and index between 4 and 7", 2, 2),
+        ("select index from sys_journal where id = ID and (index = 0 or index >= 30)", 271, 271),
+        ("select index from sys_journal where id = ID and entry_type = 'Command: Run'", 150, 150),
+        ("select index from sys_journal limit 3", 3, 3),
+        ("select id from sys_invocation where idempotency_key = 'gree'", 0, 0),
+    ],
+)
+async def test_leaders_send_only_what_is_asked(sql: str, answered: int, sent: int) -> None:
+    """Goal: filters and limits reach the leader. How: count the rows of its pages."""
+    leaders = Leaders(0, indexed=3)
+    sql = sql.replace("ID", repr(with_journals(leaders, 300)[1]))
+    assert (len(await rows_of(engine_of(leaders), sql)), leaders.sent_rows) == (answered, sent)
 
 
 @pytest.mark.medium
@@ -104,6 +157,14 @@ async def test_a_volatile_function_is_called_for_each_row(sql: str) -> None:
         tables.commit([write_invocation(raw_id(n, uuid), record) for n in range(200)], 1)
     rows = await rows_of(engine_of(leaders), sql.replace("T", "sys_invocation"))
     assert 210 < rows[0]["n"] < 390
+
+
+async def test_a_value_is_not_taken_for_a_column() -> None:
+    """Goal: the count of open invocations needs no scan. How: `completed` is also a column."""
+    leaders = Leaders(0, indexed=3)
+    sql = "select count(*) as n from sys_invocation where status <> 'completed'"
+    assert (await rows_of(engine_of(leaders), sql))[0]["n"] > 0
+    assert leaders.by_key == 0
 
 
 def test_all_volatile_functions_are_known() -> None:

@@ -25,7 +25,12 @@ from datafusion.expr import Expr, SortExpr
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.datasets import ReadTable, TableDataset
-from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
+from restate_node.roles.admin.sql.planning.plans import (
+    columns_in,
+    kind_of,
+    origin_of,
+    scanned_tables,
+)
 from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.introspection import (
     COUNTED_COLUMNS,
@@ -92,7 +97,7 @@ def _need(plan: Any) -> _RequiredColumns | None:
     if kind_of(source) != "TableScan" or len(tables) != 1:
         return None
     table, rest = LISTED_TABLES[tables[0]], _OLDEST.sub("", text)
-    columns = frozenset(name for name in table.names if re.search(rf"\b{name}\b", rest))
+    columns = columns_in(table, rest)
     if not columns <= COUNTED_COLUMNS:
         return None
     oldest = frozenset(["created_at", "id"]) if rest != text else frozenset[str]()

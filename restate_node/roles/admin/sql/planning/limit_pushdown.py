@@ -20,7 +20,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
+from restate_node.roles.admin.sql.planning.plans import (
+    columns_in,
+    kind_of,
+    origin_of,
+    scanned_tables,
+)
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS, STATE
 
 FIRST_MAX: Final = 10_000
@@ -64,6 +69,14 @@ def first_rows(plan: Any) -> dict[str, TopN]:
     return found
 
 
+def scan_limits(plan: Any) -> Iterator[tuple[str, int]]:
+    """The tables of which a scan needs only some rows in any order, and how many."""
+    if kind_of(plan) == "TableScan" and (count := plan.to_variant().fetch()):
+        yield plan.to_variant().table_name(), count
+    for part in plan.inputs():
+        yield from scan_limits(part)
+
+
 def grouped_by_key(plan: Any) -> str | None:
     """The scanned table, if the query needs only one row for each service, key and status.
 
@@ -84,8 +97,8 @@ def grouped_by_key(plan: Any) -> str | None:
         return None
     if not all(_ANY.fullmatch(e.canonical_name()) for e in node.aggregate_exprs()):
         return None
-    words = re.findall(r"\w+", " ".join(map(str, scan.filters())))
-    return table if LISTED_TABLES[table].known.intersection(words) <= known else None
+    filtered = columns_in(LISTED_TABLES[table], " ".join(map(str, scan.filters())))
+    return table if filtered <= known else None
 
 
 def _is_filtered(plan: Any) -> bool:

@@ -10,15 +10,25 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from restate_node.types.sql_table import SqlTable
+
 VOLATILE_FUNCTIONS: Final = frozenset(["random", "uuid", "input_file_name", "file_row_index"])
 """The functions that can return another value for each row, so that no row can stand for
 another."""
 
+_UNQUOTED_WORD: Final = re.compile(r'(?<!")\b\w+\b(?!")')
 _CALL: Final = re.compile(r"(\w+)\(")
 _SCAN: Final = re.compile(r"TableScan: (?:\w+\.)*(\w+)")
 _SCAN_FILTERS: Final = re.compile(r"TableScan: .*?_filters=(.*)")
 _WHOLE_IN: Final = re.compile(r"(^\[|, )[\w.]+ IN (?=\(\[[^\]]*\]\)(, |\]))")
 _MISREAD: Final = re.compile(r" IN \(|\(NULL[,)]|(?<!= )Boolean\(")
+
+
+def columns_in(table: SqlTable, text: str) -> frozenset[str]:
+    """The columns that a printed plan or filter may name. A word in quotes is a value, as in
+    `status = "completed"`.
+    """
+    return table.known.intersection(_UNQUOTED_WORD.findall(text))
 
 
 def kind_of(plan: Any) -> str:

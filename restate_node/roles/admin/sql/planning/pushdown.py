@@ -25,10 +25,12 @@ from typing import Any, Final
 from restate_node.roles.admin.sql.arrow import DataType, Expression, Schema, ds, fs, pa, pc
 from restate_node.roles.admin.sql.sources import Restriction, Times
 from restate_node.types.introspection import ATTEMPT_COLUMNS, LISTED_TABLES, STATE, STATUSES
-from restate_node.types.sql_table import SqlTable
+from restate_node.types.sql_table import ColumnType, SqlTable
 
 VALUES_MAX: Final = 128
 """The most values of a column that are looked up one by one."""
+INDEX_END: Final = 2**32 - 1
+"""No journal has an entry with this index."""
 
 _TEXT = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NUMBER = re.compile(r"(?<![\w.])\d+(?![\w.])")
@@ -51,6 +53,8 @@ def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> R
     scope = "scope" if "scope" in table.known else None
     keys = proved(table.key_column, texts)
     has_range = table.name == STATE.name and keys is None and "service_key" in text
+    located = table.id_column, table.service_column, table.key_column
+    others = (c.name for c in table.columns if c.type is ColumnType.TEXT and c.name not in located)
     return Restriction(
         ids=proved(table.id_column, texts),
         services=proved(table.service_column, texts),
@@ -59,6 +63,8 @@ def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> R
         partition_keys=proved(table.partition_key_column, numbers),
         scopes=proved(scope, texts),
         is_unscoped=scope is not None and _must_be_null(expression, schema, scope),
+        indexes=_indexes(expression, schema, numbers) if "index" in table.known else None,
+        texts=tuple((c, tuple(sorted(values))) for c in others if (values := proved(c, texts))),
         **(_of_invocations(table, schema, expression) if table.name in LISTED_TABLES else {}),
     )
 
@@ -76,6 +82,20 @@ def _key_prefix(expression: Expression, schema: Schema, guesses: Sequence[str]) 
             if not _satisfiable(expression, schema, elsewhere):
                 return guess
     return ""
+
+
+def _indexes(
+    expression: Expression, schema: Schema, guesses: Sequence[int]
+) -> tuple[tuple[int, int], ...] | None:
+    """The ranges of a journal that can pass the filter. The `guesses` cut it into such ranges."""
+    if "index" not in str(expression) or len(guesses) > VALUES_MAX:
+        return None
+    cuts = {cut for guess in guesses for cut in (guess, guess + 1) if cut < INDEX_END}
+    ranges = list(pairwise(sorted({0, *cuts, INDEX_END})))
+    field, kind = pc.field("index"), schema.field("index").type
+    bounds = [(pa.scalar(start, kind), pa.scalar(end - 1, kind)) for start, end in ranges]
+    cases = [field == a if a == z else (field >= a) & (field <= z) for a, z in bounds]
+    return tuple(ranges[case] for case in _satisfiable(expression, schema, cases))
 
 
 def _must_be_null(expression: Expression, schema: Schema, column: str) -> bool:

@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from restate_node.roles.admin.sql.sources import Restriction, Times
 from restate_node.types.execution.invocations import (
     RawInvocationId,
@@ -32,6 +34,15 @@ def plan_reads(
     table: SqlTable, restriction: Restriction, partitions: PartitionTable
 ) -> list[ReadRows]:
     """The first request for each partition. Together the reads cover all matching rows."""
+    reads = _located(table, restriction, partitions)
+    if restriction.reading is not Reading.BY_KEY:  # A sorted scan counts the rows that it drops.
+        return reads
+    return [replace(read, indexes=restriction.indexes, texts=restriction.texts) for read in reads]
+
+
+def _located(
+    table: SqlTable, restriction: Restriction, partitions: PartitionTable
+) -> list[ReadRows]:
     service, scope = _only(restriction.services), _only(restriction.scopes)
     columns = None if restriction.columns is None else table.ordered(restriction.columns)
     if restriction.ids is not None:
