@@ -103,6 +103,8 @@ class LinkSession:
         self._credentials = credentials
         self._process = LinkedProcess(link, apis.node.ports.signer)
         self._changing = asyncio.Lock()
+        self._newest: dict[str, LinkStream] = {}
+        """The last report of slots, and that of limits. Their tasks may run in another order."""
         self._storing: asyncio.Task[None] | None = None
         self._departure = WorkerState.LEFT
         self.worker: Worker | None = None
@@ -126,6 +128,8 @@ class LinkSession:
             apis.request_count -= 1
             stream.abort(paths.LEFT if task.cancelled() else "")
 
+        if (path := stream.head[1]) in (paths.SLOTS, paths.LIMITS):
+            self._newest[path] = stream
         apis.request_count += 1
         self._tasks.spawn(TaskKind.REQUEST, "link request", self._route(stream), ended)
 
@@ -254,14 +258,16 @@ class LinkSession:
 
     async def _set_slots(self, stream: LinkStream) -> None:
         slots = msgspec.json.decode(await stream.receive_all(NUMBER_BYTES_MAX), type=int)
-        if self.worker is not None:
+        if self.worker is not None and stream is self._newest[paths.SLOTS]:
             self.worker.slots = slots
             self._apis.node.workers.local.offer(self.worker)
         respond(stream, 200)
 
     async def _set_limits(self, stream: LinkStream) -> None:
         body = await stream.receive_all(OFFER_BYTES_MAX)
-        self._process.limits = msgspec.json.decode(body, type=dict[str, int])
+        limits = msgspec.json.decode(body, type=dict[str, int])
+        if stream is self._newest[paths.LIMITS]:
+            self._process.limits = limits
         if self.worker is not None:
             self._apis.node.workers.local.offer(self.worker)
         respond(stream, 200)
