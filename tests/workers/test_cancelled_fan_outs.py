@@ -1,4 +1,4 @@
-"""The cancellation of a caller whose calls wait for the slots of a worker, in virtual time."""
+"""The stop of a caller whose calls wait for the slots of a worker, in virtual time."""
 
 from __future__ import annotations
 
@@ -7,46 +7,128 @@ import asyncio
 import pytest
 import restate
 
-from restate_node.protocol.partition.commands.invocation_control import POSTPONED_MS_MIN
+from restate_node.protocol.partition.invocations.open_calls import POSTPONED_MS_MIN
+from restate_node.worker_pool.worker import RESERVED_S
 from tests.waiting import until
-from tests.workers.test_caps import send
-from tests.workers.worker_world import WorkerWorld, run
+from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 pytestmark = pytest.mark.medium
-CALLS, SLOTS, STEP_S = 60, 2, 5
+STEP_S = 30
 
 
-@pytest.mark.parametrize("cancels", [True, False])
-def test_calls_that_wait_for_a_worker_are_postponed(cancels: bool) -> None:
-    """Goal: none begins. If the caller has no worker to cancel them, all run after a minute."""
-    parent, mail, sent = restate.Service("Parent"), restate.Service("Mail"), list[int]()
+class FanOut:
+    """A caller on one worker, and its calls on another worker with one slot."""
 
-    async def deliver(number: int) -> None:
-        sent.append(number)
-        await asyncio.sleep(STEP_S)
+    def __init__(self, calls: int) -> None:
+        parent, mail = restate.Service("Parent"), restate.Service("Mail")
+        letter = restate.Workflow("Letter")
+        self.apps = restate.app([parent]), restate.app([mail, letter])
+        self.begun: list[int] = []
 
-    @mail.handler()
-    async def one(ctx: restate.Context, number: int) -> None:
-        await ctx.run_typed("deliver", deliver, number=number)
+        @mail.handler()
+        async def one(ctx: restate.Context, number: int) -> None:
+            self.begun.append(number)
+            await ctx.run_typed("deliver", deliver)
 
-    @parent.handler()
-    async def spread(ctx: restate.Context) -> None:
-        await restate.gather(*(ctx.service_call(one, number) for number in range(CALLS)))
+        @letter.main()
+        async def write(ctx: restate.WorkflowContext, number: int) -> None:
+            self.begun.append(number)
+            await ctx.run_typed("deliver", deliver)
+
+        @parent.handler()
+        async def through(ctx: restate.Context, number: int) -> None:
+            await ctx.workflow_call(write, str(number), number)
+
+        @parent.handler()
+        async def spread(ctx: restate.Context, kind: str) -> None:
+            call = {
+                "calls": lambda number: ctx.service_call(one, number),
+                "scoped": lambda number: ctx.scope("mail").service_call(one, number),
+                "workflows": lambda number: ctx.workflow_call(write, str(number), number),
+                "grandchildren": lambda number: ctx.service_call(through, number),
+            }[kind]
+            await restate.gather(*map(call, range(calls)))
+
+    async def start(self, world: WorkerWorld, kind: str) -> None:
+        self.parent: WorkerProcess = await world.connect(self.apps[0], name="parent")
+        await world.connect(self.apps[1], name="mail", slots=1)
+        self.client: WorkerProcess = await world.connect(None)
+        self.invocation = await send(self.client, "/Parent/spread", kind)
+        await until(lambda: self.begun)
+        await asyncio.sleep(5)
+
+    async def stop(self, action: str) -> None:
+        path = f"/invocations/{self.invocation}/{action}"
+        await self.client.run(self.client.node.admin("PATCH", path))
+
+
+async def send(process: WorkerProcess, path: str, body: object) -> str:
+    return (await process.run(process.node.request("POST", f"{path}/send", body)))["invocationId"]
+
+
+async def deliver() -> None:
+    await asyncio.sleep(STEP_S)
+
+
+@pytest.mark.parametrize(
+    ("calls", "kind"),
+    [(2, "calls"), (60, "calls"), (3, "scoped"), (8, "workflows"), (8, "grandchildren")],
+)
+@pytest.mark.parametrize("action", ["cancel", "kill"])
+def test_no_waiting_call_begins(action: str, calls: int, kind: str) -> None:
+    """Goal: none of their code runs, on any partition, and the slot serves others afterwards."""
+    fan_out = FanOut(calls)
+
+    async def scenario(world: WorkerWorld) -> None:
+        await world.cluster(3)
+        await fan_out.start(world, kind)
+        [holder] = fan_out.begun
+        await fan_out.stop(action)
+        await asyncio.sleep(POSTPONED_MS_MIN / 1000 + STEP_S)
+        await send(fan_out.client, "/Mail/one", -1)
+        await until(lambda: -1 in fan_out.begun, 5)
+        assert set(fan_out.begun) == {holder, -1}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_calls_that_are_not_cancelled_run_after_a_minute(restarts: bool) -> None:
+    """Goal: also under a new leader. How: the caller has no worker to cancel them."""
+    fan_out = FanOut(3)
 
     async def scenario(world: WorkerWorld) -> None:
         await world.cluster()
-        worker = await world.connect(restate.app([parent]), name="parent")
-        await world.connect(restate.app([mail]), name="mail", slots=SLOTS)
-        caller = await world.connect(None)
-        invocation = await send(caller, "/Parent/spread")
-        await until(lambda: len(sent) == SLOTS)
-        await asyncio.sleep(2)
-        if not cancels:
-            worker.kill()
-        await caller.run(caller.node.admin("PATCH", f"/invocations/{invocation}/cancel"))
-        await asyncio.sleep(POSTPONED_MS_MIN / 1000 - 1)
-        assert len(sent) == SLOTS
-        await asyncio.sleep(CALLS * STEP_S)
-        assert len(sent) == len(set(sent)) == (SLOTS if cancels else CALLS)
+        await fan_out.start(world, "calls")
+        fan_out.parent.kill()
+        await fan_out.stop("cancel")
+        minute = asyncio.create_task(asyncio.sleep(POSTPONED_MS_MIN / 1000 - 1))
+        if restarts:
+            await asyncio.sleep(1)
+            world.kill("node-1")
+            await world.restart("node-1")
+        await minute
+        assert len(set(fan_out.begun)) == 1
+        await until(lambda: set(fan_out.begun) == {0, 1, 2}, 2 * STEP_S)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_the_slot_of_a_stopped_call_is_reserved(nodes: int) -> None:
+    """Goal: requests in the wrong order start nothing, whichever node leads the call."""
+    fan_out = FanOut(0)
+
+    async def scenario(world: WorkerWorld) -> None:
+        await world.cluster(nodes)
+        client = await world.connect(fan_out.apps[1], name="mail", slots=1)
+        for first in range(0, 12, 2):
+            calls = [await send(client, f"/Letter/{first}/write", first)]
+            await until(lambda first=first: first in fan_out.begun)
+            calls.append(await send(client, f"/Letter/{first + 1}/write", first + 1))
+            for call in calls:
+                await asyncio.sleep(RESERVED_S / 2)
+                await client.run(client.node.admin("PATCH", f"/invocations/{call}/kill"))
+        assert fan_out.begun == list(range(0, 12, 2))
 
     run(scenario)

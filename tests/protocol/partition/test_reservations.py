@@ -7,12 +7,12 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.commands.invocation_control import KILLED_AT_ONCE_MAX
 from restate_node.protocol.partition.commands.reservations import (
     PERIOD_MS,
     RELEASED_MAX,
     SINGLE_RENEWALS_MAX,
 )
+from restate_node.protocol.partition.invocations.open_calls import SENT_AT_ONCE_MAX
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.reservation_table import RESERVATION
@@ -181,7 +181,7 @@ def test_a_killed_caller_kills_its_newest_call_first(written: Format) -> None:
     """Goal: a large fan-out is killed in many records, the calls that wait before the others."""
     scope = partition(written)
     caller, target = scope.call(sdk.service()), replace(sdk.service(), handler="piece")
-    callees = [raw_id(7, 1000 + number) for number in range(KILLED_AT_ONCE_MAX + 1)]
+    callees = [raw_id(7, 1000 + number) for number in range(SENT_AT_ONCE_MAX + 1)]
     calls = (sdk.call(target, one, 2 * at + 1, 2 * at + 2) for at, one in enumerate(callees))
     scope.report(caller, *calls)
     scope.order(KILL, caller)

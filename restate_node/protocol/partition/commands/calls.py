@@ -7,6 +7,7 @@ from typing import Final, assert_never
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.apply_context import ApplyContext
+from restate_node.protocol.partition.invocations.open_calls import sender
 from restate_node.protocol.partition.invocations.reservations import stop_of_callees
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, RetriedRecord
 from restate_node.protocol.partition.rows.journal_table import read_stop
@@ -179,7 +180,9 @@ def send_signal(
     is_cancellation = meaning.signal == SignalIndex(CANCEL_SIGNAL)
     if is_cancellation and (cancelled := read_stop(context.rows, invocation)):
         command = CancelCall(meaning.invocation, signal, stop_of_callees(cancelled.stop, record))
-    context.send(partition_key_of_id(meaning.invocation), command)
+    # Otherwise a cancellation on this partition would overtake the postponements of a fan-out.
+    send = sender(context, record.commands) if type(command) is CancelCall else context.send
+    send(partition_key_of_id(meaning.invocation), command)
 
 
 def attach(

@@ -11,7 +11,7 @@ from restate_node.protocol.partition.commands.workflow_restart import send_workf
 from restate_node.protocol.partition.effects import (
     CancelledInLine,
     OperationApplied,
-    PostponeRun,
+    ReserveSlot,
     RetryNow,
     StopRun,
 )
@@ -24,13 +24,18 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     complete,
     delete_journal,
     forget,
-    move,
     notify,
     owner_of,
     run,
     update,
 )
 from restate_node.protocol.partition.invocations.lifecycle import stop as stop_run
+from restate_node.protocol.partition.invocations.open_calls import (
+    open_calls,
+    postpone,
+    postpone_calls,
+    sender,
+)
 from restate_node.protocol.partition.invocations.operations import (
     is_restarted,
     note_operation,
@@ -46,7 +51,7 @@ from restate_node.protocol.partition.invocations.reservations import (
     stop_of_callees,
     stop_of_run,
 )
-from restate_node.protocol.partition.invocations.stages import Phase, Stage
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.invocations.termination import ended_by, marked, stop_of
 from restate_node.protocol.partition.rows.invocation_table import (
     ExtendedRecord,
@@ -58,12 +63,9 @@ from restate_node.protocol.partition.rows.invocation_table import (
 from restate_node.protocol.partition.rows.journal_table import (
     CancellingStop,
     has_cancel_signal,
-    journal_of,
-    read_notification,
     write_event,
     write_stop,
 )
-from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECKS
 from restate_node.types.execution.invocations import (
@@ -77,14 +79,10 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
-    CompletionId,
     Entry,
-    MessageType,
     SignalIndex,
 )
-from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.progress import PinnedDeployment
-from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
     ApplyBatchControl,
@@ -98,13 +96,6 @@ from restate_node.types.wal import (
     Terminate,
 )
 
-KILLED_AT_ONCE_MAX: Final = 32
-"""With more open calls, each is killed by a record of its own, also on the caller's partition. All
-replicas MUST use the same value."""
-POSTPONED_ABOVE_CALLS: Final = 50
-POSTPONED_MS_MIN: Final = 60_000
-POSTPONED_MS_PER_CALL: Final = 60
-"""All replicas MUST use the same three values."""
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
@@ -207,6 +198,8 @@ def terminate(
     if not record.has_begun:
         record = record.with_(retention=Retention(0, 0))
     if record.stage is Stage.INVOKED:
+        if stop is not None:
+            context.effects.append(ReserveSlot(invocation))
         context.effects.append(StopRun(invocation))
     # Most invocations of a backlog have only their input, so they need no scan.
     if record.entries > 1:
@@ -226,13 +219,13 @@ def terminate(
 def _kill_calls(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int | None
 ) -> None:
-    callees = _open_calls(context, invocation)
+    callees = open_calls(context, invocation)
     if stop is None:
         for callee in callees:
             context.send(partition_key_of_id(callee), Terminate(callee))
         return
-    send = context.send if len(callees) <= KILLED_AT_ONCE_MAX else context.send_later
-    # The newest calls are those that wait, also for a worker, whose slots cannot be reserved.
+    send = sender(context, len(callees))
+    # The newest come first: they are those that wait, if they were made after the postponement.
     for callee in reversed(callees):
         send(partition_key_of_id(callee), KillCall(callee, stop_of_callees(stop, record)))
 
@@ -243,11 +236,13 @@ def cancel(
     record: InvocationRecord,
     signal: Entry,
     stop: int | None,
+    *,
+    is_deep: bool = True,
 ) -> ControlStatus:
     """Cancel an invocation.
 
     If it has not begun, it ends at once. Otherwise it gets a cancellation signal and may undo its
-    work. A paused invocation is resumed for that.
+    work. A paused invocation is resumed for that. `is_deep` is as in `PostponeCall`.
     """
     if not record.has_begun:
         terminate(context, invocation, record, CANCELLED, stop)
@@ -255,8 +250,11 @@ def cancel(
     if stop is not None and context.has(Feature.RESERVATIONS):
         note_progress(context, invocation, stop)
         context.put(write_stop(invocation, CancellingStop(stop, record.run)))
-    if record.commands > POSTPONED_ABOVE_CALLS and context.has(Feature.RESERVATIONS):
-        _postpone_calls(context, invocation)
+        context.effects.append(ReserveSlot(invocation))
+    may_have_calls = record.commands > 1 and context.has(Feature.RESERVATIONS)
+    # After an earlier cancellation, its calls may undo work.
+    if may_have_calls and not has_cancel_signal(context.rows, invocation):
+        postpone_calls(context, invocation, open_calls(context, invocation), is_deep=is_deep)
     context.put(*write_retry_time(context.rows, invocation, record, None))
     record = notify(context, invocation, record, signal)
     if record.stage in (Stage.PAUSED, Stage.READY):
@@ -264,41 +262,6 @@ def cancel(
     if record.stage is Stage.READY:
         context.effects.append(CancelledInLine(invocation))
     return ControlStatus.ACCEPTED
-
-
-def _postpone_calls(context: ApplyContext, invocation: RawInvocationId) -> None:
-    """Keep the waiting calls of a large fan-out from starting until its handler cancels them.
-
-    An SDK may need minutes for that, or the handler may have no worker. The calls are not ended,
-    because a handler may choose to let them run. After an earlier cancellation they may undo work.
-    """
-    if has_cancel_signal(context.rows, invocation):
-        return
-    callees = _open_calls(context, invocation)
-    after_ms = max(POSTPONED_MS_MIN, POSTPONED_MS_PER_CALL * len(callees))
-    for callee in callees if len(callees) > POSTPONED_ABOVE_CALLS else ():
-        context.send_later(partition_key_of_id(callee), PostponeCall(callee, invocation, after_ms))
-
-
-def postpone(context: ApplyContext, command: PostponeCall) -> None:
-    """Schedule a call for later, if it waits for its first slot, and only for this caller.
-
-    The calls of an object keep their order, so they are left alone.
-    """
-    invocation = command.invocation
-    record = read_invocation(context.rows, invocation)
-    if record is None or record.target.kind.is_exclusive or record.waiters:
-        return
-    if record.caller is None or record.caller.invocation != command.caller:
-        return
-    if record.stage is Stage.INVOKED and record.entries == 1 and not record.target.scope:
-        context.effects.append(PostponeRun(invocation, command.after_ms))
-    if record.stage is not Stage.INBOXED:
-        return
-    at_ms = context.now_ms + command.after_ms
-    times = {"start_at_ms": at_ms, "scheduled_at_ms": context.now_ms}
-    move(context, invocation, record, Stage.SCHEDULED, Phase.DELAYED, at_ms, **times)
-    context.set_timer(Timer(at_ms, TimerKind.START, invocation))
 
 
 def _operate(
@@ -319,6 +282,8 @@ def _operate(
         ) if has_ended:
             return ControlStatus.NOT_RUNNING
         case ControlAction.KILL:
+            if record.commands > 1 and context.has(Feature.RESERVATIONS):
+                postpone_calls(context, invocation, open_calls(context, invocation), is_deep=True)
             terminate(context, invocation, record, KILLED, stop)
             return ControlStatus.DONE
         case ControlAction.CANCEL:
@@ -402,28 +367,6 @@ def _purge(context: ApplyContext, command: ApplyControl, record: InvocationRecor
         delete_journal(context, command.invocation, record)
         update(context, command.invocation, record, entries=0, commands=0)
     return ControlStatus.DONE
-
-
-def _open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:
-    """Calls without an outcome in the journal. One-way calls do not count."""
-    waiting: dict[int, int] = {}
-    identities: dict[int, RawInvocationId] = {}
-    for row in journal_of(context.rows, invocation):
-        if row.entry.kind == MessageType.CALL_INVOCATION_ID_COMPLETION:
-            identity = context.codec.notification_id(row.entry)
-            callee = context.codec.invocation_id(row.entry)
-            if isinstance(identity, CompletionId) and callee is not None:
-                identities[identity.number] = RawInvocationId(callee)
-        elif row.entry.kind == MessageType.CALL_COMMAND:
-            meaning = context.codec.meaning(row.entry)
-            if isinstance(meaning, Call) and meaning.completion is not None:
-                waiting[meaning.id_completion] = meaning.completion
-    return [
-        identities[id_completion]
-        for id_completion, completion in waiting.items()
-        if id_completion in identities
-        and read_notification(context.rows, invocation, CompletionId(completion)) is None
-    ]
 
 
 COMMANDS: Final[Commands] = {

@@ -62,7 +62,8 @@ def take_signal(context: ApplyContext, command: Notify) -> None:
         update(context, command.invocation, record, ignores_cancellation=False)
     else:
         stop = command.stop if isinstance(command, CancelCall) else None
-        cancel(context, command.invocation, record, command.signal, stop)
+        # The outermost caller has postponed the calls further down.
+        cancel(context, command.invocation, record, command.signal, stop, is_deep=stop is None)
 
 
 def take_signal_in_pieces(context: ApplyContext, command: NotifyInPieces) -> None:

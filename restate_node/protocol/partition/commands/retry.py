@@ -151,6 +151,8 @@ def _reopened(
         outcome=None,
         completed_at_ms=None,
         inboxed_at_ms=None,
+        # The stop of its caller may have postponed it.
+        start_at_ms=record.start_at_ms and min(record.start_at_ms, context.now_ms),
         entries=len(kept),
         commands=sum(is_command(row.entry.kind) for row in kept),
         entries_read=0,

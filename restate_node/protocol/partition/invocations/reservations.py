@@ -16,7 +16,8 @@ single invocations cannot be told apart, and share the number `SINGLE_REQUESTS`.
 A handler that cancels a call without being cancelled itself makes no stop: the next call may be the
 one that it has made room for.
 
-`lifecycle` and `commands.invocation_control` reserve, and `commands.reservations` releases.
+`lifecycle` and `commands.invocation_control` reserve, and `commands.reservations` releases. The
+slots of nodes and workers are no rows: the leader reserves those (`ReserveSlot`).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@
 
 An operator can end an invocation in every stage. In a scope, each way to INVOKED leads through a
 queue (`flow.scheduler`), where the invocation has a *phase*. It waits there as INBOXED before its
-first run, and as READY later. Without a scope, it skips READY. The cancellation of a large fan-out
+first run, and as READY later. Without a scope, it skips READY. The stop of a caller
 sends its waiting calls back to SCHEDULED.
 
 `lifecycle.move` takes each step, and checks it against `STAGES`.

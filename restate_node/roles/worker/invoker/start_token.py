@@ -49,12 +49,8 @@ class StartToken:
         context: RunContext,
         *,
         is_held: bool,
-        is_new: bool,
     ) -> None:
-        """Start to track the token. `is_held` says that the run already has one.
-
-        `is_new` says that no earlier leader or task can have made an attempt of this run.
-        """
+        """Start to track the token. `is_held` says that the run already has one."""
         throttles = context.services.throttles
         assert throttles.starts and throttles.retries, "the node has a throttle"
         self._starts, self._retries = throttles.starts, throttles.retries
@@ -64,8 +60,6 @@ class StartToken:
         self._is_held = is_held
         self._is_owed = True
         self._wants_worker = False
-        self.is_new = is_new
-        """Whether no attempt of the run has begun."""
         self.is_awaited = False
         """Whether the run waits for a token in order to call a service."""
 
@@ -106,7 +100,7 @@ class StartToken:
 
     def started(self) -> None:
         """Record that an attempt has begun, so that a quick retry is free."""
-        self._is_owed = self.is_new = False
+        self._is_owed = False
         self.drop()
 
     def drop(self) -> None:

@@ -1,0 +1,115 @@
+"""Passes a stop on to the open calls of an invocation: first those that wait are postponed.
+
+    caller is stopped ─▶ PostponeCall for each call, and for the calls below them
+                      └▶ then the kills, or the cancellations that its handler sends
+
+An SDK may need minutes to cancel its calls, or the handler may have no worker. The calls are not
+ended in its place, because a handler may choose to let them run.
+
+The messages for different partitions can overtake each other. `reservations` bridges that time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.protocol.partition.apply_context import ApplyContext
+from restate_node.protocol.partition.effects import PostponeRun
+from restate_node.protocol.partition.invocations.lifecycle import move
+from restate_node.protocol.partition.invocations.stages import Phase, Stage
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    read_invocation,
+    write_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import (
+    has_cancel_signal,
+    journal_of,
+    read_notification,
+)
+from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.execution.journal import CompletionId, MessageType
+from restate_node.types.execution.journal_commands import Call
+from restate_node.types.execution.timers import TimerKind
+from restate_node.types.wal import Command, PostponeCall
+
+SENT_AT_ONCE_MAX: Final = 32
+"""With more calls, each message gets a record of its own, also on the caller's partition."""
+POSTPONED_MS_MIN: Final = 60_000
+POSTPONED_MS_PER_CALL: Final = 60
+"""All replicas MUST use the same three values."""
+
+
+def sender(context: ApplyContext, calls: int) -> Callable[[int, Command], None]:
+    """How a stop sends its messages to this many calls."""
+    return context.send if calls <= SENT_AT_ONCE_MAX else context.send_later
+
+
+def postpone_calls(
+    context: ApplyContext,
+    caller: RawInvocationId,
+    callees: list[RawInvocationId],
+    *,
+    is_deep: bool,
+    after_ms: int = POSTPONED_MS_MIN,
+) -> None:
+    """Keep the waiting ones of these calls from beginning. See `PostponeCall`."""
+    send = sender(context, len(callees))
+    after_ms = max(after_ms, POSTPONED_MS_PER_CALL * len(callees))
+    for callee in callees:
+        send(partition_key_of_id(callee), PostponeCall(callee, caller, after_ms, is_deep))
+
+
+def postpone(context: ApplyContext, command: PostponeCall) -> None:
+    """Let a call begin later, if it has stored nothing yet, and only this caller waits for it."""
+    invocation = command.invocation
+    record = read_invocation(context.rows, invocation)
+    if record is None or record.waiters or record.stage in (Stage.SCHEDULED, Stage.COMPLETED):
+        return
+    if record.caller is None or record.caller.invocation != command.caller:
+        return
+    if record.entries > 1:
+        # After a cancellation, its calls may undo work.
+        if command.is_deep and not has_cancel_signal(context.rows, invocation):
+            callees = open_calls(context, invocation)
+            postpone_calls(context, invocation, callees, is_deep=True, after_ms=command.after_ms)
+        return
+    at_ms = context.now_ms + command.after_ms
+    if record.stage is Stage.INBOXED and not record.target.kind.is_exclusive:
+        times = {"start_at_ms": at_ms, "scheduled_at_ms": context.now_ms}
+        move(context, invocation, record, Stage.SCHEDULED, Phase.DELAYED, at_ms, **times)
+        context.set_timer(Timer(at_ms, TimerKind.START, invocation))
+        return
+    # The calls of an object keep their order, and only the leader knows whether an invoked call has
+    # begun. So these keep their stage, and each leader looks at `postponed_until`.
+    context.put(write_invocation(invocation, record.with_(start_at_ms=at_ms)))
+    context.effects.append(PostponeRun(invocation))
+
+
+def postponed_until(record: InvocationRecord) -> int:
+    """The time before which no attempt of an invoked call may begin. A cancellation lifts it."""
+    return record.start_at_ms or 0 if record.entries == 1 and not record.events else 0
+
+
+def open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:
+    """Calls without an outcome in the journal. One-way calls do not count."""
+    waiting: dict[int, int] = {}
+    identities: dict[int, RawInvocationId] = {}
+    for row in journal_of(context.rows, invocation):
+        if row.entry.kind == MessageType.CALL_INVOCATION_ID_COMPLETION:
+            identity = context.codec.notification_id(row.entry)
+            callee = context.codec.invocation_id(row.entry)
+            if isinstance(identity, CompletionId) and callee is not None:
+                identities[identity.number] = RawInvocationId(callee)
+        elif row.entry.kind == MessageType.CALL_COMMAND:
+            meaning = context.codec.meaning(row.entry)
+            if isinstance(meaning, Call) and meaning.completion is not None:
+                waiting[meaning.id_completion] = meaning.completion
+    return [
+        identities[id_completion]
+        for id_completion, completion in waiting.items()
+        if id_completion in identities
+        and read_notification(context.rows, invocation, CompletionId(completion)) is None
+    ]
