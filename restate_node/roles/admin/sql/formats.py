@@ -14,7 +14,7 @@ from __future__ import annotations
 import io
 import struct
 from collections.abc import Callable, Iterator
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from datetime import MAXYEAR, UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from functools import partial
 from math import isfinite
@@ -30,6 +30,10 @@ from restate_node.types.sql_table import distinct_names
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SECONDS_END: Final = len("1970-01-01T00:00:00")
+_DATETIME_SECONDS: Final = range(-62_135_510_400, 253_402_214_400)
+"""The times that Python can show in each zone. Others are moved by whole cycles of the calendar."""
+_CYCLE_YEARS: Final = 400
+_CYCLE_S: Final = 146_097 * 86_400
 _DAY_TIME: Final = struct.Struct("=ii")
 _DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 
@@ -229,13 +233,12 @@ def _moment(value: int | None, digits: int, zone: tzinfo | None) -> str | None:
     if value is None:
         return None
     seconds, fraction = divmod(value, 10**digits)
-    try:
-        moment = (_EPOCH + timedelta(seconds=seconds)).astimezone(zone or UTC)
-    except OverflowError:  # beyond the year 9999
-        return None
-    text = moment.isoformat()
+    cycles = 0 if seconds in _DATETIME_SECONDS else seconds // _CYCLE_S
+    moment = (_EPOCH + timedelta(seconds=seconds - cycles * _CYCLE_S)).astimezone(zone or UTC)
+    text, year = moment.isoformat(), moment.year + cycles * _CYCLE_YEARS
+    year_text = f"{year:04}" if 0 <= year <= MAXYEAR else f"{year:+05}"
     offset = "" if zone is None else text[_SECONDS_END:].replace("+00:00", "Z")
-    return f"{text[:_SECONDS_END]}{_fraction(fraction, digits, groups=3)}{offset}"
+    return f"{year_text}{text[4:_SECONDS_END]}{_fraction(fraction, digits, groups=3)}{offset}"
 
 
 def _durations(unit: str) -> Convert:

@@ -57,6 +57,22 @@ async def test_values_are_written_as_restate_does(expression: str, value: Any) -
     assert json.loads(answer) == {"rows": [{"x": value}]}
 
 
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [
+        (253_402_300_799, "9999-12-31T23:59:59"),
+        (253_402_300_800, "+10000-01-01T00:00:00"),
+        (400_000_000_000, "+14645-06-30T15:06:40"),
+        (-62_135_596_801, "0000-12-31T23:59:59"),
+        (-62_167_219_201, "-0001-12-31T23:59:59"),
+    ],
+)
+async def test_times_beyond_the_dates_of_python(seconds: int, text: str) -> None:
+    """Goal: they are not null. How: the years that ISO 8601 writes with a sign, and their edges."""
+    answer = await whole(engine_of(CapturedRows()), f"select to_timestamp_seconds({seconds}) as x")
+    assert json.loads(answer) == {"rows": [{"x": text}]}
+
+
 async def test_null_is_left_out() -> None:
     """Goal: small answers; a client sees a missing column as null. How: a null and a value."""
     answer = await whole(engine_of(CapturedRows()), "select null as a, 1 as b")
