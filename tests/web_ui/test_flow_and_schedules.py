@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
 
 import pytest
+import restate
 from playwright.sync_api import Page, Route, expect
 
 from tests.process.node_processes import NodeProcess, http
-from tests.web_ui.shop import PEAR, call, faults, limit, schedule
+from tests.process.sdk_services import serve_here
+from tests.web_ui.shop import PEAR, call, faults, limit, register, schedule
 from tests.web_ui.steps import MARKUP, auth, card, check_views, confirm, press, see
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
@@ -23,6 +27,14 @@ def stored(node: NodeProcess, name: str) -> Any:
 @pytest.mark.slow
 def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
     """Goal: the view shows what a rule holds back, and a change or a pause has its effect."""
+    teller = restate.Service("Teller")
+
+    @teller.handler(inactivity_timeout=timedelta(hours=1))
+    async def serve(ctx: restate.Context) -> None:
+        """It works. A handler that only waits would give its slot up."""
+        await ctx.run_typed("serve", asyncio.Event().wait)
+
+    register(node, serve_here(teller))
     auth(page, node, "flow?name=bank")
     press(page, "New rule…")
     page.keyboard.type("bank/*")
@@ -30,10 +42,10 @@ def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
     page.keyboard.type("1\n")
     see(page, "Idle")
     for _ in range(4):
-        call(node, "restate/scope/bank/send/Greeter/linger", limit_key="t1")
+        call(node, "restate/scope/bank/send/Teller/serve", limit_key="t1")
     expect(card(page, "Rules")).to_contain_text("1 of 1holds back 1 queue")
     expect(card(page, "Names under wildcards")).to_contain_text("bank/t1")
-    queue = card(page, "Queues").get_by_role("row", name="bank/t1 → Greeter")
+    queue = card(page, "Queues").get_by_role("row", name="bank/t1 → Teller")
     expect(queue).to_contain_text("a slot of bank/*")
     expect(queue.locator("[data-title=Waiting]")).to_have_text("3")
 
