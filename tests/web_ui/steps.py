@@ -58,6 +58,14 @@ def lost_answers(page: Page, pattern: str) -> Iterator[None]:
     page.unroute(pattern, lose)
 
 
+@contextmanager
+def answering(page: Page, *, agrees: bool) -> Iterator[None]:
+    """The block must make the browser ask a question."""
+    with page.expect_event("dialog"):
+        page.once("dialog", lambda question: question.accept() if agrees else question.dismiss())
+        yield
+
+
 def check_views(page: Page, node: NodeProcess, views: dict[str, str]) -> None:
     """Each view shows its text, makes no element of markup, and is not wider than any screen."""
     for view, expected in views.items():

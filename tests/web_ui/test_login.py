@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from collections.abc import Iterator
 
@@ -21,7 +22,7 @@ from tests.access.guarded_node import (
 from tests.process.node_processes import NodeProcess
 from tests.web_ui.browser import PHONE
 from tests.web_ui.shop import register, send
-from tests.web_ui.steps import auth, check_views, confirm, press, run_query, see
+from tests.web_ui.steps import answering, auth, check_views, confirm, press, run_query, see
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
 
@@ -141,3 +142,29 @@ def test_the_next_user_sees_nothing_of_the_last(page: Page, node: NodeProcess) -
     leave_traces()
     press(page, "Log out")
     check_clean("read")
+
+
+def test_back_shows_no_query_of_the_last_user(page: Page, node: NodeProcess) -> None:
+    """Goal: neither before nor after the next login. A logout asks about a draft first."""
+    auth(page, node, "sql")
+    log_in(page, "read")
+    for view in ("Services", "SQL", "Cluster", "SQL"):
+        if view != "SQL":
+            run_query(page, "select 'a secret' as s")
+            expect(page).to_have_url(re.compile("secret"))
+        page.get_by_role("link", name=view, exact=True).click()
+    page.get_by_label("Query").fill("select 'unsent'")
+    with answering(page, agrees=False):
+        press(page, "Log out")
+    with answering(page, agrees=True):
+        press(page, "Log out")
+    expect(page.get_by_label("Token")).to_be_visible()
+    for user in (None, "operate"):
+        if user:
+            log_in(page, user)
+            see(page, "Overview")
+        for _ in range(2):
+            page.go_back()
+            expect(page).to_have_url(f"{node.admin}/ui/")
+    see(page, "Overview")
+    assert "secret" not in page.content()

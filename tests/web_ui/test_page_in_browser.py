@@ -297,7 +297,8 @@ def test_sql_console(page: Page, node: NodeProcess) -> None:
     with page.expect_download() as download:
         press(page, "CSV")
     assert (
-        download.value.path().read_text("utf-8-sig") == '"n","t"\n"9007199254740993","\'=a,""b"""\n'
+        download.value.path().read_text("utf-8-sig")
+        == '"n","t"\n"\'9007199254740993","\'=a,""b"""\n'
     )
     page.get_by_label("Query").fill("select repeat(key, 3500000) as x from state limit 1")
     press(page, "Run")

@@ -8,6 +8,7 @@ import threading
 
 import pytest
 import restate
+from playwright.sync_api import expect
 
 from tests.process.node_processes import http
 from tests.process.sdk_services import serve_here
@@ -34,7 +35,7 @@ def test_a_deployment_that_came_into_use_is_not_removed(page, node):
 
 
 def test_calls_that_are_not_pinned_need_a_deployment(page, tmp_path):
-    """Goal: the dialog and `restatectl` agree. How: a delayed call, and a handler without a step
+    """Goal: dialog, list and `restatectl` agree. How: a delayed call, and a handler without a step
     that runs on a deployment which is then replaced.
     """
     slow, has_begun, may_end = restate.Service("Slow"), threading.Event(), threading.Event()
@@ -55,6 +56,9 @@ def test_calls_that_are_not_pinned_need_a_deployment(page, tmp_path):
             press(page.get_by_role("row", name=address), "Remove…")
             see(page, f"{calls} would run on it")
             press(page, "Close")
+            page.get_by_role("row", name=address).locator("[data-title=Open] a").click()
+            expect(page.locator("tbody a")).to_have_text(["Slow/work"] * int(calls[0]))
+            page.go_back()
         uses = node.ctl_json("deployments", "list")["deployments"]
         assert [(use["waiting"], use["removable"]) for use in uses] == [(1, False), (2, False)]
         may_end.set()

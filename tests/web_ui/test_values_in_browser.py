@@ -106,8 +106,8 @@ def test_a_result_has_its_own_columns(page: Page, node: NodeProcess) -> None:
 
     ordered = 'select null as constructor, 1 as "2027", 2 as "2026"'
     assert table_of(page, ordered) == [["constructor", "2027", "2026"], ["null", "1", "2"]]
-    assert csv_of(page)[0] == list(json.loads(download(page, "JSON"))[0])
-    assert csv_of(page)[0] == ["constructor", "2027", "2026"]
+    assert list(json.loads(download(page, "JSON"))[0]) == ["constructor", "2027", "2026"]
+    assert csv_of(page)[0] == ["constructor", "'2027", "'2026"]
 
     assert table_of(page, "select key from state where false") == [["key"]]
     assert (csv_of(page), json.loads(download(page, "JSON"))) == ([["key"]], [])
@@ -117,14 +117,51 @@ def test_a_result_has_its_own_columns(page: Page, node: NodeProcess) -> None:
 
 
 def test_texts_stay_texts_in_a_spreadsheet(page: Page, node: NodeProcess) -> None:
-    """Goal: a text that would be converted is marked, and no number is. The JSON has no marks."""
+    """Goal: a text that would be converted is marked, and no small number. The JSON has none."""
     converted = ["007", "1E5", "3/4", "1" * 20, "=1+1", " 5", "TRUE", "May-1", "-3"]
-    texts = [*converted, "Zoë", '{"a":1}', "", "Mayor"]
+    converted += ["Fri Jan 8 2027", "Friday, 8 January 2027"]
+    texts = [*converted, "Zoë", '{"a":1}', "", "Mayor", "Friday"]
     auth(page, node, "sql")
     values = ", ".join(f"({literal(text)}, -3)" for text in texts)
     table_of(page, f"select * from (values {values}) v(text, number)")
     assert csv_of(page)[1:] == [["'" * (text in converted) + text, "-3"] for text in texts]
     assert json.loads(download(page, "JSON")) == [{"text": text, "number": -3} for text in texts]
+
+
+def test_a_spreadsheet_rounds_no_integer(page: Page, node: NodeProcess) -> None:
+    """Goal: one with more than 15 digits is marked as a text, and so is a title like a number."""
+    auth(page, node, "sql")
+    table_of(page, 'select 9007199254740993 as "007", 999999999999999 as b, 0.1e0 + 0.2e0 as c')
+    assert csv_of(page) == [
+        ["'007", "b", "c"],
+        ["'9007199254740993", "999999999999999", "0.30000000000000004"],
+    ]
+
+
+def test_a_time_after_the_year_9999(page: Page, node: NodeProcess) -> None:
+    """Goal: it is not shown as null."""
+    auth(page, node, "sql")
+    found = table_of(page, "select to_timestamp_seconds(400000000000) as t")
+    assert found == [["t"], ["+14645-06-30T15:06:40"]]
+
+
+def test_a_cut_payload_ends_with_a_whole_letter(page: Page, node: NodeProcess) -> None:
+    """Goal: no part of an escape is shown. How: 4 KiB end in the second one of a pair."""
+    body = json.dumps("a" * 4086 + "😀 and more").encode()
+    sent = json.loads(http(f"{node.ingress}/Vault/cut/put/send", body)[1])["invocationId"]
+    auth(page, node, f"invocations/{sent}")
+    expect(card(page, "Input").locator("pre")).to_have_text('"' + "a" * 4086)
+
+
+def test_an_edit_at_two_places_keeps_what_is_between(page: Page, node: NodeProcess) -> None:
+    """Goal: its spaces, and two spellings of one text. How: add an item before it, and after it."""
+    document = '{"a": [1], "b": "\\u00fc",  "c": "ü", "d": { "e": 1.50 }, "z": [2]}'
+    store(node, "twice", document.encode())
+    edit(page, node, "twice")
+    area = page.get_by_label("New value of value")
+    area.fill(area.input_value().replace("  1\n", "  1, 7\n").replace("  2\n", "  2, 8\n"))
+    save(page)
+    assert stored(node, "twice") == document.replace("1]", "1,7]").replace("2]", "2,8]").encode()
 
 
 def test_an_edit_changes_only_what_is_typed(page: Page, node: NodeProcess) -> None:

@@ -8,8 +8,9 @@ from collections import Counter
 
 from restate_node.roles.admin.replay.checks import ReplayChecker
 from restate_node.runtime.service_addresses import without_credentials
+from restate_node.types.execution.invocation_filters import literal, literals
 from restate_node.types.execution.replay_models import DeploymentUsage, DeploymentUsageList
-from restate_node.types.execution.schema import Deployment
+from restate_node.types.execution.schema import Deployment, Schema
 
 
 async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
@@ -48,3 +49,29 @@ async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
 
     by_age = sorted(schema.deployments.values(), key=lambda one: (one.created_at_ms, one.id))
     return DeploymentUsageList([use_of(known) for known in by_age])
+
+
+def usage_sql(schema: Schema, id: str) -> str:
+    """The condition on `sys_invocation` for the invocations of a deployment.
+
+    Its unfinished ones are those that `deployment_uses` counts as pinned or waiting.
+    """
+    known = schema.deployments.get(id)
+    names = set(known.services if known else ())
+    latest = [name for name in names if schema.latest_deployment(name) is known]
+    homes = {
+        f"{name}/{handler}": home.id
+        for one in schema.deployments.values()
+        for name in names & one.services.keys()
+        for handler in one.services[name].handlers
+        if (home := schema.home_of(name, handler)) and home is not schema.latest_deployment(name)
+    }
+    kept = [target for target, home in homes.items() if home == id]
+    target = "concat(target_service_name, '/', target_handler_name)"
+    # The index answers the first line. The lists begin with '', because SQL has no empty one.
+    return f"""(pinned_deployment_id = {literal(id)} or status <> 'completed')
+        and coalesce(pinned_deployment_id = {literal(id)},
+            status = 'running' and last_attempt_deployment_id = {literal(id)}
+            or {target} in {literals(["", *sorted(kept)])}
+            or target_service_name in {literals(["", *sorted(latest)])}
+                and {target} not in {literals(["", *sorted(homes)])})"""

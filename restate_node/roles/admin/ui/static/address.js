@@ -1,5 +1,7 @@
 // Each view has an address: #/section[/name][?parameters].
 
+import { recall } from "./storage.js";
+
 /** `?a=1&b=2`, without the parameters that are null or undefined. */
 export function search(parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value != null);
@@ -17,8 +19,15 @@ export const toManual = (page, section) => to(`manual/${page}`, { section });
 
 export const go = (address) => location.assign(address);
 
-/** Changes the address, and keeps the view. */
-export const remember = (address) => history.replaceState(null, "", address);
+/** Changes the address, and keeps the view. After Back, the view finds `kept` in `history.state`. */
+export const remember = (address, kept) =>
+  history.replaceState({ ...kept, user: recall("user") }, "", address);
+
+/** A page cannot delete the browser's history. So it empties an entry of another user on arrival. */
+export function dropForeignAddress() {
+  const owner = history.state?.user;
+  if (owner && owner !== recall("user")) remember(location.pathname);
+}
 
 export function current() {
   const [, section, name = "", rest] = location.hash.match(/^#?\/?([^/?]*)(?:\/([^?]*))?(.*)/);

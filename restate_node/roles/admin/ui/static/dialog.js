@@ -2,8 +2,9 @@
 
 import { Unreachable } from "./api.js";
 import { h, redraw } from "./dom.js";
+import { mayDiscard } from "./drafts.js";
 import { refresh } from "./poller.js";
-import { button, failure, ignoreSecondClick, loading, task } from "./widgets.js";
+import { button, failure, loading, task } from "./widgets.js";
 
 let shown = null;
 let opened = 0;
@@ -23,6 +24,12 @@ export function openDialog({ title, verb, isDangerous, preview, render, act, can
 
 export const closeDialog = () => document.querySelector("dialog")?.close();
 
+export const hasDialogDraft = () => !!shown?.isTyped && !!document.querySelector("dialog[open]");
+
+/** Only typing has an `inputType`, unlike a choice. */
+const oninput = ({ inputType }) => (shown.isTyped ||= !!inputType);
+const oncancel = (event) => hasDialogDraft() && !mayDiscard() && event.preventDefault();
+
 export function dialog() {
   if (!shown) return null;
   const { key, title, verb, isDangerous, render, canAct, data, previewing, acting } = shown;
@@ -30,7 +37,7 @@ export function dialog() {
   const onclose = () => shown?.key === key && (shown = null);
   return h(
     "dialog",
-    { key, "aria-label": title, onclose },
+    { key, "aria-label": title, oninput, oncancel, onclose },
     h("h2", title),
     h(
       "form",
@@ -47,16 +54,10 @@ export function dialog() {
         verb &&
           h(
             isDangerous ? "button.danger" : "button.primary",
-            {
-              disabled: !isReady || acting.isRunning || canAct?.(data) === false,
-              onclick: ignoreSecondClick,
-            },
+            { disabled: !isReady || acting.isRunning || canAct?.(data) === false },
             verb,
           ),
       ),
     ),
   );
 }
-
-/** For a view's `mayLeave`, which needs the answer at once. */
-export const mayDiscard = () => confirm("Discard your unsaved changes?");

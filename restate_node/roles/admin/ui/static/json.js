@@ -1,6 +1,8 @@
 // Reads, shows and edits the JSON of users. It works on tokens, because JSON.parse rounds numbers
 // and moves the keys that look like integers.
 
+import { keptItems } from "./diff.js";
+
 const SPACED_TOKEN = /\s*(?:"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:]+)/g;
 const ESCAPES = /(?:\\u[\da-fA-F]{4})+|\\./g;
 const INVISIBLE = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu;
@@ -53,6 +55,10 @@ export function unescaped(json) {
   );
 }
 
+/** The start of a text, without the part of an escape or of a pair of escapes at its end. */
+export const withoutCutEscape = (start) =>
+  start.replace(/(?:\\ud[89ab]\w\w)?(?:\\(?:u\w{0,3})?)?$|(\\.)/gi, "$1");
+
 /** JSON for people: indented, and with its letters. */
 export function readable(json) {
   let depth = 0;
@@ -72,10 +78,11 @@ export function edited(text, stored = "null") {
   const [before, after] = [spacedTokens(stored), tokens(text)];
   const shown = before.map((token) => unescaped(token.trimStart()));
   const spellings = new Map(shown.map((token, at) => [token, before[at].trimStart()]));
+  const kept = keptItems(shown, after);
   const firstChange = after.findIndex((token, at) => token !== shown[at]);
   const shift = before.length - after.length;
   const written = (token, at) => {
-    const former = at < firstChange ? at : at + shift;
+    const former = kept.get(at) ?? (at < firstChange ? at : at + shift);
     if (token === shown[former]) return before[former];
     return (shift ? "" : before[at].match(/^\s*/)[0]) + (spellings.get(token) ?? token);
   };

@@ -4,6 +4,7 @@
 import { request, Unreachable } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { guardDrafts, mayLeave } from "./drafts.js";
 import { refresh } from "./poller.js";
 import { session } from "./session.js";
 import { keep, recall } from "./storage.js";
@@ -25,11 +26,13 @@ async function logIn() {
 
 const loggingIn = task(logIn);
 const loggingOut = task(async () => {
+  if (!mayLeave()) return;
   keep("queries", null);
   await deleteCookies().catch((error) => {
     if (error instanceof Unreachable) throw error;
     keep("logout-problem", error.message);
   });
+  keep("user", null);
   startOver();
 });
 
@@ -37,7 +40,10 @@ const loggingOut = task(async () => {
 export const deleteCookies = () => request("POST", "ui/api/logout", { root });
 
 /** A new page, without the address of the view: that may contain a query. */
-const startOver = () => location.replace(location.pathname);
+function startOver() {
+  guardDrafts(() => false); // The next user must not be able to stay.
+  location.replace(location.pathname);
+}
 
 /** Call it before a view is shown to the user whom the node has named. */
 export function followUser() {

@@ -5,13 +5,13 @@
 //   render()    describes the view from what is loaded
 //   load()      optional: reads from the node, and is repeated while the view is open
 //   hasDraft()  optional: whether leaving would lose what the user has typed
-//   mayLeave()  optional: asks the user before another view replaces this one
 //   close()     optional: the user has left the view
 
-import { current, go, remember, to, toInvocation } from "./address.js";
+import { current, dropForeignAddress, go, remember, to, toInvocation } from "./address.js";
 import { NotAllowed, Unreachable } from "./api.js";
-import { closeDialog, dialog } from "./dialog.js";
+import { closeDialog, dialog, hasDialogDraft } from "./dialog.js";
 import { h, mount, redraw } from "./dom.js";
+import { guardDrafts, mayLeave } from "./drafts.js";
 import { moveToPeer, silenceNotice, takeFormerNode } from "./failover.js";
 import { onKey, showKeys } from "./keys.js";
 import {
@@ -25,6 +25,7 @@ import {
 } from "./login.js";
 import { Poller } from "./poller.js";
 import { health } from "./problems.js";
+import { guardActions } from "./repeats.js";
 import { loadSession, serviceNamed, session } from "./session.js";
 import { keep, recall } from "./storage.js";
 import { checkView, moveView } from "./views/check.js";
@@ -60,6 +61,7 @@ const SECTIONS = [
   { path: "schedule-form", list: scheduleForm },
 ];
 const MISSES_MAX = 2;
+const WHOLE_ID = /^inv_1[0-9A-Za-z]{33}$/;
 
 let view = null;
 let viewPoller = null;
@@ -71,8 +73,12 @@ const notFound = () => ({
   render: () => empty("There is no such view", link(to(""), "Go to the overview")),
 });
 
+const hasDraft = () => view?.hasDraft?.() || hasDialogDraft();
+
 function openView() {
+  dropForeignAddress();
   if (!session.cluster) return;
+  remember(location.href, history.state);
   const { section, name, parameters } = current();
   const found = SECTIONS.find(({ path }) => path === section);
   view?.close?.();
@@ -87,8 +93,8 @@ function openView() {
 }
 
 function followAddress({ oldURL }) {
-  if (view?.mayLeave?.() === false) remember(oldURL);
-  else openView();
+  if (mayLeave()) openView();
+  else remember(oldURL);
 }
 
 async function watchNode() {
@@ -97,7 +103,7 @@ async function watchNode() {
     followUser();
     misses = 0;
   } catch (error) {
-    const mustStay = view?.hasDraft?.() || hasLogoutFailed();
+    const mustStay = hasDraft() || hasLogoutFailed();
     if (error instanceof Unreachable && ++misses >= MISSES_MAX && !mustStay) moveToPeer();
     if (error instanceof NotAllowed && !error.hadToken && !isLockedOut()) await deleteCookies();
     throw error;
@@ -111,7 +117,7 @@ async function watchNode() {
 function find({ target: form }) {
   const text = form.elements.text.value.trim();
   form.reset();
-  if (/^inv_\w+$/.test(text)) go(toInvocation(text));
+  if (WHOLE_ID.test(text)) go(toInvocation(text));
   else go(to("invocations", serviceNamed(text) ? { service: text } : { text }));
 }
 
@@ -187,6 +193,9 @@ function page() {
 
 document.documentElement.dataset.theme = recall("theme") ?? "";
 mount(document.getElementById("page"), page);
+dropForeignAddress();
+guardActions();
+guardDrafts(hasDraft);
 const nodePoller = new Poller(watchNode);
 addEventListener("hashchange", followAddress);
-addEventListener("keydown", (event) => isLockedOut() || onKey(event, view?.hasDraft?.()));
+addEventListener("keydown", (event) => isLockedOut() || onKey(event, hasDraft()));

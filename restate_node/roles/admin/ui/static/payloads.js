@@ -7,6 +7,7 @@ import { search } from "./address.js";
 import { request } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { decode, size } from "./format.js";
+import { withoutCutEscape } from "./json.js";
 import { serviceNamed } from "./session.js";
 import { muted, pre } from "./widgets.js";
 
@@ -50,7 +51,8 @@ export function payloadBlock(payload, format) {
     : text
       ? `${size(length)}, decoded by the service`
       : error && `As stored, because ${error.message}`;
-  return h(".payload", pre(text ?? decode(bytes, isCut).text), note && h("small", note));
+  const shown = isCut ? withoutCutEscape(decode(bytes, true).text) : (text ?? decode(bytes).text);
+  return h(".payload", pre(shown), note && h("small", note));
 }
 
 /** The start of a payload, on one line. */

@@ -40,6 +40,7 @@ const overwriting = (known, typed) => ({
   ...typed,
   force: true,
   metadata: known.metadata,
+  use_http_11: typed.use_http_11 || known.http_version === "HTTP/1.1",
   assume_role_arn: typed.assume_role_arn ?? known.assume_role_arn,
   additional_headers: { ...known.additional_headers, ...typed.additional_headers },
 });

@@ -13,7 +13,7 @@ export const badge = (tone, text) => h("span.badge", { class: tone }, mark(tone)
 export const tag = (text) => h("span.tag", text);
 export const muted = (...content) => h("span.muted", content);
 export const link = (href, ...content) => h("a", { href }, content);
-export const loading = () => h("p.empty", "Loading…");
+export const loading = () => h("p.empty.loading", "Loading…");
 export const empty = (title, ...content) => h(".empty", h("strong", title), h("p", content));
 
 export const notice = (tone, ...content) =>
@@ -140,6 +140,7 @@ export function task(work) {
       await work();
     } catch (error) {
       state.error = error;
+      toast(""); // An earlier "Saved." would seem to be about this work.
     }
     state.isRunning = false;
     redraw();
@@ -147,11 +148,8 @@ export function task(work) {
   return state;
 }
 
-/** The work may be over before the second click of a double click, which must not repeat it. */
-export const ignoreSecondClick = (event) => event.detail > 1 && event.preventDefault();
-
 export const submit = (text, { isRunning }) =>
-  h("button.primary", { "aria-busy": String(isRunning), onclick: ignoreSecondClick }, text);
+  h("button.primary", { "aria-busy": String(isRunning) }, text);
 
 let toastText = "";
 let toastTimer;

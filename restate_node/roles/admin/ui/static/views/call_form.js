@@ -4,7 +4,7 @@
 // error at once, where a waiting request would only hang. Each call gets an idempotency key, so
 // that neither the browser nor the user repeats it after a lost answer.
 
-import { filled, search, toInvocation } from "../address.js";
+import { filled, remember, search, toInvocation } from "../address.js";
 import { newKey, request, Unreachable } from "../api.js";
 import { h } from "../dom.js";
 import { shellWord, utf8 } from "../format.js";
@@ -34,7 +34,8 @@ import {
 const MISTAKES_MAX = 5;
 const pretty = (value) => JSON.stringify(value, null, 2);
 
-export function callForm(service, handler) {
+/** What a handler takes as its input. */
+function inputOf(service, handler) {
   const schema = handler.input_json_schema;
   const rounded = schema && JSON.parse(pretty(schema)); // Raw numbers cannot be compared.
   const type = contentTypeOf(handler);
@@ -44,30 +45,49 @@ export function callForm(service, handler) {
   // A handler for raw bytes may name JSON too, as the default of its SDK. It has no real schema.
   const isTyped = isEncoded || schema instanceof Object;
   const template = schema && isJson ? pretty(example(schema)) : "";
-  const form = { body: template, key: service.ty === "Service" ? undefined : "" };
+  return { rounded, type, format, isEncoded, isJson, isTyped, template };
+}
+
+function mistakesIn(body, { rounded, type, isJson }) {
+  if (!isJson || !type) return [];
+  const json = body || "null"; // SDKs give a handler that, or its like, for no input.
+  const error = jsonError(json);
+  return error ? [error] : violations(JSON.parse(json), rounded).slice(0, MISTAKES_MAX);
+}
+
+export function callForm() {
+  const form = { body: "", ...history.state?.call };
+  /** The form as it was last sent, or as it began. */
+  let settled = { ...form };
+  let service, handler, takes;
   let sent = null;
   /** The call that has no answer yet, with its idempotency key. */
   let unanswered = null;
 
-  function mistakes() {
-    if (!isJson || !form.body) return [];
-    const error = jsonError(form.body);
-    return error ? [error] : violations(JSON.parse(form.body), rounded).slice(0, MISTAKES_MAX);
+  /** A registration may change the handler while the form is open. What is typed stays. */
+  function follow(latestService, latestHandler) {
+    if (latestHandler === handler) return;
+    const isUntouched = form.body === (takes?.template ?? "");
+    [service, handler] = [latestService, latestHandler];
+    takes = inputOf(service, handler);
+    if (isUntouched) form.body = settled.body = takes.template;
   }
+
+  const bodyText = () => (takes.type && form.body) || undefined;
 
   const call = () => ({
     target: {
       service: service.name,
-      key: form.key,
+      key: service.ty === "Service" ? undefined : (form.key ?? ""),
       handler: handler.name,
       ...filled({ scope: form.scope, delay: form.delay }),
     },
     headers: filled({
-      "content-type": form.body && type,
+      "content-type": bodyText() && takes.type,
       "idempotency-key": form.idempotencyKey,
       "x-restate-limit-key": form.limitKey,
     }),
-    body: form.body || undefined,
+    body: bodyText(),
   });
 
   const sending = task(async () => {
@@ -77,10 +97,12 @@ export function callForm(service, handler) {
     const typed = JSON.stringify(call());
     if (unanswered?.typed !== typed) unanswered = { typed, key: newKey() };
     if (handler.ty !== "Workflow") headers["idempotency-key"] ??= unanswered.key;
-    const content = body && isEncoded ? await translate("encode", format, body) : body;
+    const sentForm = { ...form };
+    remember(location.href, { call: sentForm });
+    const content = body && takes.isEncoded ? await translate("encode", takes.format, body) : body;
     const options = { headers: asBytes(headers) };
     sent = await request("POST", `ui/api/send${search(target)}`, content, options);
-    unanswered = null;
+    [unanswered, settled] = [null, sentForm];
     refresh();
   });
 
@@ -95,8 +117,10 @@ export function callForm(service, handler) {
     watched.output = [payload, formatOf(history.invocation, output, payload)];
   }
 
-  function render() {
-    const found = mistakes();
+  function render(latestService, latestHandler) {
+    follow(latestService, latestHandler);
+    const { type, format, isEncoded, isTyped } = takes;
+    const found = mistakesIn(form.body, takes);
     const isBlocked = isTyped && found.length > 0 && !form.isUnchecked;
     return card(
       `Call ${handler.name}`,
@@ -105,7 +129,7 @@ export function callForm(service, handler) {
         "form.body.stack",
         { onsubmit: sending.run },
         handler.documentation && h("p", handler.documentation),
-        form.key !== undefined &&
+        service.ty !== "Service" &&
           input("Key", form, "key", {
             required: true,
             placeholder: "Which object or workflow, such as anna",
@@ -156,7 +180,8 @@ export function callForm(service, handler) {
     );
   }
 
-  return { load, render, hasDraft: () => !sent && form.body !== template };
+  const hasDraft = () => Object.keys(filled(form)).some((name) => form[name] !== settled[name]);
+  return { load, render, hasDraft };
 }
 
 /** A browser sends each character of a header as one byte. The ingress reads UTF-8. */

@@ -82,8 +82,7 @@ export function flowView(parameters) {
     ),
     shown ? content(shown) : loading(),
   ];
-  const hasDraft = () => !!document.querySelector("dialog input");
-  return { title: "Flow control", load, render, hasDraft };
+  return { title: "Flow control", load, render };
 }
 
 /** `names`: a scope and levels of a limit key. With a scope, the node reads one partition. */

@@ -1,6 +1,6 @@
 // One invocation: why it is where it is, its journal as a timeline, and what can be done to it.
 
-import { actionButtons } from "../actions.js";
+import { actionButtons, FORGOTTEN } from "../actions.js";
 import { to, toInvocation, toService } from "../address.js";
 import { h } from "../dom.js";
 import { shortId } from "../format.js";
@@ -15,17 +15,19 @@ import { Timeline } from "./timeline.js";
 export function invocationView(id) {
   const timeline = new Timeline(id);
   const stream = new Stream(id);
-  let reasons;
+  let reasons, target;
 
   async function load() {
     await timeline.load();
     if (timeline.history) stream.follow();
+    target ??= timeline.history?.invocation.target;
     reasons = timeline.history ? await readReasons(id) : { chain: [] };
   }
 
   function render() {
     if (!reasons) return loading();
-    if (!timeline.history) return [heading("Invocation", h("code", id)), h(".card", unknown())];
+    if (!timeline.history)
+      return [heading(target ?? "Invocation", h("code", id)), h(".card", absence(!!target))];
     const { invocation } = timeline.history;
     const error = !invocation.completed_at && failureOf(invocation);
     return [
@@ -73,10 +75,12 @@ function inputAndOutput({ invocation, input, steps }) {
   );
 }
 
-const unknown = () =>
+const absence = (wasSeen) =>
   empty(
-    "The cluster does not have this invocation",
-    "It was purged, it ended before it began, its retention is over, or the id is wrong. ",
+    wasSeen ? "It has ended, and is not retained" : "The cluster does not have this invocation",
+    wasSeen
+      ? `${FORGOTTEN} `
+      : "It was purged, it ended before it began, its retention is over, or the id is wrong. ",
     link(to("invocations"), "Show all invocations"),
   );
 

@@ -88,11 +88,14 @@ function selectionOf({ status, queue, text, created, from, until, ...fields }) {
   return { ...names, status: isOwn ? undefined : status, where };
 }
 
-/** A batch gets the defaults of its action, unless a kind of ending is chosen. */
+/**
+ * A batch gets the defaults of its action, unless a kind of ending is chosen. Its `deployment`
+ * means only the pinned invocations, unlike that of the list.
+ */
 const forBatch = (selection, condition) =>
   GROUPS[selection.status]?.includes("completed")
     ? selection
-    : { ...selection, status: undefined, where: [condition] };
+    : { ...selection, status: undefined, deployment: undefined, where: [condition] };
 
 /** A filter under the labels of its fields. */
 function wordsOf({ text, created, from, until, ...others }) {
@@ -108,7 +111,8 @@ export function invocationsView({ rows, ...form }) {
   const limit = /^[1-9]\d*$/.test(rows) ? Math.min(Number(rows), ROWS_MAX) : PAGE_ROWS;
   let wanted = { filter: filled(form), limit };
   let shown = null;
-  let isPointing = false;
+  /** The element around the rows, while the pointer is in it. It reports nothing once it is gone. */
+  let pointed = null;
 
   /** While the user points at the rows or moves through them, they change but stay in place. */
   async function load() {
@@ -118,7 +122,7 @@ export function invocationsView({ rows, ...form }) {
     const isHeld = () =>
       shown?.asked === asked &&
       shown.rows.length > 0 &&
-      (isPointing || document.activeElement.closest("tbody"));
+      (pointed?.isConnected || document.activeElement.closest("tbody"));
     const wasHeld = isHeld();
     const byId = wasHeld && shown.rows.length <= HELD_MAX;
     const where = byId ? sql`id in ${shown.rows.map(({ id }) => id)}` : condition;
@@ -228,7 +232,10 @@ export function invocationsView({ rows, ...form }) {
         h(".toolbar.actions.muted", "All that match:", bulkButtons(shown, asked !== wanted)),
       h(
         "div",
-        { onpointermove: () => (isPointing = true), onpointerleave: () => (isPointing = false) },
+        {
+          onpointermove: ({ currentTarget }) => (pointed = currentTarget),
+          onpointerleave: () => (pointed = null),
+        },
         invocationTable(rows),
       ),
       isCut &&

@@ -115,6 +115,16 @@ function failures() {
         "number",
       ],
     ]),
+    failures.some((group) => group.at_least) && cutNote(),
+  );
+}
+
+function cutNote() {
+  const list = (status) => link(to("invocations", { status }), status);
+  return h(
+    "footer.muted",
+    "These are only the newest failures, so other kinds may be missing. Show all that are ",
+    [list("retrying"), ", ", list("paused"), " or ", list("failed"), "."],
   );
 }
 

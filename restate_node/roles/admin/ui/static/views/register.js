@@ -1,7 +1,7 @@
 // Registers a deployment. A dry run first shows what the node finds, and what would change.
 
 import { go, to, toService } from "../address.js";
-import { request } from "../api.js";
+import { request, Unreachable } from "../api.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
 import {
@@ -54,6 +54,7 @@ export function registerView({ address = "" }) {
     const isOneNew = services.length === 1 && services[0].revision === 1;
     await loadSession();
     toast(`Registered ${services.map(({ name }) => name).join(", ")}.`);
+    form.headers = "";
     go(isOneNew ? toService(services[0].name) : to("services"));
   });
 
@@ -99,7 +100,7 @@ export function registerView({ address = "" }) {
         ),
     );
 
-  const preview = ({ body, differences, changedSettings, services, kept, stranded }) =>
+  const preview = ({ known, body, differences, changedSettings, services, kept, stranded }) =>
     card(
       `Found ${count(services.length, "service")}`,
       "Nothing has changed yet",
@@ -122,9 +123,11 @@ export function registerView({ address = "" }) {
               "New calls go to this deployment. Invocations that have begun stay where they are.",
             ),
         Object.keys(kept).map((name) => checkbox(`Keep the header ${name}`, kept, name)),
+        known?.http_version === "HTTP/1.1" && checkbox("Keep HTTP/1.1", body, "use_http_11"),
         changedSettings.map((change) => notice("warn", `${change}.`)),
         stranded.map(strandedNotice),
         failure(registering.error),
+        registering.error instanceof Unreachable && h("p", "It may be registered. Check again."),
         h(
           "p",
           button(body.force ? "Overwrite" : "Register", registering.run, {

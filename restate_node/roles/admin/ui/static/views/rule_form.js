@@ -1,6 +1,6 @@
 // Creates, changes and deletes a rule. Each request names the version that the user saw.
 
-import { Conflict, request } from "../api.js";
+import { Conflict, query, request, sql } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { number } from "../format.js";
@@ -16,9 +16,7 @@ export const rateOf = ({ rate_count, rate_per, rate_burst }) =>
 
 /** Without a rule, it creates one. */
 export function editRule(rule) {
-  const form = { rate_per: "second" };
-  for (const [name, value] of Object.entries(rule ?? {}))
-    form[name] = typeof value === "number" ? String(value) : value;
+  const form = formOf(rule);
   const amount = (label, name, placeholder, autofocus) =>
     input(label, form, name, { type: "number", min: 1, max: 2 ** 32 - 1, placeholder, autofocus });
   openDialog({
@@ -48,10 +46,20 @@ export function editRule(rule) {
       h("p.muted", effectOf(form)),
     ],
     async act() {
-      await request("PUT", "limits/rules", [bodyOf(form, rule)]).catch(explain(rule));
+      const isWanted = (stored) => stored && textOf(formOf(stored)) === textOf(form);
+      await request("PUT", "limits/rules", [bodyOf(form, rule)])
+        .catch(unlessDone(form.pattern, isWanted))
+        .catch(explain(rule));
       toast("Saved.");
     },
   });
+}
+
+function formOf(rule) {
+  const form = { rate_per: "second" };
+  for (const [name, value] of Object.entries(rule ?? {}))
+    form[name] = typeof value === "number" ? String(value) : value;
+  return form;
 }
 
 function effectOf({ disabled, concurrency, rate_count }) {
@@ -75,6 +83,16 @@ const bodyOf = ({ pattern, description, disabled, concurrency, ...form }, rule) 
     : { type: "does_not_exist" },
 });
 
+const textOf = (form) => JSON.stringify(bodyOf({ ...form, pattern: "" }));
+
+/** After a lost answer, a request conflicts with its own change. */
+const unlessDone = (pattern, isWanted) => async (error) => {
+  if (!(error instanceof Conflict)) throw error;
+  const name = pattern.trim().replace(/\/$/, ""); // as the node stores it
+  const [stored] = await query(sql`select * from sys_rules where pattern = ${name}`);
+  if (!isWanted(stored)) throw error;
+};
+
 /** The node's errors speak of the request, which the user has not seen. */
 const explain = (isKnown) => (error) => {
   if (isKnown && error instanceof Conflict)
@@ -92,7 +110,9 @@ export const confirmDeletion = ({ pattern, version }) =>
       h("p", "The next most specific rule applies instead. Without one, all waiting calls start."),
     async act() {
       const body = [{ pattern, expected_version: version }];
-      await request("POST", "limits/rules/bulk-delete", body).catch(explain(true));
+      await request("POST", "limits/rules/bulk-delete", body)
+        .catch(unlessDone(pattern, (stored) => !stored))
+        .catch(explain(true));
       toast("Deleted.");
     },
   });

@@ -55,7 +55,7 @@ export function scheduleView(name) {
     const last = schedule.last_run.invocation_id;
     if (known?.last !== last) known = { last, ids: await findRuns(schedule) };
     // Older runs belong to a deleted schedule of the same name.
-    return (await readRuns([last, ...known.ids])).slice(0, Math.min(RUNS_MAX, schedule.started));
+    return (await readRuns(known.ids)).slice(0, Math.min(RUNS_MAX, schedule.started));
   }
 
   function render() {
@@ -81,6 +81,7 @@ export function scheduleView(name) {
             .map((what) => `${number(schedule[what])} ${what}`)
             .join(" · "),
           runs.length ? table(runs, RUNS, ({ id }) => id) : h("p.body.muted", none),
+          runs.length > 0 && runs.length < schedule.started && cutNote(runs, schedule),
         ),
         h(
           ".stack",
@@ -93,6 +94,13 @@ export function scheduleView(name) {
 
   return { title: name, load, render };
 }
+
+const cutNote = (runs, { started }) =>
+  h(
+    "footer.muted",
+    `You see ${runs.length} of ${number(started)} runs. `,
+    runs.length < RUNS_MAX && "The others are too old, not retained, or had another target.",
+  );
 
 export const TIMING = ["name", "cron", "every", "time_zone", "start", "end", "jitter"];
 
@@ -127,19 +135,21 @@ async function findRuns(schedule) {
   const kind = serviceNamed(service)?.handlers.find(({ name }) => name === handler)?.ty;
   const [column, prefix] =
     kind === "Workflow" ? [sql`target_service_key`, key] : [sql`idempotency_key`, schedule.name];
-  const ofHandler = all(
-    sql`target_service_name = ${service} and target_handler_name = ${handler}`,
-    key && kind !== "Workflow" && sql`target_service_key = ${key}`,
-  );
-  let found;
-  for (const limit of SEARCHED) {
-    found = await query(sql`select id from (select id, created_at, ${column} from sys_invocation
-        where ${ofHandler} order by created_at desc limit ${limit})
+  const ofHandler = sql`target_service_name = ${service} and target_handler_name = ${handler}`;
+  // The key narrows the search, but earlier runs may have had another one.
+  const ofKey = key && kind !== "Workflow" && all(ofHandler, sql`target_service_key = ${key}`);
+  const searches = [ofKey, ofHandler]
+    .filter(Boolean)
+    .flatMap((calls) => SEARCHED.map((limit) => [calls, limit]));
+  const ids = new Set([schedule.last_run.invocation_id]);
+  for (const [calls, limit] of searches) {
+    const found = await query(sql`select id from (select id, created_at, ${column}
+        from sys_invocation where ${calls} order by created_at desc limit ${limit})
       where strpos(${column}, ${`${prefix}@`}) = 1 order by created_at desc limit ${RUNS_MAX}`);
-    const earlier = found.filter(({ id }) => id !== schedule.last_run.invocation_id);
-    if (earlier.length + 1 >= Math.min(RUNS_MAX, schedule.started)) break;
+    found.forEach(({ id }) => ids.add(id));
+    if (ids.size >= Math.min(RUNS_MAX, schedule.started)) break;
   }
-  return found.map(({ id }) => id);
+  return [...ids];
 }
 
 const RUNS = [

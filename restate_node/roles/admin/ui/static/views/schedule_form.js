@@ -2,7 +2,6 @@
 
 import { filled, go, to, toSchedule } from "../address.js";
 import { Conflict, request, Unreachable } from "../api.js";
-import { mayDiscard } from "../dialog.js";
 import { h } from "../dom.js";
 import { edited, jsonError, objectText, readable } from "../json.js";
 import { example } from "../json_schema.js";
@@ -106,8 +105,7 @@ export function scheduleForm({ name }) {
   const title = name ? `Change ${name}` : "New schedule";
   const about = name ? "No run is lost or repeated" : "Each run is an ordinary invocation";
   const hasDraft = () => !!form && JSON.stringify(form) !== before;
-  const mayLeave = () => !hasDraft() || mayDiscard();
-  return { title, load, render: () => [heading(title, about), content()], hasDraft, mayLeave };
+  return { title, load, render: () => [heading(title, about), content()], hasDraft };
 }
 
 /** The JSON of a schedule, whose `body` is JSON text already. */

@@ -104,7 +104,7 @@ export function schedulesView({ from }) {
         ),
       );
     return card(
-      count(schedules.length, "schedule"),
+      [count(schedules.length, "schedule"), (from || next) && " on this page"],
       [
         from && link(to("schedules"), "First page"),
         next && link(to("schedules", { from: next }), "Next page"),

@@ -10,7 +10,7 @@ import { hasWorkers, kindOf } from "./services.js";
 const ON_FAILURE = "on-failure";
 
 export function serviceView(name, parameters) {
-  let form = null;
+  const form = callForm();
 
   function render() {
     const service = serviceNamed(name);
@@ -19,7 +19,6 @@ export function serviceView(name, parameters) {
     const { handlers, revision, documentation } = service;
     const wanted = parameters.handler ?? handlers[0]?.name;
     const chosen = handlers.find((one) => one.name === wanted);
-    form ??= chosen && callForm(service, chosen);
     const item = (handler) =>
       h(
         "li.row",
@@ -44,14 +43,16 @@ export function serviceView(name, parameters) {
         card("Handlers", null, h("ul.menu", handlers.map(item))),
         h(
           ".stack",
-          chosen ? form.render() : h(".card", empty(`${name} has no handler ${wanted ?? ""}`)),
+          chosen
+            ? form.render(service, chosen)
+            : h(".card", empty(`${name} has no handler ${wanted ?? ""}`)),
           card("Options of the service", null, h(".body", options(service))),
         ),
       ),
     ];
   }
 
-  return { title: name, render, load: () => form?.load(), hasDraft: () => form?.hasDraft() };
+  return { title: name, render, load: form.load, hasDraft: form.hasDraft };
 }
 
 /** The hook of the service, and those of handlers that name their own. */

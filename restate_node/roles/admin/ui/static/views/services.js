@@ -140,6 +140,8 @@ const WORKER_COLUMNS = [
   ["Connected", (one) => moment(one.connected_at_ms)],
 ];
 
+const toOpen = (deployment) => to("invocations", { deployment, status: "unfinished" });
+
 const DEPLOYMENT_COLUMNS = [
   ["Address", (one) => [h("strong", addressOf(one)), h("code.line", one.id)]],
   [
@@ -154,7 +156,7 @@ const DEPLOYMENT_COLUMNS = [
       one.workers === 0 && [" ", badge("warn", "No worker")],
     ],
   ],
-  ["Open", ({ use }) => (use ? number(use.pinned + use.waiting) : "–")],
+  ["Open", ({ id, use }) => (use ? link(toOpen(id), number(use.pinned + use.waiting)) : "–")],
   ["Registered", (one) => moment(one.created_at)],
   [
     "Actions",

@@ -8,10 +8,14 @@ import { button, card, empty, muted, table } from "../widgets.js";
 const SHOWN_ROWS_MAX = 500;
 const CELL_CHARACTERS_MAX = 500;
 const BYTE_ORDER_MARK = "\ufeff"; // Without it, spreadsheets do not read UTF-8.
-const FORMULA = /^[=+\-@\t\r]/;
+const DATE_WORD = "jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec|mon|tue|wed|thu|fri|sat|sun";
 /** Texts that a spreadsheet may take for a formula, a number, a date or a truth value. */
-const CONVERTED =
-  /^[^\p{L}"{[]|^(true|false)$|^(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[ ./-]*\d/iu;
+const CONVERTED = new RegExp(
+  String.raw`^[^\p{L}"{[]|^(true|false)$|^((${DATE_WORD})[a-z]{0,6}[ ,./-]*){1,2}\d`,
+  "iu",
+);
+/** A spreadsheet keeps 15 digits of a number. */
+const ROUNDED = /^-?\d{16,}$/;
 
 function shown(cell) {
   if (cell === null) return muted(h("i", "null"));
@@ -38,8 +42,8 @@ export function resultCard({ columns, rows, tookMs }) {
 function csv(columns, rows) {
   const quoted = (text, isMarked) => `"${isMarked ? "'" : ""}${text.replaceAll('"', '""')}"`;
   const field = (cell, at) =>
-    cell === null ? "" : quoted(cell, columns[at].kind === "text" && CONVERTED.test(cell));
-  const titles = columns.map(({ name }) => quoted(name, FORMULA.test(name)));
+    cell === null ? "" : quoted(cell, (columns[at].kind === "text" ? CONVERTED : ROUNDED).test(cell));
+  const titles = columns.map(({ name }) => quoted(name, CONVERTED.test(name)));
   const lines = [titles, ...rows.map((row) => row.map(field))];
   return BYTE_ORDER_MARK + lines.map((fields) => `${fields}\r\n`).join("");
 }

@@ -3,6 +3,7 @@
 import { filled, go, remember, to } from "../address.js";
 import { all, query, sql } from "../api.js";
 import { h } from "../dom.js";
+import { mayLeave } from "../drafts.js";
 import { refresh } from "../poller.js";
 import { session } from "../session.js";
 import { card, empty, heading, input, link, loading, select, spaceHint, tag } from "../widgets.js";
@@ -27,8 +28,6 @@ export function stateView({ service, key, scope, find }) {
     editor = stateEditor(objects[0]);
     await editor.load();
   }
-
-  const mayLeave = () => editor?.mayLeave() ?? true;
 
   function item(object) {
     const href = to("state", { ...object, find });
@@ -96,7 +95,7 @@ export function stateView({ service, key, scope, find }) {
     filters(),
     content(),
   ];
-  return { title: "State", load, render, mayLeave, hasDraft: () => editor?.hasDraft() };
+  return { title: "State", load, render, hasDraft: () => editor?.hasDraft() };
 }
 
 /** The query has no order, so that it can stop early. So an exact match is read on its own. */

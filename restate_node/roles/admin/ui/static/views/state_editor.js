@@ -3,10 +3,11 @@
 // A change carries the version of the state that the user saw, and the partition drops it if the
 // state has changed since. The node answers 202 in both cases, and a change waits while a handler
 // holds the key. So the editor reads the state back to tell what happened, if it can.
+// It sends no change behind one that waits, because the first would change the version.
 
 import { to } from "../address.js";
 import { inScope, query, request, sql } from "../api.js";
-import { mayDiscard, openDialog } from "../dialog.js";
+import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { bytesOf, editable, RETURN_SIGN } from "../editable.js";
 import { count, fromHex, size, sum } from "../format.js";
@@ -34,6 +35,7 @@ const STATE_BYTES_MAX = 1024 * 1024;
 const ENTRIES_MAX = 1000;
 const KINDS = ["JSON", "text", "bytes"];
 const STALE = "The state has changed since you began to edit. Discard, and edit it again.";
+const WAITING = "A change of this state waits for the key. You can edit again after it.";
 const UNKNOWN = "It is unknown whether your change was applied.";
 
 /** Returns {entries, values}. `values` maps names to bytes, and is null for too large a state. */
@@ -79,10 +81,11 @@ function valuesOf(edits) {
 
 /** `draft.isSent` says that an earlier try may have been applied, although its answer was lost. */
 async function save(object, draft, after) {
-  const [{ before }, { values }] = [draft, await readState(object)];
-  if (isSame(values, after)) return;
-  if (!isSame(values, before))
-    throw new Error(`${draft.isSent ? UNKNOWN : "Nothing was saved."} ${STALE}`);
+  const { before } = draft;
+  const [isBehind, { values }] = [await hasWaitingChange(object), await readState(object)];
+  if (isSame(values, after) && !isBehind) return;
+  const obstacle = isBehind ? WAITING : !isSame(values, before) && STALE;
+  if (obstacle) throw new Error(`${draft.isSent ? UNKNOWN : "Nothing was saved."} ${obstacle}`);
   const { version } = await request("POST", "ui/api/state-version", {
     state: Object.fromEntries(before),
   });
@@ -155,12 +158,12 @@ export function stateEditor(object) {
         h("a.button.small", { href: to("invocations", object) }, "Invocations"),
         may("operate") &&
           state.values &&
-          button("Edit", beginDraft, { class: "small", disabled: !!draft }),
+          button("Edit", beginDraft, { class: "small", disabled: !!draft || lock?.hasChange }),
       ],
       h(
         ".body.stack",
         lock && lockNotice(lock, object),
-        change && changeNotice(change, state),
+        change ? changeNotice(change, state) : lock?.hasChange && notice("busy", WAITING),
         !state.values &&
           notice(
             "quiet",
@@ -174,8 +177,7 @@ export function stateEditor(object) {
 
   const isTouched = ({ old, text, kind, isRemoved }) =>
     isRemoved || text !== old?.text || kind !== old.kind;
-  const mayLeave = () => !draft?.edits.some(isTouched) || mayDiscard();
-  return { object, load, render, mayLeave, hasDraft: () => !!draft };
+  return { object, load, render, hasDraft: () => draft?.edits.some(isTouched) };
 }
 
 async function readLock(object) {
@@ -184,7 +186,13 @@ async function readLock(object) {
   const [{ waiting }] = await query(sql`select count(*) as waiting from sys_invocation
     where target_service_name = ${object.service} and target_service_key = ${object.key}
     and ${inScope(object.scope)} and status = 'pending'`);
-  return { holder, waiting };
+  return { holder, waiting, hasChange: await hasWaitingChange(object) };
+}
+
+async function hasWaitingChange({ service, key, scope }) {
+  const found = await query(sql`select id from sys_inbox where service_name = ${service}
+    and service_key = ${key} and ${inScope(scope)} and starts_with(id, 'mut_') limit 1`);
+  return found.length > 0;
 }
 
 const lockNotice = ({ holder, waiting }, object) =>
