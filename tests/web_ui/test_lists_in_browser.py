@@ -18,8 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 
 def search(page: Page, text: str) -> None:
-    page.get_by_label("Search").fill(text)
-    page.keyboard.press("Enter")
+    page.get_by_label("Search").press_sequentially(f"{text}\n")
 
 
 def test_only_a_whole_id_opens_an_invocation(page: Page, node: NodeProcess) -> None:
@@ -86,7 +85,6 @@ def test_the_overview_says_that_it_is_cut(page: Page, node: NodeProcess) -> None
     card(page, "Needs attention").get_by_role("link", name="paused").click()
     page.get_by_label("Contains").fill("early")
     see(page, "2 invocations")
-    node.ctl_json("invocations", "kill", "--service", "Flood", "--yes")
 
 
 def test_rows_come_after_the_pointer_has_left(page: Page, node: NodeProcess) -> None:
@@ -147,9 +145,10 @@ def test_no_edit_waits_behind_another(page: Page, node: NodeProcess) -> None:
     expect(page.get_by_role("button", name="Edit")).to_be_disabled()
     press(other, "Save 1 change")
     see(other, "Nothing was saved. A change of this state waits")
+    other.close()
     page.reload()
     see(page, "A change of this state waits")
-    node.ctl_json("invocations", "kill", holder)
+    assert page.request.patch(f"{node.admin}/invocations/{holder}/kill").ok
     expect(page.locator(".entry pre").last).to_have_text("50")
     expect(page.get_by_role("button", name="Edit")).to_be_enabled()
 
