@@ -141,6 +141,16 @@ groups:
           summary: "Calls of {{ $labels.application }} in {{ $labels.cluster_name }} wait, and it has no worker"
           description: "Start one. `restatectl workers` lists them, and a worker's log says why it cannot connect."
 
+      # Keep `for` above the time that your workers need to restart.
+      - alert: RestateObjectsAwaitRollback
+        expr: max by (cluster_name, application, version) (restate_worker_attempts_awaiting_rollback) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Objects and workflows of {{ $labels.application }} in {{ $labels.cluster_name }} wait, and only an older version has workers"
+          description: "Start a worker of the newer version, or roll back with `restatectl workers use {{ $labels.application }} {{ $labels.version }}`."
+
       # A quiet partition needs no new snapshot. Keep both numbers above your snapshot intervals.
       - alert: RestateSnapshotsTooOld
         expr: |

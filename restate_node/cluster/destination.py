@@ -178,7 +178,7 @@ class DestinationResolver:
         """A cache of the destinations in `_schema`. The number of its handlers bounds it."""
 
     def find(self, target: Target, pinned: PinnedDeployment | None) -> Destination | AttemptFailure:
-        """Find the destination in the pinned deployment. Without a pin, use `Schema.home_of`."""
+        """Find the destination in the pinned deployment, or else in `Schema.deployment_for`."""
         schema, defaults = self._current.value, self._current_defaults.value
         if schema is not self._schema or defaults is not self._defaults:
             self._schema, self._defaults, self._found = schema, defaults, {}

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Any, Final
 
-from restate_node.tasks.records import Json, Limits, TaskName
-from restate_node.types.execution.jobs import rule_of, scope_of
+from restate_node.tasks.records import Json, TaskName
+from restate_node.types.execution.jobs import scope_of
 
 LIMIT_MAX: Final = (1 << 32) - 1
 RETRY_DELAY_S_MIN: Final = 0.001
@@ -64,11 +64,9 @@ class TaskOptions:
         zone = None if self.time_zone is None else str(self.time_zone)
         return _given(limits=limits, cron=str(self.cron), time_zone=zone)
 
-    def limits_of(self, task: TaskName) -> Limits | None:
-        """The limits of a task; None if it has none."""
-        if self.concurrency is None and self.rate is None:
-            return None
-        return Limits(scope_of(*task), rule_of(*task, self.declaration["limits"]))
+    def scope_of(self, task: TaskName) -> str | None:
+        """The scope whose rule has the limits of a task; None if it has none."""
+        return None if self.concurrency is None and self.rate is None else scope_of(*task)
 
 
 def checked_seconds(name: str, given: float, above: float = 0) -> float:

@@ -8,7 +8,7 @@ from weakref import WeakSet
 
 import restate
 
-from restate_node.client.api.declarations import DeclarationSync
+from restate_node.client.api.declarations import until_stored
 from restate_node.embedding import EmbeddedNode
 from restate_node.tasks.connections import relay_outbox
 from restate_node.tasks.execution import TaskFunction
@@ -50,15 +50,16 @@ class TaskService(restate.Service):
                 function.signature.encode((), {})
             except TypeError as error:
                 raise ValueError(f"cron= passes no arguments, so give defaults: {error}") from None
-        request = JobRequest(task, options.limits_of(task), self._retention)
+        request = JobRequest(task, options.scope_of(task), self._retention)
         TaskHandler(function, options).add_to(self)
         self._declared[task.handler] = options.declaration
         self._modules[task.handler] = str(function.function.__module__)
         return request
 
     async def __restate_node_set_up__(self, node: EmbeddedNode) -> None:
-        await DeclarationSync(self.name, self._declared, node).start()
-        link = getattr(node, "_link", None)  # The node of the test fixture has none.
-        if link is not None and node not in _relaying:
+        if (link := getattr(node, "_link", None)) is None:  # The node of the test fixture has none.
+            return
+        await until_stored(link, self.name, self._declared)
+        if node not in _relaying:
             _relaying.add(node)
             link.spawn(relay_outbox(node))

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from restate_node.embedding import EmbeddedNode
 from restate_node.tasks import node_calls
 from restate_node.tasks.node_access import now_s
-from restate_node.tasks.records import EncodedArguments, JobRequest, Limits, Retention, TaskName
+from restate_node.tasks.records import EncodedArguments, JobRequest, Retention, TaskName
 
 
 class StoredJob(NamedTuple):
@@ -56,7 +56,6 @@ def _job_of(document: dict[str, Any]) -> JobRequest:
     kept = (None if one is None else timedelta(seconds=one) for one in document["retention"])
     parts: dict[str, Any] = {
         "task": TaskName(*document["task"]),
-        "limits": document["limits"] and Limits(**document["limits"]),
         "retention": Retention(*kept),
         "arguments": EncodedArguments(**document["arguments"]),
     }

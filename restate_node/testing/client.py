@@ -27,7 +27,7 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.cluster.stream_reader import next_events
 from restate_node.node.node import Node
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
-from restate_node.protocol.rule_book import DeleteRule, PutRule
+from restate_node.protocol.limits.rule_book import DeleteRule, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient

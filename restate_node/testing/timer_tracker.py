@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Final, TypeAlias
 
-from restate_node.protocol.invocation.jobs import StartWindow
+from restate_node.protocol.limits.start_window import StartWindow
 from restate_node.roles.worker.invoker.job_pacer import POLL_MS
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.invoker.throttles import Throttle

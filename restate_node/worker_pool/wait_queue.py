@@ -22,8 +22,8 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
+from restate_node.protocol.versions.rollout import OVERFLOW_S
 from restate_node.protocol.workers.load_balancing import next_source
-from restate_node.protocol.workers.rollout import OVERFLOW_S
 from restate_node.runtime.services import (
     EndpointAddress,
     FailureCause,

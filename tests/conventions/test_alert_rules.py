@@ -123,6 +123,16 @@ CASES = {
         Case(workers("3x9", "1x0 stale") | alive(2), "8m", False),
         Case(workers("0x9", "0x9"), "7m", False),
     ],
+    "RestateObjectsAwaitRollback": [
+        Case(
+            {'worker_attempts_awaiting_rollback{application="a",version="v1"}': "3x9"}, "3m", True
+        ),
+        Case(
+            {'worker_attempts_awaiting_rollback{application="a",version="v1"}': "3 stale"},
+            "3m",
+            False,
+        ),
+    ],
     "RestateSnapshotsTooOld": [
         Case(snapshots("0+9000x40"), "30m", True),
         Case(snapshots("7x40"), "30m", False),

@@ -15,8 +15,8 @@ from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.node.embedded.links import NodeComponents, _LocalRegistrar
 from restate_node.node.embedded.version_manager import CODE_FILE, VersionManager, read_code_file
 from restate_node.node.worker_gateway.session import LinkSession
-from restate_node.protocol.workers.releases import VERSION_KEY
-from restate_node.protocol.workers.versions import EMBEDDED
+from restate_node.protocol.versions.application import VERSION_KEY
+from restate_node.protocol.versions.availability import EMBEDDED
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.disk import SimDisk

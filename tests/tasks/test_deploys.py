@@ -21,7 +21,7 @@ from restate_node.client.api.open_nodes import offered
 from restate_node.client.host.long_steps import LongSteps
 from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
-from restate_node.tasks import JobCancelledError, JobFailedError, job_log, node_calls
+from restate_node.tasks import JobCancelledError, JobFailedError, job_log
 from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.values import Signature
 from restate_node.types.options.invoker import InvokerOptions
@@ -54,7 +54,6 @@ def with_caller(test):
                 await asyncio.wait_for(caller.run(test(world, caller.node, **arguments)), 900)
 
         job_log.warn_once.cache_clear()
-        node_calls._checked_scopes.clear()
         run(story)
 
     del run_test.__wrapped__

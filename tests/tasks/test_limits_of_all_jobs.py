@@ -13,7 +13,7 @@ import restate
 from restate_node import Tasks
 from restate_node.client.api.open_nodes import offered
 from restate_node.roles.worker.invoker.turn_client import WAITING_RUNS_MAX
-from restate_node.tasks import JobCancelledError, node_calls
+from restate_node.tasks import JobCancelledError
 from tests.tasks.test_deploys import both_forms as both_forms
 from tests.tasks.test_deploys import deploy, with_caller
 from tests.waiting import until
@@ -178,5 +178,4 @@ def test_a_lock_outlasts_its_leaders(victim: str, seed: int) -> None:
         await until(lambda: bookings.ended == 5, 70)
         assert (len(bookings.starts), bookings.running_max) == (5, 1)
 
-    node_calls._checked_scopes.clear()
     run(story, seed)

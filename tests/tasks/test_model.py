@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.client.api.declarations import DeclarationSync
-from restate_node.node.worker_gateway import declarations
+from restate_node.protocol.limits import declarations
 from restate_node.roles.worker.invoker import job_pacer
 from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -19,15 +18,11 @@ worker has crashed. In 402, a node restarts while too many jobs have a slot.
 """
 
 
-async def never_answered(*_: object) -> None:
-    """Without an answer, each worker stores its own declarations."""
-
-
 UNDONE = {
     "due time": ("early retry", BackOff, "is_stored", False),
     "waking": ("slow cancel", Invoker, "_cancels", lambda *_: False),
     "end without a slot": ("slow cancel", Invoker, "_end_if_job", lambda *_: None),
-    "current version": ("schedules", DeclarationSync, "_ask", never_answered),
+    "current version": ("schedules", declarations, "tag_of", lambda *_: ""),
     "fallback": ("pause undone", declarations, "is_fallback", lambda *_, **__: False),
     "declared limits": ("rate", job_pacer, "declared_limits", lambda _: {}),
     "new turns": ("own limits", Invoker, "follow_limits", lambda _: None),

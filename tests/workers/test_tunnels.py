@@ -98,7 +98,7 @@ class ScriptedWorker:
     close = set_write_buffer_limits = abort
 
 
-def with_tunnels(story: Any) -> None:
+def with_tunnels(story: Any, timeout_s: float = 60) -> None:
     """Tell the story inside a node with tokens and a signing key."""
 
     async def outside(world: WorkerWorld) -> None:
@@ -109,7 +109,7 @@ def with_tunnels(story: Any) -> None:
         signer = Ed25519Signer(Ed25519PrivateKey.from_private_bytes(bytes(32)), node.clock)
         node.ports = replace(node.ports, signer=signer)
         steps = story(world, TunnelContext(world.ports["node-1"]))
-        await world.run("node-1", asyncio.wait_for(steps, 60))
+        await world.run("node-1", asyncio.wait_for(steps, timeout_s))
 
     run(outside)
 

@@ -149,10 +149,7 @@ def lacks_services(application: object) -> bool:
 
 
 async def set_up_services(application: object, node: object) -> None:
-    """Run the set-up hook of each service that has one, which creates its rules and schedules.
-
-    The service of a `Tasks` has such a hook.
-    """
+    """Run the set-up hook of each service that has one, as that of a `Tasks` does."""
     for service in _services_of(application).values():
         if (set_up := getattr(service, "__restate_node_set_up__", None)) is not None:
             await set_up(node)

@@ -7,7 +7,7 @@ There is one deployment, whose code changes under its open invocations.
 Invariant: a release retires the older processes only when it is registered, `CODE_FILE` has its
 promotion, and one of its processes is still linked. Otherwise the former deployment is restored.
 
-Drives `protocol.workers.versions`, with the policy `EMBEDDED`.
+Drives `protocol.versions.availability`, with the policy `EMBEDDED`.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from restate_node.node.node import Node
 from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
 from restate_node.node.worker_gateway.direct_transport import discover_worker
 from restate_node.node.worker_gateway.session import AdmissionError
+from restate_node.protocol.limits.declarations import redeclare, without_declarations
 from restate_node.protocol.schema_registration import deployment_at, register
-from restate_node.protocol.workers.declarations import redeclare, without_declarations
-from restate_node.protocol.workers.releases import VERSION_KEY, replace_code
-from restate_node.protocol.workers.versions import (
+from restate_node.protocol.versions.application import VERSION_KEY
+from restate_node.protocol.versions.availability import (
     ANY,
     EMBEDDED,
     Availability,
@@ -42,6 +42,7 @@ from restate_node.protocol.workers.versions import (
     agree,
     choose,
 )
+from restate_node.protocol.versions.releases import replace_code
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.task_center import TaskKind

@@ -14,7 +14,7 @@ from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.reader import LogReader
 from restate_node.fabric.router import Reply
 from restate_node.node.config.values import render
-from restate_node.protocol.workers.releases import names_of
+from restate_node.protocol.versions.application import names_of
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.watch import Watch

@@ -42,7 +42,7 @@ class CheckScope:
     only_begun_of: tuple[str, ...] = ()
     """In these services, only the invocations that are pinned or paused are checked."""
 
-    def home_of(self, service: str, pinned: str | None) -> str | None:
+    def deployment_for(self, service: str, pinned: str | None) -> str | None:
         """The deployment on which an invocation would run now."""
         latest = self.schema.latest_deployment(service)
         return pinned or (None if latest is None else latest.id)
@@ -53,7 +53,7 @@ class CheckScope:
         A move covers only pinned invocations, because the others go to the latest deployment
         anyway.
         """
-        return (pinned if self.is_move else self.home_of(service, pinned)) in self.sources
+        return (pinned if self.is_move else self.deployment_for(service, pinned)) in self.sources
 
     def stays_session(self, service: str, pinned: str | None) -> bool:
         """Whether the service is a session object of workers in both the old and the new code.

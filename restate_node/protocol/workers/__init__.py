@@ -2,10 +2,6 @@
 
 slots           which worker of a node gets an attempt, and which claim gets a free slot
 load_balancing  at which nodes a leader claims slots
-versions        the state machine of an application's versions, and its policies
-releases        the versions in the registry, and who owns a service
-rollout         where the calls and open invocations of a connected application go
-draining        the passes that move or pause those invocations
-
-Each module names its driver.
+leases          which worker may still run a step of an invocation
+backpressure    how many attempts a worker takes
 """

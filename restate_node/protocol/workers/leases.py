@@ -45,6 +45,10 @@ class LeaseTable:
             for invocation in () if holder.state in GONE else holder.invocations or ():
                 self.leases.setdefault(invocation, []).append(holder)
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self.leases or self.missing())
+
     def living(self, process: str) -> LeaseHolder | None:
         """The lease holder for this worker process. None if it has left, or has lost its leases."""
         holder = self.holders.get(process)

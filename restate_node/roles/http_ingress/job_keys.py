@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.protocol.workers.declarations import limited_scopes
+from restate_node.protocol.limits.declarations import limited_scopes
 from restate_node.roles.http_ingress.submission import (
     CallRequest,
     InvocationClient,
@@ -69,7 +69,7 @@ class JobKeys:
         return invocation is not None and await self._client.service_of(invocation) is not None
 
     async def _has_had_limits(self, scope: str) -> bool:
-        if scope in limited_scopes(self._schema.value):
+        if scope in self._schema.value.derived(limited_scopes):
             self._had_limits.add(scope)
         elif scope not in self._had_limits:
             await self._follow_rules()

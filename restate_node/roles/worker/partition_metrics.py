@@ -15,7 +15,7 @@ from restate_node.protocol.lag import LagTracker
 from restate_node.protocol.partition.invocation_groups import InvocationGroup, SortOrder, in_order
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.backlog_table import waiting_calls
-from restate_node.protocol.workers.releases import applications
+from restate_node.protocol.versions.application import applications
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorIncarnation
@@ -91,9 +91,13 @@ class PartitionMetrics:
     def _waiting_attempts(self, leaders: Sequence[ProcessorIncarnation]) -> Readings:
         """Count the attempts that wait for a worker, and the runs queued behind them."""
         pool, schema = self._context.services.pool, self._context.services.schema.value
-        by_uri = Counter[str]()
+        by_uri, by_target = Counter[str](), Counter[tuple[str, str]]()
         for line in () if pool is None else pool.waiting():
             by_uri[line.uri] += line.attempts
+            if pool and (target := pool.versions.rollback_target(line.uri, line.service)):
+                by_target[target] += line.attempts
+        for target, count in by_target.items():
+            yield (metrics.ATTEMPTS_AWAITING_ROLLBACK, *target), count
         for life in leaders:
             for service, length, _ in life.elector.work.invoker.queued():
                 if (latest := schema.latest_deployment(service)) is not None:

@@ -8,8 +8,8 @@ from restate_node.client.steps.execution import Execution
 from restate_node.client.steps.runner import StepRunner
 from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.protocol.partition.effects import Effect
-from restate_node.protocol.workers.rollout import Rollout
-from restate_node.protocol.workers.versions import VersionStatus
+from restate_node.protocol.versions.availability import VersionStatus
+from restate_node.protocol.versions.rollout import Rollout
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.replica import processor
 from restate_node.runtime.asgi import Scope

@@ -17,7 +17,7 @@ from typing import Final
 from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.rule_book import LimitsUpdate, PutRule
+from restate_node.protocol.limits.rule_book import LimitsUpdate, PutRule
 from restate_node.roles.admin.call_chains import for_each
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import InvocationControl

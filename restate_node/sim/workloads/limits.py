@@ -11,7 +11,7 @@ from typing import Final
 
 from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.rule_book import DeleteRule, LimitsUpdate, PutRule
+from restate_node.protocol.limits.rule_book import DeleteRule, LimitsUpdate, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.sim.workloads.call_tracker import CallTracker, PlannedCall
 from restate_node.sim.workloads.workload import WorkloadContext, pause

@@ -25,7 +25,7 @@ CHECKS: Final = (RECONCILER, CHECK, CHECK_OF_WAIT)
 CLIENT_ERROR: Final = "4xx"
 """The `code_class` in the metric of failures that a handler blames on its caller."""
 
-IncidentStatus: TypeAlias = Literal["failed", "paused", "timed-out"]
+IncidentStatus: TypeAlias = Literal["failed", "paused", "timed-out", "waiting"]
 
 
 class Incident(msgspec.Struct, frozen=True):

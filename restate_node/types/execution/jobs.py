@@ -7,8 +7,7 @@ Applications import this module, so it MUST need only the standard library.
 """
 
 import hashlib
-from collections.abc import Mapping
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 JobStatus: TypeAlias = Literal["waiting", "started", "succeeded", "failed", "cancelled"]
 
@@ -67,20 +66,6 @@ ATTEMPTS_CAP_HEADER: Final = "x-restate-job-attempts-max"
 """The node's `max-retry-policy-max-attempts`, if it is set."""
 RETENTION_CAP_HEADER: Final = "x-restate-job-retention-max"
 """The node's `max-idempotency-retention` as text, if it shortens the retention of this job."""
-
-
-def rule_of(service: str, handler: str, limits: Mapping[str, Any]) -> dict[str, Any]:
-    """The document for `PUT /limits/rules`, from the `limits` of a declaration."""
-    return {
-        "pattern": scope_of(service, handler),
-        "limits": {"concurrency": None, "rate": None, **limits},
-        "description": rule_description(service, handler),
-    }
-
-
-def rule_description(service: str, handler: str) -> str:
-    """The description that marks a rule as declared by a task. Workers disable no other rule."""
-    return f"Declared by the task {service}/{handler}."
 
 
 def scope_of(service: str, handler: str) -> str:

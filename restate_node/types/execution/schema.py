@@ -418,7 +418,7 @@ class Schema:
         """The deployment for new calls of a service."""
         return self._latest.get(service)
 
-    def home_of(self, service: str, handler: str) -> Deployment | None:
+    def deployment_for(self, service: str, handler: str) -> Deployment | None:
         """The deployment that runs this handler's accepted calls, unless they are pinned.
 
         Normally it is the latest deployment. If a release of workers has dropped the handler, it is
@@ -443,8 +443,8 @@ class Schema:
     def accepted_handler(
         self, service: str, handler: str, defaults: HandlerDefaults
     ) -> ResolvedHandler | None:
-        """Resolve a handler as `handler` does, but in the deployment of `home_of`."""
-        home = self.home_of(service, handler)
+        """Resolve a handler as `handler` does, but in the deployment of `deployment_for`."""
+        home = self.deployment_for(service, handler)
         return home and self.handler(service, handler, defaults, home.id)
 
     def expected_handler(

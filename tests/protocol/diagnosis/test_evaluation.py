@@ -408,6 +408,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ),
     ([node(2, abandoned_threads={"Hooks/post": 6})], "warning threads-abandoned", "6 threads"),
     ([node(2, crash_loops={"connect://shop/v2": 4})], "warning version-crash-loops", "4 times"),
+    ([work(kept_versions={"connect://shop/v1": False})], "note workers-kept", "no objects"),
     ([awaited(5000, has_workers=True)], "note workers-full", "has room"),
     ([awaited(90_000, has_workers=True)], "warning workers-full", "90 s"),
     (

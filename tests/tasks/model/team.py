@@ -14,8 +14,7 @@ from restate.exceptions import RetryableError
 from restate_node.client.api.open_nodes import offered
 from restate_node.embedding import ConfigurationError
 from restate_node.node.reloading.live_settings import Settings
-from restate_node.protocol.workers.releases import VERSION_KEY
-from restate_node.tasks import node_calls
+from restate_node.protocol.versions.application import VERSION_KEY
 from restate_node.types.options.auth import AuthOptions
 from restate_node.types.options.workers import WorkersOptions
 from tests.access.guarded_node import entry, token
@@ -242,7 +241,6 @@ class Team:
     def _start_site(self, version: int) -> None:
         self.rules.say(f"the site runs v{version}")
         self._site_version = version
-        node_calls._checked_scopes.clear()
 
     async def _release(self, version: int) -> None:
         self.rules.begin_change(version, is_release=True)
@@ -295,8 +293,8 @@ class Team:
 
         def is_current() -> bool:
             schemas = (node.cache.schema.value for node in self._world.nodes.values())
-            homes = (schema.latest_deployment("Jobs") for schema in schemas)
-            return all(home and home.metadata[VERSION_KEY] == f"v{version}" for home in homes)
+            routes = (schema.latest_deployment("Jobs") for schema in schemas)
+            return all(route and route.metadata[VERSION_KEY] == f"v{version}" for route in routes)
 
         await until(is_current, 60)
         self.rules.say(f"v{version} is current")

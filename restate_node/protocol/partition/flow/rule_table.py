@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from restate_node.protocol.limits.rule_book import patterns_for
 from restate_node.protocol.partition.rows.tables import (
     KIND_BYTES,
     CorruptTable,
@@ -20,7 +21,6 @@ from restate_node.protocol.partition.rows.tables import (
     TableReader,
     rows_of,
 )
-from restate_node.protocol.rule_book import patterns_for
 from restate_node.types.execution.rules import Limits
 from restate_node.types.texts.decoding import UNDECODABLE
 

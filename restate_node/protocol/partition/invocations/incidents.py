@@ -75,7 +75,7 @@ from restate_node.types.wal import (
 ENTRIES_SEARCHED_MAX: Final = 64
 """The step that failed is looked for among the last entries of the journal."""
 STEP_CHARACTERS_MAX: Final = 256
-_HEADERS: Final = (Header("content-type", "application/json"),)
+EVENT_HEADERS: Final = (Header("content-type", "application/json"),)
 
 
 class _Cause(NamedTuple):
@@ -182,12 +182,12 @@ def _call_of(
         hook.invocation,
         hook.target,
         msgspec.json.encode(incident),
-        _HEADERS,
+        EVENT_HEADERS,
         Origin.HOOK,
         Caller(invocation, record.target),
         retention=hook.retention,
         created_at_ms=context.now_ms,
-        random_seed=_seed_of_event(hook.invocation),
+        random_seed=seed_of_event(hook.invocation),
     )
 
 
@@ -196,10 +196,10 @@ def is_event(invocation: RawInvocationId, record: InvocationRecord) -> bool:
 
     The callees of a hook also have the origin HOOK, so the random seed tells them apart.
     """
-    return record.origin is Origin.HOOK and record.random_seed == _seed_of_event(invocation)
+    return record.origin is Origin.HOOK and record.random_seed == seed_of_event(invocation)
 
 
-def _seed_of_event(invocation: RawInvocationId) -> int:
+def seed_of_event(invocation: RawInvocationId) -> int:
     return int.from_bytes(invocation[-8:], "big")
 
 

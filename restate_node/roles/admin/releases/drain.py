@@ -6,7 +6,7 @@
 
 Each round begins from what the partitions and the registry have, so it may end at any point.
 
-Drives `protocol.workers.draining`.
+Drives `protocol.versions.draining`.
 """
 
 from __future__ import annotations
@@ -22,15 +22,20 @@ import structlog
 
 from restate_node.access.audit import AuditRecord, audited
 from restate_node.cluster.metadata.errors import MetadataError
-from restate_node.protocol.workers.draining import (
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.versions.application import (
+    Application,
+    application_named,
+    dropped_handlers,
+)
+from restate_node.protocol.versions.draining import (
     ROUND_S,
     DrainState,
     MigrationTarget,
     is_drained,
     why_stranded,
 )
-from restate_node.protocol.workers.releases import Application, application_named, dropped_handlers
-from restate_node.protocol.workers.rollout import Rollout
+from restate_node.protocol.versions.rollout import Rollout
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
@@ -63,6 +68,7 @@ class ReleaseContext:
     rollout: Callable[[Application], Rollout]
     worker_counts: Callable[[], Mapping[tuple[str, str], int]]
     """Returns the number of workers, by address and service."""
+    cluster_format: ClusterFormat
 
 
 def audit(what: str, version: Deployment, **details: object) -> None:
@@ -115,8 +121,8 @@ class VersionDrainer:
         self._due_s = self.rollout.now_s + pause_s if len(application.versions) > 1 else inf
 
     def _situation(self) -> object:
-        versions = self.rollout.application.versions.items()
-        return [(self.rollout.served(one), self.rollout.handovers(name)) for name, one in versions]
+        versions = self.rollout.application.versions
+        return [(self.rollout.served(name), self.rollout.handovers(name)) for name in versions]
 
     async def _search(self, application: Application, name: str, paused: _Counts) -> object:
         """Resume the paused invocations that the workers of this version can now continue.
@@ -124,18 +130,18 @@ class VersionDrainer:
         Returns the state that was searched, so that the same search is not repeated.
         """
         context, version = self._context, application.versions[name]
-        served = self.rollout.served(version)
-        homed = {service for service in served if application.homes.get(service) == name}
+        served = self.rollout.served(name)
+        routed = {service for service in served if application.routes.get(service) == name}
         counts = {key: count for key, count in paused.items() if key[0] in served}
-        if counts and (served, homed, counts) != self._searched.get(name):
+        if counts and (served, routed, counts) != self._searched.get(name):
             resumed = 0
             async for page in context.checks.stored.paused_by(RECONCILER, version.id, served):
                 resumed += sum(await asyncio.gather(*(_resume(context, one) for one in page)))
             if resumed:
                 audit("resume_invocations", version, resumed=resumed)
-            if homed and self.rollout.move_after_s is not None:
-                await unblock_schedules(context.checks, context.controls, version, homed)
-        return served, homed, counts
+            if routed and self.rollout.move_after_s is not None:
+                await unblock_schedules(context.checks, context.controls, version, routed)
+        return served, routed, counts
 
     async def _drain(self, name: str) -> DrainState | None:
         stored = self._context.checks.stored

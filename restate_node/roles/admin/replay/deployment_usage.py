@@ -22,16 +22,16 @@ async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
     for (service, handler, deployment), count in (await checks.stored.count_open()).items():
         if deployment is not None:
             pinned[deployment] += count
-        elif home := schema.home_of(service, handler):
-            waiting[home.id] += count
+        elif target := schema.deployment_for(service, handler):
+            waiting[target.id] += count
     for (service, handler, id), count in attempts.items():
-        # It needs both deployments: this one now, and its home if the attempt fails.
-        if (home := schema.home_of(service, handler)) is None or home.id != id:
+        # It needs both deployments: this one now, and that of its handler if the attempt fails.
+        if (target := schema.deployment_for(service, handler)) is None or target.id != id:
             waiting[id] += count
     async for view in checks.schedules.all():
         service, *_, handler = view.target.split("/")
-        if view.status != "ended" and (home := schema.home_of(service, handler)):
-            scheduled[home.id] += 1
+        if view.status != "ended" and (target := schema.deployment_for(service, handler)):
+            scheduled[target.id] += 1
 
     def use_of(known: Deployment) -> DeploymentUsage:
         latest = [

@@ -182,15 +182,21 @@ class InvocationReader:
 
     async def has_work(self, services: tuple[str, ...] | None) -> bool:
         """Whether an invocation of these services, or of any, is neither completed nor paused."""
+        return await self.any_of(_AT_WORK, services) is not None
+
+    async def any_of(
+        self, statuses: tuple[str, ...], services: tuple[str, ...] | None
+    ) -> InvocationSummary | None:
+        """An invocation with one of these statuses, of these services or of any."""
         for partition in self.partitions:
-            request: ReadRows | None = replace(_listing(partition, _AT_WORK), services=services)
+            request: ReadRows | None = replace(_listing(partition, statuses), services=services)
             while request is not None:
                 page = await self._rows(request)
                 for one in map(InvocationSummary._make, page.rows):
-                    if one.status in _AT_WORK and (services is None or one.service in services):
-                        return True
+                    if one.status in statuses and (services is None or one.service in services):
+                        return one
                 request = None if page.after is None else replace(request, after=page.after)
-        return False
+        return None
 
     @asynccontextmanager
     async def journal(self, invocation: RawInvocationId) -> AsyncGenerator[Journal | None]:

@@ -19,10 +19,10 @@ import structlog
 
 from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.protocol.limits.rule_book import changes_between
 from restate_node.protocol.partition.flow.rule_table import all_rules
 from restate_node.protocol.partition.flow.tree import read_rules_version
 from restate_node.protocol.partition.rows.tables import TableReader
-from restate_node.protocol.rule_book import changes_between
 from restate_node.roles.worker.leader.term import Term
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.rules import WILDCARD, Limits, Rule, RuleBook

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.rule_book import LimitsUpdate, PutRule, put_rules
+from restate_node.protocol.limits.rule_book import LimitsUpdate, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
 from restate_node.runtime.tracing import SpanType
 from restate_node.sim.workloads.attempt_errors import RetryableError

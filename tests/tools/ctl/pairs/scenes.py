@@ -15,7 +15,7 @@ import restate
 
 from restate_node.node.admin_services.schedules import schedule_control
 from restate_node.node.serving.admin_api import _registry
-from restate_node.protocol.workers import releases
+from restate_node.protocol.versions import releases
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.runtime.real.processes import RealCoprocess
 from restate_node.runtime.simulated.objects import SimBucket

@@ -7,8 +7,7 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.partition.flow.token_bucket import PERIOD_MS, TokenBucket
-from restate_node.protocol.rule_book import (
+from restate_node.protocol.limits.rule_book import (
     DeleteRule,
     LimitsUpdate,
     PutRule,
@@ -21,6 +20,7 @@ from restate_node.protocol.rule_book import (
     patterns_for,
     put_rules,
 )
+from restate_node.protocol.partition.flow.token_bucket import PERIOD_MS, TokenBucket
 from restate_node.types.execution.rules import RULES_MAX, Limits, Rate, RuleBook
 
 HOURLY = Rate(1, "hour")

@@ -8,23 +8,25 @@ from itertools import count
 import pytest
 
 from restate_node.protocol.schema_registration import RegistrationResult, RejectionKind, without
-from restate_node.protocol.workers.releases import (
+from restate_node.protocol.versions.application import (
     ORDER_KEY,
-    WorkerRegistration,
-    admit,
     application_named,
-    checked,
     dropped_handlers,
     has_same_source,
-    pin,
-    replace_code,
-    route,
     served_elsewhere,
     unchecked_services,
     uri_of,
+)
+from restate_node.protocol.versions.availability import ANY
+from restate_node.protocol.versions.releases import (
+    WorkerRegistration,
+    admit,
+    checked,
+    pin,
+    replace_code,
+    route,
     use,
 )
-from restate_node.protocol.workers.versions import ANY
 from restate_node.types.execution.schema import Schema, Service
 from restate_node.types.execution.targets import ServiceType
 from restate_node.types.workers.embedding import APPLICATION_URI
@@ -63,7 +65,7 @@ def test_going_back() -> None:
     fallen = route(schema, application_named(schema, "shop"), ANY, "v1").schema
     for back, order in (
         (fallen, ("v1", "v2")),
-        (use(schema, "shop", "v1", {}, 0).schema, ("v2", "v1")),
+        (use(schema, "shop", "v1", {}).schema, ("v2", "v1")),
     ):
         assert latest(after(back, "v2")) == "connect://shop/v1"
         assert application_named(back, "shop").history.order == order
@@ -90,12 +92,16 @@ def test_accepted_calls_of_a_dropped_handler_go_to_its_last_version() -> None:
     schema, wide = EMPTY, service("S", "h", "old")
     for version, served in (("v1", wide), ("v2", wide), ("v3", service("S", "h"))):
         schema = offered(schema, version, served).schema
-    assert [schema.home_of("S", name).uri[-2:] for name in ("h", "old", "x")] == ["v3", "v2", "v3"]
+    assert [schema.deployment_for("S", name).uri[-2:] for name in ("h", "old", "x")] == [
+        "v3",
+        "v2",
+        "v3",
+    ]
     assert schema.handler("S", "old") is None
     dropped = [dropped_handlers(schema, one) for one in schema.deployments.values()]
     assert dropped == [{}, {"S/old": "connect://shop/v3"}, {}]
     by_hand = registered(registered(EMPTY, deployment(1, wide)).schema, deployment(2)).schema
-    assert by_hand.home_of("S", "old") is by_hand.latest_deployment("S")
+    assert by_hand.deployment_for("S", "old") is by_hand.latest_deployment("S")
     assert dropped_handlers(by_hand, by_hand.deployments["dp_11"]) == {}
 
 
@@ -146,7 +152,7 @@ def test_a_pin_outlasts_releases() -> None:
     assert pin(pinned, "shop", "v1").schema is pinned
     schema = after(pinned, "v3")
     assert latest(schema) == "connect://shop/v1"
-    assert "is pinned" in refused(use(schema, "shop", "v3", {}, 0), RejectionKind.CONFLICT)
+    assert "is pinned" in refused(use(schema, "shop", "v3", {}), RejectionKind.CONFLICT)
     assert "not registered" in refused(pin(schema, "shop", "v9"), RejectionKind.NOT_FOUND)
     history = application_named(pin(schema, "shop", None).schema, "shop").history
     assert (history.order, history.is_pinned) == (("v1", "v2", "v3"), False)

@@ -18,7 +18,7 @@ from typing import Final, cast
 
 import msgspec
 
-from restate_node.protocol.rule_book import LimitsUpdate, PutRule
+from restate_node.protocol.limits.rule_book import LimitsUpdate, PutRule
 from restate_node.types.execution.rules import Rate
 
 _EXAMPLES: Final = {

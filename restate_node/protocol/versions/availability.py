@@ -9,15 +9,12 @@ what the nodes report of each version's workers. `choose` combines both under a 
                            └▶ RECONNECTING         its node has stopped or died, or this one has
     any state ─▶ CONNECTED
 
-New calls go to the newest version that is CONNECTED. They fall back to an older one only when no
-newer one is expected back.
-
 Driven by `node.embedded.version_manager`, and through `rollout` by `roles.admin.releases`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final, TypeAlias
@@ -77,7 +74,7 @@ class VersionHistory:
     order: tuple[str, ...] = ()
     promotions: dict[str, int] = field(default_factory=dict[str, int])
     """The epoch at which each version last became current."""
-    overruled: tuple[str, ...] = ()
+    withdrawn: tuple[str, ...] = ()
     """Later releases that count as old, because an operator has gone back."""
     is_pinned: bool = False
     """Whether only an operator changes the current version."""
@@ -110,8 +107,8 @@ class VersionHistory:
         order = [name for name in self.order if name in kept]
         order.insert(0 if is_old else len(order), version)
         promotions = {name: epoch for name, epoch in self.promotions.items() if name in kept}
-        overruled = tuple(name for name in self.overruled if name in kept)
-        return VersionHistory(tuple(order), promotions, overruled, self.is_pinned)
+        withdrawn = tuple(name for name in self.withdrawn if name in kept)
+        return VersionHistory(tuple(order), promotions, withdrawn, self.is_pinned)
 
     def promoted(self, version: str) -> VersionHistory:
         if version == self.current:
@@ -121,9 +118,9 @@ class VersionHistory:
     def preferred(self, version: str) -> VersionHistory:
         """The history after an operator has made this version the current and the newest one."""
         others = [name for name in self.order if name != version]
-        later = [] if version in self.overruled else others[self.order.index(version) :]
-        overruled = tuple(name for name in others if name in (*self.overruled, *later))
-        return replace(self.promoted(version), order=(*others, version), overruled=overruled)
+        later = [] if version in self.withdrawn else others[self.order.index(version) :]
+        withdrawn = tuple(name for name in others if name in (*self.withdrawn, *later))
+        return replace(self.promoted(version), order=(*others, version), withdrawn=withdrawn)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,12 +132,6 @@ class VersionStatus:
     crashes: int = 0
     lost_s: float | None = None
     """If they have reconnected: when they lost the former connection."""
-    left_s: float | None = None
-    """If they have passed through several states without a connection: when the first began."""
-
-    @property
-    def absent_since_s(self) -> float:
-        return self.since_s if self.left_s is None else self.left_s
 
     @property
     def is_connected(self) -> bool:
@@ -163,9 +154,7 @@ class VersionStatus:
             return self
         crashes = self.recent_crashes(now_s) + (state is WorkerState.CRASHED)
         was_lost = self.state in (WorkerState.CRASHED, WorkerState.RECONNECTING)
-        stays_absent = not self.is_connected and state is not WorkerState.CONNECTED
-        left_s = self.absent_since_s if stays_absent else None
-        return VersionStatus(state, now_s, crashes, self.since_s if was_lost else None, left_s)
+        return VersionStatus(state, now_s, crashes, self.since_s if was_lost else None)
 
     def is_expected(self, beside: VersionStatus, policy: VersionPolicy, now_s: float) -> bool:
         """Whether calls should wait for these absent workers, although others are connected.
@@ -182,17 +171,36 @@ class VersionStatus:
         return absent_s < wait_s or (was_outage and now_s - beside.since_s < policy.backoff_s)
 
 
+@dataclass(frozen=True, slots=True)
+class WorkerCount:
+    """The number of workers for one `Key`."""
+
+    workers: int = 0
+    earlier: tuple[tuple[float, int], ...] = ()
+    """The former numbers, in their order, each with the time at which it ended."""
+
+    def then(self, workers: int, now_s: float, kept_s: float) -> WorkerCount:
+        if workers == self.workers:
+            return self
+        kept = (one for one in self.earlier if one[0] > now_s - kept_s)
+        return WorkerCount(workers, (*kept, (now_s, self.workers)))
+
+    def during(self, since_s: float, until_s: float = inf) -> Iterator[int]:
+        """Each number that it has had in this time."""
+        for ended_s, workers in (*self.earlier, (inf, self.workers)):
+            if ended_s > since_s:
+                yield workers
+            if ended_s > until_s:
+                return
+
+
 class Availability:
     """The `VersionStatus` of each key, from the reports of all nodes."""
 
     def __init__(self) -> None:
         self.statuses: dict[Key, VersionStatus] = {}
         self._present: set[tuple[Hashable, Key]] = set()
-        self._returned_s: dict[Key, float] = {}
-        """When this observer has last seen a worker of each key connect after all had left. It
-        stands in for an unknown start, such as that of a tunnel."""
-        self._released_s: Mapping[str, float] = {}
-        self._started_s: Mapping[Key, float] = {}
+        self.counts: dict[Key, WorkerCount] = {}
 
     def observe(self, keys: Iterable[Key], reports: Reports, now_s: float) -> None:
         """Update the statuses from the registered keys and the reports of the living nodes.
@@ -212,24 +220,11 @@ class Availability:
         for key in (*keys, *(key for key in known if known[key].recent_crashes(now_s))):
             status = known.get(key, first)
             self.statuses[key] = status.then(states.get(key, status.state), now_s)
-            if status.has_left and self.statuses[key].is_connected:
-                self._returned_s[key] = now_s
-        self._returned_s = {key: s for key, s in self._returned_s.items() if key in self.statuses}
 
-    def set_times(self, released_s: Mapping[str, float], started_s: Mapping[Key, float]) -> None:
-        """Record when each version was released, and when each key's youngest worker has started.
-
-        The registry and the workers keep these times, so they outlast a restart of this observer.
-        """
-        self._released_s, self._started_s = released_s, started_s
-
-    def has_started_anew(self, old: Key, new: str, since_s: float) -> bool:
-        """Whether a worker of `old` has started since then, and after the release of `new`.
-
-        A new registration of `old` proves no start: a kept worker that was cut off makes one, too.
-        """
-        started_s = self._started_s.get(old, self._returned_s.get(old, -inf))
-        return started_s > max(since_s, self._released_s.get(new, inf))
+    def count(self, workers: Mapping[Key, int], now_s: float, kept_s: float) -> None:
+        """Update the counts of the observed keys, and keep their last `kept_s`."""
+        known = ((key, self.counts.get(key, WorkerCount())) for key in self.statuses)
+        self.counts = {key: one.then(workers.get(key, 0), now_s, kept_s) for key, one in known}
 
     def reconnected(self, version: str) -> None:
         """Reset a version's crash count, because its process has only lost its connection.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from restate_node.protocol.invocation.jobs import StartWindow
+from restate_node.protocol.limits.start_window import StartWindow
 from restate_node.types.execution.rules import Rate
 
 

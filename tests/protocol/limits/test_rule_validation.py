@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.rule_validation import mistake_in
+from restate_node.protocol.limits.rule_validation import mistake_in
 
 RATE = {"count": 5, "per": "second"}
 ONE = {"concurrency": 1}

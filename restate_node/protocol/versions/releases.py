@@ -1,11 +1,4 @@
-"""Keeps the versions of applications in the registry, and decides who may serve a service.
-
-    application shop ─┬ connect://shop/4f2a   revision 1
-                      └ connect://shop/9c01   revision 2    current: new calls go here
-
-Each version of a connected application is an ordinary deployment. The metadata of the current one
-has the `VersionHistory`, so a version that was removed long ago is still known as old. An embedded
-application has one deployment, whose code each version replaces.
+"""The changes of the registry by workers, commands and the controller, and who may serve a service.
 
 Driven by `node.worker_gateway`, `node.embedded` and `roles.admin.releases`.
 """
@@ -13,11 +6,11 @@ Driven by `node.worker_gateway`, `node.embedded` and `roles.admin.releases`.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Set
-from contextlib import suppress
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import Final
-from urllib.parse import quote
+
+import msgspec
 
 from restate_node.protocol import schema_registration
 from restate_node.protocol.schema_diff import differences
@@ -27,40 +20,43 @@ from restate_node.protocol.schema_registration import (
     RegistrationResult,
     RejectionKind,
 )
-from restate_node.protocol.workers.versions import (
+from restate_node.protocol.versions.application import (
+    APPLICATION_KEY,
+    ORDER_KEY,
+    OWNERSHIP_KEY,
+    PINNED_KEY,
+    PROGRAMS_KEY,
+    PROMOTION_KEY,
+    ROLLOUT_KEY,
+    SOURCE_KEY,
+    UNCHECKED_KEY,
+    UNRELEASED_KEY,
+    VERSION_KEY,
+    WITHDRAWN_KEY,
+    Application,
+    Ownership,
+    application_named,
+    applications,
+    listed_programs,
+    names_of,
+    programs_of,
+    rollout_targets,
+    unchecked_services,
+    uri_of,
+    with_metadata,
+)
+from restate_node.protocol.versions.availability import (
     ANY,
     LINK,
-    TUNNEL,
     Key,
     Program,
     VersionHistory,
-    VersionPolicy,
     unreleased,
 )
-from restate_node.types.execution.schema import CONNECTED, Deployment, Schema, Service
-from restate_node.types.execution.targets import ServiceType
+from restate_node.protocol.versions.rollback import after_start
+from restate_node.types.execution.schema import Deployment, Schema, Service
 from restate_node.types.workers.embedding import APPLICATION_URI
 
-APPLICATION_KEY: Final = "restate-node.application"
-VERSION_KEY: Final = "restate-node.version"
-PROMOTION_KEY: Final = "restate-node.promotion"
-ORDER_KEY: Final = "restate-node.versions"
-OVERRULED_KEY: Final = "restate-node.overruled"
-PINNED_KEY: Final = "restate-node.pinned"
-"""With the three keys above, the metadata that holds the `VersionHistory`. Lists are JSON."""
-SOURCE_KEY: Final = "restate-node.source"
-"""The digest of the source tree, if all workers of the version have had the same."""
-PROGRAMS_KEY: Final = "restate-node.programs"
-"""A list with the services of each `Program`, between spaces."""
-UNRELEASED_KEY: Final = "restate-node.unreleased"
-"""Lists the programs of an embedded application that have not run this version yet. The value has
-the same form as that of `PROGRAMS_KEY`."""
-UNCHECKED_KEY: Final = "restate-node.unchecked"
-"""The services, between spaces, whose open invocations began with other code."""
-ROLLOUT_KEY: Final = "restate-node.rollout"
-"""JSON with the `rollout_targets`."""
-CHOSEN_KEY: Final = "restate-node.chosen"
-"""When an operator has last made this version the newest one, in Unix milliseconds."""
 PROGRAMS_MAX: Final = 64
 
 
@@ -75,97 +71,7 @@ class WorkerRegistration:
     digest: str = ""
     workers: Mapping[Key, int] = field(default_factory=dict[Key, int])
     """How many other workers are connected, by address and service."""
-
-
-@dataclass(frozen=True, slots=True)
-class Application:
-    """The registered versions of one application."""
-
-    name: str
-    versions: Mapping[str, Deployment]
-    history: VersionHistory
-    homes: Mapping[str, str]
-    """The version that gets the new calls of each service, unless another deployment does."""
-
-    @property
-    def current(self) -> str:
-        return self.history.current
-
-    @property
-    def policy(self) -> VersionPolicy:
-        return (
-            LINK if self.versions[self.current].uri == uri_of(self.name, self.current) else TUNNEL
-        )
-
-    @property
-    def services(self) -> list[str]:
-        """The services of all versions."""
-        return sorted({name for version in self.versions.values() for name in version.services})
-
-    def why_no_new_calls(self, version: str) -> str:
-        """Why a version gets no new calls, for a worker's log.
-
-        Empty unless another takes precedence.
-        """
-        if self.history.is_pinned and version != self.current:
-            return f"this worker gets no new calls: {self.name} is pinned to {self.current}"
-        if self.history.is_older(version, self.current):
-            return f"this worker gets only the new calls that the newer {self.current} cannot take"
-        return ""
-
-    def would_read_newer_state(self, service: str, version: str) -> bool:
-        """Whether the service has state, and this version of it is older than its home."""
-        home = self.homes.get(service)
-        if home is None or service not in self.versions[version].services:
-            return False
-        has_state = self.versions[home].services[service].type is not ServiceType.SERVICE
-        return has_state and self.history.is_older(version, home)
-
-    def retained(self, version: str) -> set[str]:
-        """The services that stay with this version, because the current one lacks them.
-
-        Services that a release has dropped do not stay.
-        """
-        current = self.versions[self.current]
-        programs = _programs(self.versions[version])
-        if self.history.is_older(version, self.current):
-            programs = unreleased(programs, _programs(current))
-        lacking = set[str]().union(*programs) - current.services.keys()
-        return {service for service in lacking if self.homes.get(service) == version}
-
-
-def uri_of(application: str, version: str) -> str:
-    """The address of a version whose workers use links."""
-    return f"{CONNECTED}{application}/{quote(version, safe='')}"
-
-
-def applications(schema: Schema) -> Iterator[Application]:
-    """All connected applications."""
-    found: dict[str, dict[str, Deployment]] = {}
-    for deployment in schema.deployments.values():
-        name, version = names_of(deployment)
-        if name and version:
-            found.setdefault(name, {})[version] = deployment
-    for name, versions in found.items():
-        promotions = {version: _promotion(one) for version, one in versions.items()}
-        current = max(versions.values(), key=_promotion)
-        listed = _listed(current, ORDER_KEY)
-        unlisted = [version for version in versions if version not in listed]
-        homes = {
-            service: version
-            for version, deployment in versions.items()
-            for service in deployment.services
-            if schema.latest_deployment(service) is deployment
-        }
-        overruled = _listed(current, OVERRULED_KEY)
-        history = VersionHistory(
-            (*unlisted, *listed), promotions, overruled, PINNED_KEY in current.metadata
-        )
-        yield Application(name, versions, history, homes)
-
-
-def application_named(schema: Schema, name: str | None) -> Application | None:
-    return next((one for one in applications(schema) if one.name == name), None)
+    is_reconnecting: bool = False
 
 
 def admit(
@@ -176,6 +82,21 @@ def admit(
     `served` has the services of the other connected workers of this version.
     """
     application = application_named(schema, registration.application)
+    decision = _admitted(schema, application, found, registration, served)
+    if application is None or registration.is_reconnecting:
+        return _recorded(schema, decision, application)
+    others = {name: registration.workers.get((found.uri, name), 0) for name in found.services}
+    ownership = after_start(application, registration.version, others)
+    return _recorded(schema, decision, application, ownership)
+
+
+def _admitted(
+    schema: Schema,
+    application: Application | None,
+    found: Deployment,
+    registration: WorkerRegistration,
+    served: Set[str],
+) -> Decision:
     known = application and application.versions.get(registration.version)
     if (refusal := _why_not_its_own(schema, found, known, registration)) is not None:
         return refusal
@@ -188,7 +109,7 @@ def admit(
         PROGRAMS_KEY: _programs_text([Program(found.services)]),
         ROLLOUT_KEY: _targets_text(_next_targets(application, registration.workers)),
     }
-    found = _with(replace(found, metadata=names), facts)
+    found = with_metadata(replace(found, metadata=names), facts)
     if application is None and (embedded := _embedded_with(schema, found)) is not None:
         # It keeps its id and its other services, so that its open invocations go on.
         found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
@@ -197,21 +118,21 @@ def admit(
     history = former.seen(registration.version, LINK)
     if application is None or not (history is former or history.is_pinned):
         return _promoted(schema, application, found, history.promoted(registration.version))
-    current = _with(application.versions[application.current], _history_texts(history))
+    current = with_metadata(application.versions[application.current], _history_texts(history))
     schema = replace(schema, deployments={**schema.deployments, current.id: current})
-    return _stored(schema, found, found.services, is_current=False)
+    return _stored(schema, found, found.services, above=set())
 
 
 def replace_code(schema: Schema, found: Deployment, version: str) -> Decision:
     """Register one process of the version that an embedded application now runs."""
     program = Program(found.services)
     known = schema_registration.deployment_at(schema, found.uri) or replace(found, services={})
-    programs = _listed_programs(known, PROGRAMS_KEY)
-    old = _listed_programs(known, UNRELEASED_KEY)
+    programs = listed_programs(known, PROGRAMS_KEY)
+    old = listed_programs(known, UNRELEASED_KEY)
     unchecked = unchecked_services(known)
     if known.metadata.get(VERSION_KEY) != version:
         is_same_application = not program.isdisjoint(known.services)
-        old = (old + programs or _programs(known)) if is_same_application else []
+        old = (old + programs or programs_of(known)) if is_same_application else []
         programs = []
         unchecked = {*known.services, *program} if known.services else unchecked
     elif program in programs:
@@ -238,20 +159,54 @@ def route(schema: Schema, application: Application, service: str, version: str) 
     """Route a service's new calls to a registered version.
 
     With the service `ANY`, the version becomes the application's current one. Objects and workflows
-    do not follow it to older code: `rollout` routes each of them later.
+    do not follow it to code that is older than their owner: only `roll_back` moves them there.
     """
     known = application.versions[version]
-    if service == ANY:
-        staying = {
-            one for one in known.services if application.would_read_newer_state(one, version)
-        }
-        return _promoted(schema, application, known, application.history.promoted(version), staying)
-    return _stored(schema, known, {service: known.services[service]}, is_current=True)
+    if service != ANY:
+        routed = _stored(schema, known, {service: known.services[service]}, above={service})
+        return _recorded(schema, routed, application)
+    staying = {one for one in known.services if application.would_read_newer_state(one, version)}
+    history = application.history.promoted(version)
+    return _recorded(schema, _promoted(schema, application, known, history, staying), application)
 
 
-def use(
-    schema: Schema, name: str, version: str, served: Mapping[str, Set[str]], now_ms: int
-) -> Decision:
+def roll_back(schema: Schema, application: Application, service: str, version: str) -> Decision:
+    """Route a service to an older version, which becomes its owner."""
+    routed = route(schema, application, service, version)
+    return _recorded(schema, routed, application, _owned(application, {service: version}))
+
+
+def untaken(schema: Schema) -> set[Key]:
+    """The addresses and services that must get no attempt until `take` is stored."""
+    return {
+        (one.uri(version), service)
+        for one in applications(schema)
+        for service, owner in one.ownership.owners.items()
+        for version in one.versions
+        if one.history.is_older(owner, version)
+        and not one.history.is_older(one.routes[service], version)
+    }
+
+
+def take(schema: Schema, uri: str, service: str) -> Decision:
+    """Let a release own an object or a workflow, because this address is to get an attempt."""
+    known = schema_registration.deployment_at(schema, uri)
+    if (application := application_named(schema, names_of(known)[0])) is None:
+        return _not_registered(uri)
+    if (uri, service) not in untaken(schema):
+        return RegistrationResult(schema, application.versions[application.current], is_new=False)
+    return record(schema, application, _owned(application, {service: application.routes[service]}))
+
+
+def record(schema: Schema, application: Application, ownership: Ownership) -> Decision:
+    """Store the application's `Ownership`, also for the first time."""
+    unchanged = RegistrationResult(schema, application.versions[application.current], is_new=False)
+    if application.is_recorded and ownership == application.ownership:
+        return unchanged
+    return _with_ownership(unchanged, application.name, ownership)
+
+
+def use(schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]) -> Decision:
     """Make the version that an operator has chosen the current one.
 
     `served` maps each address to the services that have workers there. A service may have a worker
@@ -274,17 +229,13 @@ def use(
         return RegistrationRejection(RejectionKind.CONFLICT, text)
     staying = {
         service
-        for service, home in application.homes.items()
-        if service in served.get(application.versions[home].uri, ())
+        for service, present in application.routes.items()
+        if service in served.get(application.uri(present), ())
         and service not in served.get(chosen.uri, ())
     }
-    chosen = _with(chosen, {CHOSEN_KEY: str(now_ms)})
-    return _promoted(schema, application, chosen, application.history.preferred(version), staying)
-
-
-def released_ms(version: Deployment) -> int:
-    """When the version was registered, or when an operator has chosen it after that."""
-    return max(version.created_at_ms, _number(version, CHOSEN_KEY))
+    used = _promoted(schema, application, chosen, application.history.preferred(version), staying)
+    owners = dict.fromkeys(chosen.services.keys() - staying, version)
+    return _recorded(schema, used, application, _owned(application, owners))
 
 
 def pin(schema: Schema, name: str, version: str | None) -> Decision:
@@ -294,17 +245,8 @@ def pin(schema: Schema, name: str, version: str | None) -> Decision:
         return _not_registered(name if version is None else uri_of(name, version))
     history = application.history.promoted(version or application.current)
     history = replace(history, is_pinned=version is not None)
-    return _promoted(schema, application, application.versions[history.current], history)
-
-
-def rollout_targets(version: Deployment) -> dict[str, int]:
-    """The services still being rolled out, each with its number of workers at the release.
-
-    Only calls of these services may overflow to the previous version.
-    """
-    with suppress(KeyError, ValueError, TypeError, AttributeError):
-        return {name: int(n) for name, n in json.loads(version.metadata[ROLLOUT_KEY]).items()}
-    return {}
+    pinned = _promoted(schema, application, application.versions[history.current], history)
+    return _recorded(schema, pinned, application)
 
 
 def rolled_out(application: Application, workers: Mapping[Key, int]) -> Deployment | None:
@@ -316,51 +258,8 @@ def rolled_out(application: Application, workers: Mapping[Key, int]) -> Deployme
         targets = rollout_targets(version)
         left = {name: n for name, n in targets.items() if workers.get((version.uri, name), 0) < n}
         if left != targets:
-            return _with(version, {ROLLOUT_KEY: _targets_text(left)})
+            return with_metadata(version, {ROLLOUT_KEY: _targets_text(left)})
     return None
-
-
-def has_same_source(old: Deployment, new: Deployment) -> bool:
-    """Whether two versions have identical source trees."""
-    digest = old.metadata.get(SOURCE_KEY)
-    return old.id != new.id and digest is not None and digest == new.metadata.get(SOURCE_KEY)
-
-
-def served_elsewhere(schema: Schema, version: Deployment) -> dict[str, str]:
-    """Map each service of the version whose new calls go elsewhere to that deployment's id."""
-    homes = ((name, schema.latest_deployment(name)) for name in sorted(version.services))
-    return {name: home.id for name, home in homes if home is not None and home.id != version.id}
-
-
-def names_of(deployment: Deployment | None) -> tuple[str | None, str | None]:
-    """The application and the version, if workers have registered the deployment."""
-    if deployment is None or not deployment.is_connected:
-        return None, None
-    return deployment.metadata.get(APPLICATION_KEY), deployment.metadata.get(VERSION_KEY)
-
-
-def dropped_handlers(schema: Schema, version: Deployment) -> dict[str, str]:
-    """The handlers that only this version still has, so that their accepted calls need it.
-
-    Maps each name, such as `Order/run`, to the address of the release that lacks the handler.
-    """
-    application = application_named(schema, names_of(version)[0])
-    if application is None:
-        return {}
-    current, dropped = application.versions[application.current], dict[str, str]()
-    for name, service in version.services.items():
-        latest = schema.latest_deployment(name)
-        release = current if latest is None or latest is version else latest
-        kept = release.services[name].handlers if name in release.services else ()
-        for handler in service.handlers:
-            if handler not in kept and schema.home_of(name, handler) is version:
-                dropped[f"{name}/{handler}"] = release.uri
-    return dropped
-
-
-def unchecked_services(deployment: Deployment) -> set[str]:
-    """The services whose open invocations must be checked before a worker gets their attempts."""
-    return set(deployment.metadata.get(UNCHECKED_KEY, "").split())
 
 
 def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> RegistrationResult:
@@ -383,9 +282,9 @@ def _next_targets(application: Application | None, workers: Mapping[Key, int]) -
     if application is None:
         return {}
     targets: dict[str, int] = {}
-    for service, name in application.homes.items():
-        home = application.versions[name]
-        count = max(workers.get((home.uri, service), 0), rollout_targets(home).get(service, 0))
+    for service, name in application.routes.items():
+        former = application.versions[name]
+        count = max(workers.get((former.uri, service), 0), rollout_targets(former).get(service, 0))
         if count > 1:
             targets[service] = count
     return targets
@@ -406,12 +305,38 @@ def _promoted(
     if application is not None:
         if history == application.history:
             return RegistrationResult(schema, deployment, is_new=False)
-        cleared: dict[str, str] = dict.fromkeys((ORDER_KEY, OVERRULED_KEY, PINNED_KEY), "")
-        former = _with(application.versions[application.current], cleared)
+        cleared: dict[str, str] = dict.fromkeys((ORDER_KEY, WITHDRAWN_KEY, PINNED_KEY), "")
+        former = with_metadata(application.versions[application.current], cleared)
         schema = replace(schema, deployments={**schema.deployments, former.id: former})
-    promoted = _with(deployment, _history_texts(history))
+    promoted = with_metadata(deployment, _history_texts(history))
     moving = {name: one for name, one in promoted.services.items() if name not in staying}
-    return _stored(schema, promoted, moving, is_current=True)
+    return _stored(schema, promoted, moving, above=moving.keys())
+
+
+def _owned(application: Application, owners: Mapping[str, str]) -> Ownership:
+    return Ownership({**application.ownership.owners, **owners}, application.ownership.baselines)
+
+
+def _recorded(
+    schema: Schema, decision: Decision, before: Application | None, new: Ownership | None = None
+) -> Decision:
+    """Add the ownership to a decision, so that a new route or current version does not lose it."""
+    if before is None or not before.is_recorded or not isinstance(decision, RegistrationResult):
+        return decision
+    if decision.schema is schema and new in (None, before.ownership):
+        return decision
+    return _with_ownership(decision, before.name, new or before.ownership)
+
+
+def _with_ownership(decision: RegistrationResult, name: str, ownership: Ownership) -> Decision:
+    application, text = application_named(decision.schema, name), msgspec.json.encode(ownership)
+    assert application is not None, "the decision has a version of it"
+    schema = decision.schema
+    for version, one in application.versions.items():
+        texts = {OWNERSHIP_KEY: text.decode() if version == application.current else ""}
+        if (changed := with_metadata(one, texts)).metadata != one.metadata:
+            schema = schema_registration.with_deployment(schema, changed)
+    return replace(decision, schema=schema, deployment=schema.deployments[decision.deployment.id])
 
 
 def _updated(
@@ -429,8 +354,8 @@ def _updated(
     """
     known = application.versions[registration.version]
     facts: dict[str, str] = {}
-    if Program(found.services) not in _programs(known):
-        facts[PROGRAMS_KEY] = _programs_text([*_programs(known), Program(found.services)])
+    if Program(found.services) not in programs_of(known):
+        facts[PROGRAMS_KEY] = _programs_text([*programs_of(known), Program(found.services)])
     if known.metadata.get(SOURCE_KEY, registration.digest) != registration.digest:
         facts[SOURCE_KEY] = ""
     changed = {
@@ -449,20 +374,22 @@ def _updated(
             )
             return RegistrationRejection(RejectionKind.BUSY, text)
     merged = replace(found, id=known.id, metadata=known.metadata, services=known.services)
-    merged = _with(replace(merged, created_at_ms=known.created_at_ms), facts)
+    merged = with_metadata(replace(merged, created_at_ms=known.created_at_ms), facts)
     if not (unserved := known.services.keys() - served).isdisjoint(changed):
         merged = _with_unchecked(merged, unchecked_services(known) | unserved)
-    is_current = known is application.versions[application.current]
-    return _stored(schema, merged, changed, is_current=is_current)
+    # In a fallback, a further program of the current version must not outrank newer code.
+    history, version = application.history, registration.version
+    newer = (one for one, to in application.routes.items() if history.is_older(version, to))
+    above = changed.keys() - (() if history.is_pinned else newer)
+    return _stored(schema, merged, changed, above=above if version == history.current else set())
 
 
 def _stored(
-    schema: Schema, deployment: Deployment, services: Mapping[str, Service], *, is_current: bool
+    schema: Schema, deployment: Deployment, services: Mapping[str, Service], *, above: Set[str]
 ) -> Decision:
     """Store the deployment with new revisions of these services.
 
-    With `is_current`, the new revisions rank above the latest ones, and get the new calls.
-    Otherwise they rank below.
+    Those in `above` rank above the latest ones, and get the new calls. The others rank below.
     """
     refusal = schema_registration.objection(schema, replace(deployment, services=services))
     if refusal is not None:
@@ -470,7 +397,7 @@ def _stored(
     revised = dict(deployment.services)
     for name, service in services.items():
         latest = schema.service(name)
-        is_above = is_current and not _has_lost(schema, deployment, name)
+        is_above = name in above and not _has_lost(schema, deployment, name)
         revision = 1 if latest is None else latest.revision + (1 if is_above else -1)
         revised[name] = replace(service, revision=revision)
     return schema_registration.stored(schema, replace(deployment, services=revised))
@@ -534,40 +461,17 @@ def _shape(service: Service) -> object:
     return service.type, {name: handler.kind for name, handler in service.handlers.items()}
 
 
-# ---------------------------------------------------------------- metadata
-
-
-def _with(deployment: Deployment, texts: Mapping[str, str]) -> Deployment:
-    """The deployment with these entries in its metadata. An empty text removes its key."""
-    metadata = {**deployment.metadata, **texts}
-    return replace(deployment, metadata={key: text for key, text in metadata.items() if text})
-
-
 def _with_unchecked(deployment: Deployment, services: Set[str]) -> Deployment:
-    return _with(deployment, {UNCHECKED_KEY: " ".join(sorted(services))})
+    return with_metadata(deployment, {UNCHECKED_KEY: " ".join(sorted(services))})
 
 
 def _history_texts(history: VersionHistory) -> dict[str, str]:
     return {
         PROMOTION_KEY: str(history.epoch),
         ORDER_KEY: json.dumps(history.order),
-        OVERRULED_KEY: json.dumps(history.overruled),
+        WITHDRAWN_KEY: json.dumps(history.withdrawn),
         PINNED_KEY: "true" if history.is_pinned else "",
     }
-
-
-def _programs(version: Deployment) -> list[Program]:
-    """The programs of a version, each a set of services that one kind of worker serves.
-
-    Data of format 5 lacks them, so all services of such a version count as one program.
-    """
-    listed = _listed_programs(version, PROGRAMS_KEY)
-    rest = Program(version.services).difference(*listed)
-    return [*listed, rest] if rest else listed
-
-
-def _listed_programs(version: Deployment, key: str) -> list[Program]:
-    return [Program(text.split()) for text in _listed(version, key)]
 
 
 def _programs_text(programs: Iterable[Program]) -> str:
@@ -576,19 +480,3 @@ def _programs_text(programs: Iterable[Program]) -> str:
 
 def _targets_text(targets: Mapping[str, int]) -> str:
     return json.dumps(targets) if targets else ""
-
-
-def _promotion(deployment: Deployment) -> int:
-    return _number(deployment, PROMOTION_KEY)
-
-
-def _number(deployment: Deployment, key: str) -> int:
-    with suppress(KeyError, ValueError):
-        return int(deployment.metadata[key])
-    return 0
-
-
-def _listed(deployment: Deployment, key: str) -> tuple[str, ...]:
-    with suppress(KeyError, ValueError, TypeError):
-        return tuple(str(version) for version in json.loads(deployment.metadata[key]))
-    return ()
