@@ -64,7 +64,8 @@ def usage_sql(schema: Schema, id: str) -> str:
         for one in schema.deployments.values()
         for name in names & one.services.keys()
         for handler in one.services[name].handlers
-        if (home := schema.home_of(name, handler)) and home is not schema.latest_deployment(name)
+        if (code := schema.deployment_for(name, handler))
+        and code is not schema.latest_deployment(name)
     }
     kept = [target for target, home in homes.items() if home == id]
     target = "concat(target_service_name, '/', target_handler_name)"
