@@ -59,15 +59,15 @@ def usage_sql(schema: Schema, id: str) -> str:
     known = schema.deployments.get(id)
     names = set(known.services if known else ())
     latest = [name for name in names if schema.latest_deployment(name) is known]
-    homes = {
-        f"{name}/{handler}": home.id
+    older = {
+        f"{name}/{handler}": code.id
         for one in schema.deployments.values()
         for name in names & one.services.keys()
         for handler in one.services[name].handlers
         if (code := schema.deployment_for(name, handler))
         and code is not schema.latest_deployment(name)
     }
-    kept = [target for target, home in homes.items() if home == id]
+    kept = [target for target, code_id in older.items() if code_id == id]
     target = "concat(target_service_name, '/', target_handler_name)"
     # The index answers the first line. The lists begin with '', because SQL has no empty one.
     return f"""(pinned_deployment_id = {literal(id)} or status <> 'completed')
@@ -75,4 +75,4 @@ def usage_sql(schema: Schema, id: str) -> str:
             status = 'running' and last_attempt_deployment_id = {literal(id)}
             or {target} in {literals(["", *sorted(kept)])}
             or target_service_name in {literals(["", *sorted(latest)])}
-                and {target} not in {literals(["", *sorted(homes)])})"""
+                and {target} not in {literals(["", *sorted(older)])})"""
