@@ -54,7 +54,8 @@ from restate_node.runtime.services import (
 from restate_node.types.monitoring import metrics
 
 FIRST_CONNECTIONS: Final = 64
-"""How many connections to an address get `first_streams_max`."""
+"""How many connections to an address get `first_streams_max`. If all did, 16,400 calls would use
+up the 1,024 open files that a service usually has, and its steps could open no file or socket."""
 SLOTS_OPENING_MAX: Final = 256
 """The most slots for exchanges on all connections that are being opened."""
 WOKEN_AT_ONCE_MAX: Final = 32
