@@ -114,6 +114,22 @@ def test_calls_that_are_not_cancelled_run_after_a_minute(restarts: bool) -> None
     run(scenario)
 
 
+def test_a_retry_ends_the_postponement() -> None:
+    """Goal: the calls of a killed caller run again without a minute's delay."""
+    fan_out = FanOut(3)
+
+    async def scenario(world: WorkerWorld) -> None:
+        await world.cluster()
+        await fan_out.start(world, "calls")
+        await fan_out.stop("kill")
+        await asyncio.sleep(RESERVED_S)
+        await world.connect(fan_out.apps[1], name="mail")
+        await fan_out.stop("retry")
+        await until(lambda: set(fan_out.begun) == {0, 1, 2}, 10)
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_the_slot_of_a_stopped_call_is_reserved(nodes: int) -> None:
     """Goal: requests in the wrong order start nothing, whichever node leads the call."""
