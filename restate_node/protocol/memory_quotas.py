@@ -7,9 +7,8 @@
     record cache    1/16          an option         records that readers may want soon
     stores          1/16          an option         caches and write buffers of RocksDB
     state cache     1/128         16 MiB            small state of objects, and their inboxes
-    queued runs     1/16                            invocations that wait for a slot
     free heap       1/8           256 MiB           the next large message
-    the rest        1/11                            the program, connections, small messages
+    the rest        1/7                             the program, connections, small messages
 
 Invariant: the shares never exceed the whole. Snapshots need none: they move in pieces of 2 MiB, of
 few files at a time.
@@ -32,8 +31,6 @@ QUERIES_MAX: Final = 8
 STORES_BYTES_MAX: Final = 72 * MEBIBYTE
 FREE_HEAP_BYTES_MAX: Final = 256 * MEBIBYTE
 STATE_CACHE_BYTES_MAX: Final = 16 * MEBIBYTE
-QUEUED_RUN_BYTES: Final = 256
-"""The memory that an entry of `protocol.invocation.run_queue` takes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +45,6 @@ class MemoryQuotas:
     record_cache: int
     block_cache: int
     write_buffers: int
-    queued_runs_max: int
-    """How many runs may wait for a slot."""
     free_heap: int
     state_cache: int
 
@@ -66,7 +61,6 @@ class MemoryQuotas:
             record_cache=free_bytes // 16,
             block_cache=stores_bytes // 9,
             write_buffers=stores_bytes // 9 * 8,
-            queued_runs_max=free_bytes // 16 // QUEUED_RUN_BYTES,
             free_heap=min(free_bytes // 8, FREE_HEAP_BYTES_MAX),
             state_cache=min(free_bytes // 128, STATE_CACHE_BYTES_MAX),
         )

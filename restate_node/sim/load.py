@@ -9,6 +9,7 @@ from enum import Enum
 from random import Random
 from typing import Final
 
+from restate_node.protocol.invocation import run_queue
 from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.rows import value_table
 from restate_node.roles.worker.invoker import attempt, back_off
@@ -79,6 +80,7 @@ class WorkloadSpec:
             limits.append(replaced(back_off, "SLOT_KEPT_MS_MAX", 55))
         if self.slots_max is not None:
             limits.append(replaced(invocation_index, "IN_MEMORY_MAX", self.slots_max))
+            limits.append(replaced(run_queue, "IN_MEMORY_MAX", 2))
         if not self.has_large_values:
             return limits
         # Each call of a counter writes all its tokens, and waits for the log after each piece. A

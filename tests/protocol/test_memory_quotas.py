@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.memory_quotas import MEBIBYTE, QUEUED_RUN_BYTES, MemoryQuotas
+from restate_node.protocol.memory_quotas import MEBIBYTE, MemoryQuotas
 
 
 @pytest.mark.parametrize(
@@ -27,8 +27,7 @@ def test_shares(free_mib: int, queries_max: int, query_mib: int, write_buffers_m
     assert shares.write_buffers // MEBIBYTE == write_buffers_mib
     queries = shares.queries_max * shares.query
     caches = shares.record_cache + shares.block_cache + shares.write_buffers + shares.free_heap
-    queued = shares.queued_runs_max * QUEUED_RUN_BYTES
-    assert shares.payloads + queries + caches + queued <= free_bytes * 9 // 10
+    assert shares.payloads + queries + caches <= free_bytes * 9 // 10
 
 
 def test_an_option_limits_the_stores() -> None:

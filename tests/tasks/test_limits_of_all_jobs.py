@@ -6,12 +6,15 @@ import asyncio
 import json
 from functools import partial
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 import restate
 
 from restate_node import Tasks
 from restate_node.client.api.open_nodes import offered
+from restate_node.protocol.invocation import run_queue
+from restate_node.roles.worker.invoker import slots
 from restate_node.roles.worker.invoker.turn_client import WAITING_RUNS_MAX
 from restate_node.tasks import JobCancelledError
 from tests.tasks.test_deploys import both_forms as both_forms
@@ -117,6 +120,26 @@ async def test_a_backlog_stays_queued(world, node, event):
     await until(lambda: bookings.ended == 119, 60)
     await asyncio.sleep(5)
     assert len(bookings.starts) == 119 and (bookings.running_max == 1 or event == "no limit")
+
+
+@pytest.mark.parametrize("workers", ["busy", "gone"])
+@with_caller
+async def test_a_backlog_for_workers_stays_queued(world, node, workers):
+    """Goal: few of its jobs have a run, the others still say why, and each runs once."""
+    bookings = Bookings()
+    plain, _ = bookings.release()
+    worker = await world.connect(plain, slots=1)
+    if workers == "gone":
+        await worker.stop()
+    send = partial(node.request, "POST", "/Jobs/book/send", {"seconds": 1})
+    with patch.object(slots, "IDLE_JOBS_MAX", 4), patch.object(run_queue, "IN_MEMORY_MAX", 4):
+        *_, last = [(await send())["invocationId"] for _ in range(60)]
+        assert world.nodes["node-1"].partitions._context.services.slots.shares.taken <= 5
+        assert "a worker of" in str(await Shop(world, None).why(last))
+        await node.admin("PATCH", f"/invocations/{last}/cancel")
+        await world.connect(plain, version="v2")
+        await until(lambda: bookings.ended == 59, 60)
+    assert len(bookings.starts) == 59
 
 
 @with_caller

@@ -383,7 +383,7 @@ class Worker:
             journal_codec,
             service_control,
             MemoryBudget(1024 * 1024),
-            slots=SlotPool(limit, world.queued_runs_max, world.schema, throttle=throttles.starts),
+            slots=SlotPool(limit, world.schema, throttle=throttles.starts),
             throttles=throttles,
             meters=self.meters,
             tracer=world.tracer,
@@ -468,7 +468,6 @@ class World:
         self.metadata = MemoryMetadata()
         self.table = Watch(PartitionTable.equal_ranges(1))
         self.workers: list[Worker] = []
-        self.queued_runs_max = 1000
         self.services = SimServices(loop, loop.streams.stream("services"), tracer=loop.trace)
         self.schema = Watch(Schema(Version(0)))
         self.defaults = HandlerDefaults()

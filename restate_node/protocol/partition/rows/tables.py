@@ -87,6 +87,7 @@ STATE: Final = b"st"
 OWN: Final = b"x"
 """The prefix of rows that belong to one replica, and are not part of the state."""
 INDEX: Final = b"xi"
+RUN_QUEUE: Final = b"xq"
 _INBOX_NUMBER: Final = 0
 _OUTBOX_NUMBER: Final = 1
 _APPLIED_LSN: Final = 2

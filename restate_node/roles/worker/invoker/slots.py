@@ -2,7 +2,7 @@
 it leads.
 
     running   a run holds a slot; handlers that wait for one take turns, and so do their invokers
-    queued    the other runs; above the limit, leaders refuse new calls
+    queued    the other runs, and the jobs behind those that already wait for a worker
 
 While the cluster is on hold, no run gets a slot. While many run, only a few more begin in each turn
 of the loop. Runs that begin together also end together, so a backlog would move in waves that fill
@@ -31,6 +31,9 @@ from restate_node.types.execution.schema import Schema
 
 PACED_ABOVE_RUNS: Final = 256
 STARTS_PER_TURN_MAX: Final = 8
+IDLE_JOBS_MAX: Final = 1024
+"""The most jobs of a line that wait for a worker with a task and a slot. A job overflows to the
+previous version only after a second of that wait, so fewer would slow a deploy down."""
 
 OnFree: TypeAlias = Callable[[HandlerName], None]
 """Starts a waiting run of that handler, if there still is one."""
@@ -45,7 +48,6 @@ class SlotPool:
     def __init__(
         self,
         running_max: int,
-        queued_max: int,
         schema: Watch[Schema],
         is_held: Watch[bool] | None = None,
         throttle: Throttle | None = None,
@@ -58,7 +60,7 @@ class SlotPool:
         self.is_held = is_held or Watch(False)
         self.shares = FairShareLimiter(running_max)
         self.queued_count = 0
-        self._queued_max = queued_max
+        self._idle: dict[tuple[str, str | None], set[object]] = {}
         self._schema = schema
         self._turns: dict[HandlerName, dict[OnFree, None]] = {}
         self._paced_starts = 0
@@ -73,10 +75,22 @@ class SlotPool:
         """Whether a queued invocation has a free slot, but waits for a throttle token."""
         return self.throttle is not None and self.throttle.has(self)
 
-    @property
-    def are_queues_full(self) -> bool:
-        """Whether the queued invocations have reached the limit that bounds their memory."""
-        return self.queued_count >= self._queued_max
+    def is_backed_up(self, service: str, handler: str | None) -> bool:
+        """Whether so many jobs of this line wait for a worker that the next ones stay queued."""
+        return len(self._idle.get((service, handler), ())) >= IDLE_JOBS_MAX
+
+    def note_idle(self, holder: SlotOwner, run: object) -> None:
+        """Count a job that has a slot, but no worker yet. Idempotent. See `is_backed_up`."""
+        self._idle.setdefault((holder.service, holder.handler), set()).add(run)
+
+    def forget_idle(self, holder: SlotOwner, run: object) -> None:
+        """Undo `note_idle`."""
+        line = holder.service, holder.handler
+        (runs := self._idle[line]).remove(run)
+        if not runs:
+            del self._idle[line]
+        if len(runs) == IDLE_JOBS_MAX - 1:
+            self.release(())
 
     def resize(self, running_max: int) -> None:
         """Set the number of concurrency slots. Runs above a lowered limit continue."""
@@ -178,5 +192,7 @@ class SlotPool:
 
     def _may_take(self, holder: SlotOwner) -> bool:
         if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:
+            return False
+        if self._idle and self.is_backed_up(holder.service, holder.handler):
             return False
         return self.shares.may_take(holder, is_only_service=self._schema.value.service_count <= 1)

@@ -260,7 +260,7 @@ async def test_a_backlog_begins_over_many_turns() -> None:
     """Goal: a turn of the loop stays short, and another service does not wait for the backlog.
     How: count the runs that have begun after each turn.
     """
-    slots, begun = SlotPool(24_000, 24_000, Watch(Schema(Version(0)))), Counter[str]()
+    slots, begun = SlotPool(24_000, Watch(Schema(Version(0)))), Counter[str]()
 
     def backlog_of(size: int) -> Callable[[tuple[str, str]], None]:
         def start(handler: tuple[str, str]) -> None:

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from restate_node.protocol.invocation import run_queue
 from restate_node.protocol.partition.rows.invocation_table import running
 from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import Attempt
@@ -15,7 +16,6 @@ from restate_node.runtime.ports import StoreError
 from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Invocation, Success, raw_id
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import (
     ControlAction,
     ControlInvocation,
@@ -24,7 +24,7 @@ from restate_node.types.messages.invocations import (
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partitions import PartitionTable
-from tests.roles.worker.invocation_playground import Playground, becomes, column, ended, submit
+from tests.roles.worker.invocation_playground import Playground, becomes, column, ended
 from tests.roles.worker.worker_world import P0, Worker, World, run
 from tests.waiting import until
 
@@ -93,11 +93,11 @@ def test_partitions_share_the_slots_of_their_node() -> None:
 
 def test_a_former_leader_frees_its_slots_and_its_queue() -> None:
     """Goal: the other partitions of the node get them. How: partition 0 has the only slot and
-    fills the queues, and then moves to another node.
+    a queue, and then moves to another node.
     """
 
     async def main(world: World) -> None:
-        gate, world.queued_runs_max = Gate(world), 3
+        gate = Gate(world)
         worker = await leader_of_two(world, workers=2)
         for name, partition in (("A0", P0), ("A1", P0), ("A2", P0), ("B0", P1)):
             await gate.send(worker, name, partition)
@@ -128,26 +128,25 @@ def test_a_slow_service_leaves_slots_for_others(limit: int, slow_max: int) -> No
     run(main, options=WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=limit)))
 
 
-def test_a_full_queue_refuses_only_calls_that_would_join_it() -> None:
-    """Goal: a backlog has a limit, and other services stay available. How: room for two runs; a
-    third is refused until one is killed, but another service and a repeated request are not.
-    """
+@pytest.mark.parametrize("event", ["none", "new term"])
+def test_a_backlog_in_rows_runs_once(monkeypatch, event: str) -> None:
+    """Goal: also if a former term has left rows. How: a front of two; one in the rows is killed."""
+    monkeypatch.setattr(run_queue, "IN_MEMORY_MAX", 2)
+    names = [f"A{number}" for number in range(9)]
 
     async def main(world: World) -> None:
-        gate, world.queued_runs_max = Gate(world), 2
-        [worker] = await world.add_workers(1)
+        gate = Gate(world)
+        worker, other = await world.add_workers(2)
         await world.elect(worker)
-        _, killed, kept = [await gate.send(worker, name) for name in ("A0", "A1", "A2")]
-        with pytest.raises(RpcFailure, match="too many calls of A wait") as refused:
-            await gate.send(worker, "A3")
-        assert refused.value.code is RpcCode.OVERLOADED
-        await submit(worker, kept, wait=False)
-        await worker.ask(ControlInvocation(P0, killed.id, ControlAction.KILL))
-        await gate.send(worker, "A4")
-        await gate.send(worker, "B0")
+        calls = [await gate.send(worker, name) for name in names]
+        if event == "new term":
+            await world.elect(other)
+            await world.elect(worker)
+        await worker.ask(ControlInvocation(P0, calls[6].id, ControlAction.KILL))
         gate.open.set()
-        await gate.until_begun(4)
-        assert gate.begun == ["A0", "A2", "B0", "A4"]
+        for call in calls:
+            await ended(worker, call.id)
+        assert gate.begun[-7:] == [*names[1:6], *names[7:]]
 
     run(main, options=ONE_AT_A_TIME)
 

@@ -10,6 +10,7 @@ import pytest
 
 from restate_node.protocol.partition.rows.tables import (
     MACHINE,
+    RUN_QUEUE,
     CorruptTable,
     Mutation,
     rows_between,
@@ -302,5 +303,20 @@ def test_a_deleted_range_is_gone_with_its_transaction() -> None:
         await store.flush()
         check(store)
         check(await host.crash())
+
+    run(main)
+
+
+def test_the_queue_of_a_former_leader_is_deleted() -> None:
+    """Goal: the next queue does not take its rows for its own. How: a crash after a flush."""
+
+    async def main(host: Host) -> None:
+        store = await host.open()
+        store.change_own({RUN_QUEUE + b"run": b"1"})
+        write(store, 1, a="1")
+        await store.flush()
+        assert store.get(RUN_QUEUE + b"run") == b"1"
+        store = await host.crash()
+        assert (store.get(RUN_QUEUE + b"run"), store.get(b"a")) == (None, b"1")
 
     run(main)
