@@ -27,8 +27,8 @@ from tests.waiting import until
 
 from restate_node.tasks.django import outbox, relay  # isort: skip
 
-ROW_OF_0_15 = """{"task": ["Shop", "ship"], "limits": {"scope": "Shop.old", "rule": {"pattern":
-"Shop.old", "limits": {"concurrency": 2, "rate": null}}}, "retention": [86400.0, null], "arguments":
+ROW_OF_0_15 = """{"task": ["Shop", "ship"], "scope": "Shop.old",
+"retention": [86400.0, null], "arguments":
 {"text": "{\\"order\\": \\"of 0.15\\"}", "positions": 1, "signature": null, "unset": null,
 "changes": null, "zones": null, "reads_details": true}, "name": null, "key": "k", "after_s": 0,
 "at_s": 1700000000.0, "expires_s": null}"""
