@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from benchmarks.calls.grown_stores import DAY_MS, HANDLER, completed_invocation
 from benchmarks.calls.sleeping_service import HOST, SERVICE, VERSION
 from benchmarks.growth.bench import Bench, Cost
+from benchmarks.growth.service import GATES
 
 READS: Final = 200
 REGISTRATIONS: Final = 10
@@ -27,6 +28,18 @@ async def _steps(bench: Bench, size: int) -> Cost:
 
 async def _fan_out(bench: Bench, size: int) -> Cost:
     return await bench.measure(size, bench.call("/Grow/fan_out", size))
+
+
+async def _suspended_fan_out(bench: Bench, size: int) -> Cost:
+    await bench.call("/Idle/one/parent/send", size)
+    await bench.until(1 + size, "target_service_name = 'Idle' and status = 'suspended'")
+
+    async def end_children() -> None:
+        for key in range(min(size, GATES)):
+            await bench.call(f"/Idle/{key}/go")
+        await bench.until(0, "target_service_name = 'Idle' and status <> 'completed'")
+
+    return await bench.measure(size, end_children())
 
 
 async def _replay(bench: Bench, size: int) -> Cost:
@@ -147,6 +160,7 @@ class Work(NamedTuple):
 WORK: Final = {
     "steps": Work(10, _steps),
     "fan-out": Work(10, _fan_out),
+    "suspended-fan-out": Work(100, _suspended_fan_out),
     "timers": Work(10, _timers),
     "replay": Work(10, _replay),
     "large-object": Work(10, _large_object),

@@ -14,9 +14,13 @@ import restate
 
 from benchmarks.calls.sleeping_service import HOST, SERVICE
 
+GATES = 100
+"""The promises that children wait for. One would end all their waits in a single transaction."""
+
 grow = restate.Service("Grow")
 store = restate.VirtualObject("Store")
 long = restate.Workflow("Long", inactivity_timeout=timedelta(seconds=5))
+idle = restate.Workflow("Idle", inactivity_timeout=timedelta(milliseconds=500))
 
 
 async def _one() -> int:
@@ -58,5 +62,19 @@ async def go(ctx: restate.WorkflowSharedContext) -> None:
     await ctx.promise("go", type_hint=bool).resolve(True)
 
 
+@idle.main()
+async def parent(ctx: restate.WorkflowContext, count: int) -> None:
+    keys = (str(number % GATES) for number in range(count))
+    await restate.gather(*[ctx.workflow_call(child, key, None) for key in keys])
+
+
+@idle.handler()
+async def child(ctx: restate.WorkflowSharedContext, _: None) -> None:
+    await ctx.promise("go", type_hint=bool).value()
+
+
+idle.handler("go")(go)
+
 if __name__ == "__main__":
-    asyncio.run(restate.serve(restate.app([grow, store, long]), host=HOST, port=int(sys.argv[1])))
+    app = restate.app([grow, store, long, idle])
+    asyncio.run(restate.serve(app, host=HOST, port=int(sys.argv[1])))
