@@ -552,3 +552,10 @@ STATUSES: Final = {
     ),
 }
 """All values of the column `status`."""
+
+EFFECTIVE_STATUSES: Final = {
+    None: ("scheduled", "new", "ready", "running", "backing-off", "suspended", "paused"),
+    "success": ("succeeded",),
+    "failure": ("failed", "cancelled", "killed"),
+}
+"""All values of the column `effective_status`, by `completion_result`."""

@@ -18,6 +18,8 @@ TEXTS = {
 """The columns by which leaders count, with values that occur and values that do not."""
 OTHER_TEXTS = {
     "target_service_key": ["m", "yours", ""],
+    "effective_status": ["succeeded", "failed", "killed", "new", "ready", "paused", "scheduled"],
+    "stage": ["finished", "inbox", "running", "paused"],
     "scope": ["acme", ""],
     "idempotency_key": ["greet", "gree", "ü", ""],
     "target": ["Greeter/greet", "Counter/mine/add"],

@@ -117,6 +117,8 @@ async def test_leaders_send_only_what_is_asked(sql: str, answered: int, sent: in
         "select status, count(*) from T where status = '' group by rollup(status)",
         "select status, count(*) from T group by 1 order by 1 limit 1 + 1",
         "select sum(length(status)) from T",
+        "select id from T where not completed order by id",
+        "select id from T where completed and stage <> 'inbox' order by id",
         "select id from T where retry_count >= 0 order by id",
         "select id from T where next_retry_at is null order by id",
         "select arrow_typeof(sum(1::decimal(5, 1))) from T",
@@ -165,6 +167,29 @@ async def test_a_value_is_not_taken_for_a_column() -> None:
     sql = "select count(*) as n from sys_invocation where status <> 'completed'"
     assert (await rows_of(engine_of(leaders), sql))[0]["n"] > 0
     assert leaders.by_key == 0
+
+
+@pytest.mark.parametrize(
+    ("condition", "is_open", "has_failed"),
+    [
+        ("not completed", True, False),
+        ("stage = 'running'", True, False),
+        ("effective_status in ('new', 'paused')", True, False),
+        ("effective_status in ('failed', 'killed')", False, True),
+        ("effective_status <> 'failed'", False, None),
+    ],
+)
+async def test_derived_columns_select_by_the_index(
+    condition: str, is_open: bool, has_failed: bool | None, monkeypatch
+) -> None:
+    """Goal: they need no scan of the history. How: look at the restriction of the scan."""
+    leaders, seen = Leaders(0, indexed=3), list[Restriction]()
+    plain = leaders.open
+    monkeypatch.setattr(leaders, "open", lambda table, one: seen.append(one) or plain(table, one))
+    await rows_of(engine_of(leaders), f"select id from sys_invocation where {condition}")
+    [found] = seen
+    assert ("completed" not in (found.statuses or ["completed"])) is is_open
+    assert found.has_failed is has_failed
 
 
 def test_all_volatile_functions_are_known() -> None:

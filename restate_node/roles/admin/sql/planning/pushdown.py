@@ -23,8 +23,15 @@ from itertools import pairwise
 from typing import Any, Final
 
 from restate_node.roles.admin.sql.arrow import DataType, Expression, Schema, ds, fs, pa, pc
+from restate_node.roles.admin.sql.planning.plans import columns_in
 from restate_node.roles.admin.sql.sources import Restriction, Times
-from restate_node.types.introspection import ATTEMPT_COLUMNS, LISTED_TABLES, STATE, STATUSES
+from restate_node.types.introspection import (
+    ATTEMPT_COLUMNS,
+    EFFECTIVE_STATUSES,
+    LISTED_TABLES,
+    STATE,
+    STATUSES,
+)
 from restate_node.types.sql_table import ColumnType, SqlTable
 
 VALUES_MAX: Final = 128
@@ -32,6 +39,7 @@ VALUES_MAX: Final = 128
 INDEX_END: Final = 2**32 - 1
 """No journal has an entry with this index."""
 
+_OF_RESULTS: Final = frozenset(["completion_result", "completed", "stage", "effective_status"])
 _TEXT = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NUMBER = re.compile(r"(?<![\w.])\d+(?![\w.])")
 _TIME = re.compile(r"\b\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}(?=Z)")
@@ -110,10 +118,15 @@ def _of_invocations(table: SqlTable, schema: Schema, expression: Expression) -> 
     handlers = None
     if "target_handler_name" in text:
         handlers = _proved(expression, schema, "target_handler_name", texts)
+    statuses, results = _statuses(expression, schema, STATUSES[table.name]), {*EFFECTIVE_STATUSES}
+    if not _OF_RESULTS.isdisjoint(columns_in(table, text)):
+        results = _results(expression, schema)
+    if results == {None}:
+        statuses = (STATUSES[table.name] if statuses is None else statuses) - {"completed"}
     return {
-        "statuses": _statuses(expression, schema, STATUSES[table.name]),
+        "statuses": statuses,
         "handlers": handlers,
-        "has_failed": _has_failed(expression, schema),
+        "has_failed": _has_failed(results),
         "deployments": _deployments(expression, schema, texts),
         "created": _times(expression, schema, "created_at"),
         "ended": _times(expression, schema, "completed_at"),
@@ -158,16 +171,24 @@ def _attempt_columns(expression: Expression, schema: Schema) -> list[str]:
     return [name for name in schema.names if name in ATTEMPT_COLUMNS and name in text]
 
 
-def _has_failed(expression: Expression, schema: Schema) -> bool | None:
+def _results(expression: Expression, schema: Schema) -> set[str | None]:
+    """The values of `completion_result` that can pass, also by the columns that follow from it."""
+    pairs = [(result, one) for result, statuses in EFFECTIVE_STATUSES.items() for one in statuses]
+    column, cases = pc.field("completion_result"), list[Expression]()
+    for result, status in pairs:
+        known = (
+            (column == result) & (pc.field("stage") == "finished") if result else column.is_null()
+        )
+        known &= pc.field("completed") == (result is not None)
+        cases.append(known & (pc.field("effective_status") == status))
+    return {pairs[case][0] for case in _satisfiable(expression, schema, cases)}
+
+
+def _has_failed(results: set[str | None]) -> bool | None:
     """True if only failed rows pass the filter, False if no failed row does, otherwise None."""
-    if "completion_result" not in str(expression):
-        return None
-    result = pc.field("completion_result")
-    cases = [result == "failure", result == "success", result.is_null()]
-    possible = _satisfiable(expression, schema, cases)
-    if possible == [0]:
+    if results == {"failure"}:
         return True
-    return None if 0 in possible else False
+    return None if "failure" in results else False
 
 
 def _times(expression: Expression, schema: Schema, column: str) -> Times:
