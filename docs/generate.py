@@ -103,6 +103,8 @@ This page explains each finding of [`restatectl doctor`](../guide/troubleshootin
   state, keys, headers, secrets or messages of handlers.
 
 The codes below never change."""
+SHARED_ROWS_MIN: Final = 6
+"""A table repeats fewer rows than this, because a link would only cost the reader time."""
 INVARIANTS: Final = re.compile(r"(?<=<!-- invariants -->\n).*(?=<!-- end of invariants -->)", re.S)
 
 
@@ -164,14 +166,17 @@ def _metrics() -> Iterator[str]:
 
 def _tables() -> Iterator[str]:
     yield TABLES_HEAD
+    shown: dict[str, dict[str, str]] = {}
     for title, tables in (("Services and invocations", USER_TABLES), ("Cluster", CLUSTER_TABLES)):
         yield f"\n## {title}"
         for table in tables:
-            yield f"\n### `{table.name}`\n\n{table.meaning}\n"
-            yield "| column | type | meaning |\n|---|---|---|"
-            for column in table.columns:
-                if column.meaning:
-                    yield _row(f"`{column.name}`", column.type.value, column.meaning)
+            yield f"\n### `{table.name}`\n\n{table.meaning}"
+            rows = {
+                f"`{column.name}`": _row(f"`{column.name}`", column.type.value, column.meaning)
+                for column in table.columns
+                if column.meaning
+            }
+            yield from _new_rows(table.name, ("column", "type", "meaning"), rows, shown)
             if null := [f"`{column.name}`" for column in table.columns if not column.meaning]:
                 yield f"\nAlways null: {', '.join(null)}."
 
@@ -195,26 +200,38 @@ def _commands() -> Iterator[str]:
     yield COMMANDS_HEAD
     root = get_command(build_app())
     context = root.make_context("restatectl", [], resilient_parsing=True)
-    common = {parameter.name for parameter in root.params}
-    commands = list(_leaves(root, context))
-    yield from ("", "| command | does |", "|---|---|")
-    for name, command in commands:
-        anchor = name.replace(" ", "-")
-        yield _row(f"[`{name}`](#{anchor})", command.help.partition("\n\n")[0])
-    yield from ("", "## Options of all commands", *_parameters(root))
-    for name, command in commands:
-        yield from ("", f"## {name}", "", "\n\n".join(map(_paragraph, command.help.split("\n\n"))))
-        yield from _parameters(command, common)
+    common = [parameter.opts for parameter in root.params]
+    commands = dict(_leaves(root, context))
+    yield from ("", "| topic | commands |", "|---|---|")
+    topics: dict[str, list[str]] = {}
+    for name in commands:
+        topic, _, verb = name.partition(" ")
+        link = f"[`{verb or name}`](#{name.replace(' ', '-')})"
+        topics.setdefault(f"`{topic}`" if verb else "the cluster, and this manual", []).append(link)
+    for topic, links in topics.items():
+        yield _row(topic, ", ".join(links))
+    yield from ("", "## Options of all commands")
+    yield from _new_rows("", ("option", "meaning"), _parameters(root, []), {})
+    shown: dict[str, dict[str, str]] = {}
+    for name, command in commands.items():
+        paragraphs = [_paragraph(text) for text in command.help.split("\n\n")]
+        bare_example = _paragraph(f"\b\nExample:\nrestatectl {name}")
+        yield f"\n## {name}"
+        yield from (f"\n{text}" for text in paragraphs if text != bare_example)
+        yield from _new_rows(name, ("option", "meaning"), _parameters(command, common), shown)
 
 
 def _paragraph(text: str) -> str:
     """Format a paragraph of help.
 
-    Examples and JSON begin with a mark against wrapping, and a heading.
+    Examples and JSON begin with a mark against wrapping, and a heading. JSON that only refers to
+    another command is a sentence.
     """
     if not text.startswith("\b"):
         return text
     heading, _, lines = text.removeprefix("\b\n").partition("\n")
+    if lines.lstrip().startswith("as "):
+        return f"{heading} {' '.join(lines.split())}."
     return f"{heading}\n\n```text\n{dedent(lines)}\n```"
 
 
@@ -229,13 +246,34 @@ def _leaves(command: Any, context: Any, path: str = "") -> Iterator[tuple[str, A
             yield path + name, found
 
 
-def _parameters(command: Any, known: frozenset[str] | set[str] = frozenset()) -> Iterator[str]:
-    own = [parameter for parameter in command.params if parameter.name not in known]
-    if own:
-        yield from ("", "| option | meaning |", "|---|---|")
-    for parameter in own:
-        names = ", ".join(f"`{name}`" for name in parameter.opts)
-        yield _row(names, getattr(parameter, "help", None) or "")
+def _parameters(command: Any, common: list[list[str]]) -> dict[str, str]:
+    """The rows of a command's own options, by their first names."""
+    return {
+        f"`{parameter.opts[0]}`": _row(
+            ", ".join(f"`{name}`" for name in parameter.opts),
+            getattr(parameter, "help", None) or "",
+        )
+        for parameter in command.params
+        if parameter.opts not in common
+    }
+
+
+def _new_rows(
+    section: str, heads: tuple[str, ...], rows: dict[str, str], shown: dict[str, dict[str, str]]
+) -> Iterator[str]:
+    """The table of a section. Rows that an earlier section in `shown` explains are only named."""
+    shared = {
+        earlier: [name for name, row in rows.items() if its_rows.get(name) == row]
+        for earlier, its_rows in shown.items()
+    }
+    source = max(shared, key=lambda earlier: len(shared[earlier]), default="")
+    if len(names := shared.get(source, [])) >= SHARED_ROWS_MIN:
+        link = f"[`{source}`](#{source.replace(' ', '-')})"
+        yield f"\nIt has these {heads[0]}s of {link}: {', '.join(names)}."
+        rows = {name: row for name, row in rows.items() if name not in names}
+    shown[section] = rows
+    if rows:
+        yield from ("", _row(*heads), "|---" * len(heads) + "|", *rows.values())
 
 
 def _invariants() -> Iterator[str]:
