@@ -5,6 +5,13 @@
 The node starts with none of its files in the page cache. A control group limits its memory, and
 that cache with it. During each step, a client asks the ingress for its health again and again: the
 time of these answers is the lag of the node's loop.
+
+Each gigabyte has 150,000 objects with four entries, and 50,000 completed calls with their timers.
+The snapshot needs as much space again. Make the group for `--cgroup` as root:
+
+    mkdir /sys/fs/cgroup/large && echo 1G > /sys/fs/cgroup/large/memory.max
+
+With version 1 of control groups, that file is `/sys/fs/cgroup/memory/large/memory.limit_in_bytes`.
 """
 
 from __future__ import annotations

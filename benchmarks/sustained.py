@@ -8,6 +8,10 @@ One node gets calls at a fixed rate, and their latency counts from the time at w
 Each has a new payload of random hexadecimal text as its input, as the result of its step, and as
 its output. With `--vs`, both servers run at once, so other load on the machine affects both.
 With `--rounds`, all this is repeated on new nodes, and the medians count.
+
+In a run of less than 16 minutes, both servers are set to trim after 5/8 of the run. Restate's
+server is set to look for expired calls each minute. A ratio compares the servers within one round,
+and an interrupted run reports the rounds that it has finished.
 """
 
 from __future__ import annotations

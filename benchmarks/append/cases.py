@@ -1,4 +1,14 @@
-"""The cases of the append benchmark."""
+"""The cases of the append benchmark.
+
+single, 64, 1024   so many appends of one record of 128 bytes in flight; also as client-…
+batches            64 appends in flight, each of 64 such records
+large              64 records of 16 KiB in flight
+fixed              2,000 appends of 1 KiB a second; latency includes 1 ms of the client's timer
+logs               256 appends of 1 KiB in flight, over 24 logs with sequencers on all nodes
+sustained          the same for a minute; every 10 s it trims what is older than 20 s
+idle               a node with all roles, measured for 20 s after a wait of 20 s
+failover           see `benchmarks.calls.failover`
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""Figures as a table for people and as JSON for programs."""
+"""Figures as a table for people and as JSON for programs.
+
+    cores            CPU time of all three nodes per second; a client's is `client_cores` in JSON
+    written          bytes on disk for each byte of a record
+    raw fdatasync    the rate as a multiple of `raw_sync`; with one in flight, the latency
+    disk MB/s, p99   of one process of `disk_limit`, measured before each round
+    share of disk    the median of the rounds' MB/s divided by that rate
+
+Cases with a client have no comparison with the disk; its JSON fields are 0.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,11 @@
 
 Each set-up runs `application` as a process, with what that form needs beside it. A round starts
 each one twice, on new data and then on that data. Then the set-ups take turns with calls.
+
+The connected worker runs twice: the second time at a node that leads no partition. DBOS runs with
+coroutines, and with a thread for each caller. The last row compares our node with the better of the
+two in each column. PostgreSQL's shared buffers count once. With `--postgres URL`, the benchmark
+creates and drops schemas there, and does not count that server's CPU time and memory.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 An SDK takes more CPU time than the server, and would hide it. So a handler is a generator
 that yields the completion for which it waits, and the input of a call names its handler. A
 payload may follow the name, after a space.
+
+A new payload is one random text with a newly shuffled alphabet. So calls share no strings, and a
+payload costs the caller only about 0.1 ms.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@
 
 A process that ends adds its time to that of its parent, so short-lived processes count, too.
 Only Linux has these figures, and a container sees only its own processes.
+
+A disturbed row is a case with all its rounds in `calls`, `append` and `admin`, and the whole table
+in `calls --sdk`. In `rolling_restart` it is a round of one server, and in `sustained` a minute, or
+a sixteenth of a shorter round. With `--json`, `other_processes` has the share of each row.
 """
 
 from __future__ import annotations

@@ -2,6 +2,17 @@
 
 Whole nodes run in the simulator. Counts and virtual times depend only on the seed. The time of a
 decision is CPU time of this machine.
+
+A partition is *led* when its leader's node also sequences its log. The runs do not rebalance logs
+among the log servers. These costs grow:
+
+    with the nodes        an idle node's probes of links, and the size of each gossip message
+    with its followers    an idle node's polls of logs
+    with the partitions   an admin's collection of states, the controller's decisions and its reads
+                          of epochs, and the write of one changed chain, as all are one object
+
+At the first start, the controller and the metadata leader handle several requests for each
+partition. With only a few percent of a core these time out, and others consider that node dead.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@
 The same for replicas that start from the snapshot. The same node appends, exports and uploads, as a
 leader does. Appends stop while speeds are measured, and rates are compared with rates of the same
 moment.
+
+The time of a snapshot includes flush, export, SHA-256 and manifest; that of a replica includes
+opening the store. Files start in the page cache. SHA-256 is over half of a snapshot's CPU time, so
+on a busy machine only the comparison with the hashed copy is fair. *Appends kept* is the rate of
+appends during a snapshot, as a share of the rate without one.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 A value has two forms: that on the wire, and that which the handler's serde makes of it. The option
 `payloads` chooses one. Without it, a call uses the typed form where its argument has no other, and
 a result has both (`result_proxies`). Bytes are always passed unchanged.
+
+If a handler has a serde of its own, a JSON argument could have either form. It counts as typed if
+the serde writes another kind of data, if the serde cannot read it as plain JSON, or if only the
+typed reading survives a round trip. If the readings give the handler different values, and the
+round trip does not decide, the call raises NotPossible.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Plants each fault of some areas, and compares the survivors with the accepted ones."""
+"""Plants each fault of some areas, and compares the survivors with the accepted ones.
+
+The tests first run without a fault, to record which of them reach each place. For each fault, a
+fork then runs only those tests, the fastest first. A test that hangs has caught the fault. Its
+limit is CPU time, so a busy machine gives the same result.
+"""
 
 from __future__ import annotations
 

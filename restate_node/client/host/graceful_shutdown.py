@@ -6,6 +6,11 @@
 
 At its first request, the SDK adds itself to the handler of SIGTERM. If there is none, it takes the
 signal for itself, and the program would no longer end. A program with a handler keeps it.
+
+If the program has caught the first Ctrl-C itself, it gets the second one, too. The third ends it.
+
+The stop timeout of 5 s ends before Docker kills the process, after 10 s. The end of a `with` block
+waits 30 s, because the program's next lines may close something that the step uses.
 """
 
 from __future__ import annotations

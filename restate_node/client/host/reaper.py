@@ -9,6 +9,10 @@ report that as its outcome. So it writes lines to this program's input, which cl
 
 A process with a session of its own belongs to the user, and stays. The argument of this program is
 the worker's session. It imports only the standard library.
+
+Several steps may share a process pool, so a pool ends only with the worker. The reaper misses a
+process whose parent has exited, and those of a `ProcessPoolExecutor` that ran before the node was
+opened.
 """
 
 from __future__ import annotations

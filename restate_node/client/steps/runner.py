@@ -10,6 +10,11 @@ module owns the executions, and answers the node's requests about their leases.
     anything else           go on
 
 A node without leases may send the next attempt elsewhere, so any early end counts as a timeout.
+
+The handler that began a step keeps its `with` blocks open until the step ends, unless its own
+`return` or exception leaves them. A retry also joins a thread that an async step has started. If an
+operator resumes the invocation on other code, the new attempt waits for the step, up to its
+timeout.
 """
 
 from __future__ import annotations

@@ -2,6 +2,16 @@
 
 G5  with a mechanism, no more calls fail and no more steps repeat than without it, beyond the spread
     between seeds
+
+If the event pauses or restarts a node, each of that node's steps may repeat once.
+
+Three incidents are exceptions, with fixed bounds. On slow disks, a failover takes longer than a
+pause of five seconds, and nobody can know how long a pause will last. With a round trip of three
+seconds, no connection opens in time, so a link whose connections are all reset stays broken. Such a
+link also stays broken if the certificates have expired. Demotion then saves most calls, but the
+steps that run on the demoted node repeat.
+
+These runs trigger neither the replacement of a dead node's replicas nor that of a hung member.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Each mechanism that takes work from a node by itself, with a mutant that removes it."""
+"""Each mechanism that takes work from a node by itself, with a mutant that removes it.
+
+A new mechanism needs one here, so that `sim.incidents` judges it.
+"""
 
 from __future__ import annotations
 

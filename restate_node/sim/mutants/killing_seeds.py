@@ -1,4 +1,9 @@
-"""Which seed finds each mutant of the simulator `cluster`, for `tests/sim` and `--find-mutants`."""
+"""Which seed finds each mutant of the simulator `cluster`, for `tests/sim` and `--find-mutants`.
+
+For each mutant, `--find-mutants` first tries the seed that has found it before, in several orders
+of the callbacks. The seed keeps its scenario and its faults, so it usually finds the bug again
+after the timing of the product has changed.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,10 @@ At the end, an HTTP service runs one step after the other:
 
 Other handlers run `races` beside it. An operator restarts each host in order,
 and then pins leaders. Each move waits until the cluster has recovered from the last one.
+
+Among the faults, steps may repeat. At the end, K6 and K8 must hold, too. A run leaves that phase
+out if it ends quiet, or if the cluster cannot do without each single host. The simulated SDK
+finishes an awaited step after its request has ended, and then suspends, as real SDKs do.
 """
 
 from __future__ import annotations

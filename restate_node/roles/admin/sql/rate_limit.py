@@ -1,6 +1,8 @@
 """The limit `admin.query-engine.rate-limiting` on `POST /query`.
 
-Only that route has it. So `restatectl` and the diagnosis work at the limit, too.
+Only that route has it. So the diagnosis works at the limit, too.
+
+`restatectl` uses that route for the tables of the admin API, and so counts there.
 
 Drives `protocol.partition.flow.token_bucket`.
 """
