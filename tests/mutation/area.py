@@ -1,4 +1,8 @@
-"""Reads the files in `areas/`: the modules of an area, its tests, and its accepted survivors."""
+"""Reads the files in `areas/`: the modules of an area, its tests, and its accepted survivors.
+
+A survivor's `text` is the awaited statement, or the condition of the guard. If a function has the
+same text twice, `ordinal = 2` names the second.
+"""
 
 from __future__ import annotations
 
