@@ -9,13 +9,14 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from restate_node.protocol.limits import declarations
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock, current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import patched
+from restate_node.runtime.simulated.patching import patched, replaced
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing import sdk_clock
@@ -38,6 +39,8 @@ T = TypeVar("T")
 
 TEST: Final = "test"
 """The simulated process of the test itself."""
+_NO_CRON: Final = replaced(declarations, "schedules_of", lambda *_: ())  # pyright: ignore[reportUnknownLambdaType]
+"""A test runs only the schedules that it creates with `restate.schedules`."""
 START_UNIX_MS: Final = 1_767_225_600_000
 """Virtual time starts with the year 2026."""
 
@@ -162,7 +165,7 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
         *sdk_clock.patches(time.unix_ms),
         *threads.patches(),
     ]
-    with patched(patches), _logs(parts):
+    with patched([*patches, _NO_CRON]), _logs(parts):
         await restate.start_all()
         explaining: list[asyncio.Task[None]] = []
 
@@ -199,7 +202,7 @@ async def _real(options: ClusterOptions, seed: int) -> AsyncGenerator[Cluster]:
     environment = RealEnvironment(services, options.options)
     parts = _parts(options, AsyncioProcessRunner(), environment, network, services, streams)
     restate = Cluster(parts)
-    with _logs(parts):
+    with _logs(parts), patched([_NO_CRON]):
         await restate.start_all()
         node = parts.machines.ready[0].node
         assert node is not None, "a machine that is ready has a node"

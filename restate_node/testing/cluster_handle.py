@@ -22,7 +22,6 @@ from functools import partial
 from os import PathLike
 from typing import TYPE_CHECKING, Final, get_args
 
-from restate_node.client.api.declarations import refusal
 from restate_node.client.sdk import python_sdk
 from restate_node.node.node import Node
 from restate_node.protocol.limits.declarations import is_stored, stored
@@ -54,7 +53,7 @@ from restate_node.testing.tracebacks import TracebackFilter
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.failure_messages import headline
-from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
+from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.partition_keys import partition_key_of_key
 
@@ -469,9 +468,7 @@ class Cluster(Client):
             raise NotRegistered(str(error)) from None
         await self._everybody_knows(registered.schema.version)
         for service in registered.deployment.services.keys() & registered.schema.derived(stored):
-            schema = await self._ask(lambda node, one=service: _until_stored(node, one))
-            if (done := schema.derived(stored).get(service)) and done.problem:
-                raise refusal(service, done.problem)
+            await self._ask(lambda node, one=service: _until_stored(node, one))
 
     async def _everybody_knows(self, version: int) -> None:
         """Wait until every connected node knows the new services."""
@@ -517,5 +514,5 @@ def _origin_of_error(one: InvocationStatus) -> object:
     return (one.id, one.last_failure) if is_between_attempts else None
 
 
-async def _until_stored(node: Node, service: str) -> Schema:
-    return await node.cache.schema.until(lambda schema: is_stored(schema, service))
+async def _until_stored(node: Node, service: str) -> None:
+    await node.cache.schema.until(lambda schema: is_stored(schema, service))

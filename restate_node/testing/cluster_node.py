@@ -144,24 +144,8 @@ class ClusterNode:
             return False
         return True
 
-    async def schedule(self, *_: object, **__: object) -> None:
-        """Do nothing: a test runs only the schedules that it creates with `restate.schedules`."""
-
-    async def admin(self, method: str, path: str, body: Any = None) -> Any:
-        match method, path:
-            case "GET", "/schedules":
-                return {"schedules": [], "next": None}
-            case "PUT", "/limits/rules":
-                for rule in body:
-                    if "precondition" not in rule:  # The registration has created the rule.
-                        await self._put_rule(rule["pattern"], **rule["limits"])
-                return None
-            case _:
-                raise SdkResponse(404, f"the cluster of a test lacks {path}".encode()).error()
-
-    async def _put_rule(self, pattern: str, concurrency: int | None, rate: Any) -> None:
-        rated: dict[str, Any] = {"rate": rate["count"], "per": rate["per"]} if rate else {}
-        await self._cluster.set_rule(pattern, concurrency=concurrency, **rated)
+    async def admin(self, _method: str, path: str, _body: Any = None) -> Any:
+        raise SdkResponse(404, f"the cluster of a test lacks {path}".encode()).error()
 
     async def request(self, _method: str, path: str) -> Any:
         """Answer `GET /restate/invocation/ID/status`, the only supported request."""

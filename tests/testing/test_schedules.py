@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 import restate as sdk
 
+from restate_node import Tasks
 from restate_node.roles.admin import schedules as at_admin
 from restate_node.roles.worker.leader import schedules as at_leader
 from restate_node.testing import Cluster
@@ -322,4 +323,18 @@ async def test_bad_input(restate: Cluster) -> None:
     for fields, text in BAD:
         with pytest.raises(NotPossible, match=text):
             await restate.schedules.create(**good | fields)
+    assert await restate.schedules.list() == []
+
+
+with_cron = Tasks("Cron")
+
+
+@with_cron.task(cron="*/5 * * * *", concurrency=1)
+async def tick() -> None: ...
+
+
+@pytest.mark.restate(app=sdk.app([with_cron.service]))
+async def test_a_task_gets_no_schedule(restate: Cluster) -> None:
+    """Goal: `cron=` runs nothing in a test. How: list the schedules after an hour."""
+    await restate.time.advance(HOUR)
     assert await restate.schedules.list() == []

@@ -39,6 +39,7 @@ ROLL = "; start v2; wait 9; stop v1" * 3
 ROLLED = f"start v1 3; wait 9{ROLL}"
 ROLLED_WITH_PAUSED = f"start v1 3; wait 9; pause v1{ROLL}"
 UNDO = "; start v1; wait 9; stop v2" * 3
+IDLE = "start v1; wait 9; start v2; wait 9"
 BESIDE = "start v1; wait 9; pause v1; start v2; wait 9"
 KEPT = f"{BESIDE}; wait a day"
 RECYCLE = "; wait 60; stop v1; wait 8; start v1" * 2
@@ -102,6 +103,16 @@ _ROWS = (
     ("a reboot, v1 first", V2_KEEPS, f"{KEPT}{REBOOT}; start v1; wait 60; start v2"),
     ("a reboot just after the release", V2_KEEPS, f"{BESIDE}{REBOOT}; start v1; wait 60; start v2"),
     ("hosts reboot in turn", V2_KEEPS, f"{KEPT}; stop v1; wait 60; start v1; wait 20{RESTART_V2}"),
+    (
+        "they do so, and no invocation needs v1",
+        V2_KEEPS,
+        f"{IDLE}; wait a day; stop v1; wait 60; start v1; wait 20{RESTART_V2}",
+    ),
+    (
+        "such a v1 crashes, and restarts late",
+        V2_KEEPS,
+        f"{IDLE}; kill v1; wait 60; start v1; wait 20{RESTART_V2}",
+    ),
     ("--max-requests replaces v1", V2_KEEPS, f"{KEPT}{RECYCLE}; wait 9{RESTART_V2}"),
     ("an outage of the node", V2_KEEPS, f"{KEPT}; outage 60; wait 60"),
     (

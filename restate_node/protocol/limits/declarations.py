@@ -3,7 +3,7 @@
     task ─▶ handler's metadata ─▶ registry ─▶ controller ─▶ rules, schedules
                                       ▲───────────┘ `Stored`
 
-The controller writes them once for each revision of a service, so an operator's change lasts until
+The controller writes them once for each version of a service, so an operator's change lasts until
 the next one. During a fallback it only adds schedules and lowers limits (`versions.rollback`).
 
 Driven by `roles.admin.releases.declarations`, and read by `roles.worker.invoker.job_pacer`.
@@ -109,8 +109,12 @@ def is_fallback(schema: Schema, service: str) -> bool:
 
 def tag_of(schema: Schema, service: str) -> str:
     """A digest of all from which the rules and schedules of a service follow."""
-    found = schema.service(service)
-    facts = found and found.revision, declarations_of(found), is_fallback(schema, service)
+    latest = schema.latest_deployment(service)
+    facts = (
+        latest and latest.id,
+        declarations_of(schema.service(service)),
+        is_fallback(schema, service),
+    )
     return xxh3_64_hexdigest(msgspec.json.encode(facts, order="sorted"))
 
 

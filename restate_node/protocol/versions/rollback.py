@@ -30,7 +30,7 @@ from restate_node.protocol.versions.application import (
     Ownership,
     rollout_targets,
 )
-from restate_node.protocol.versions.availability import WorkerCount
+from restate_node.protocol.versions.availability import LINK, WorkerCount
 from restate_node.protocol.versions.rollout import Rollout
 from restate_node.types.messages.workers import WorkerState
 
@@ -39,7 +39,6 @@ STOPPED_S: Final = 5.0
 """How long the newer version must outlast an older worker. Otherwise they were stopped together."""
 SLICES: Final = 15
 """A worker that is there in each slice of `SETTLE_S` has run all the time, apart from restarts."""
-_LOST: Final = (WorkerState.CRASHED, WorkerState.RECONNECTING)
 
 
 def next_rollback(rollout: Rollout) -> tuple[str, str] | None:
@@ -52,12 +51,16 @@ def next_rollback(rollout: Rollout) -> tuple[str, str] | None:
         newer = rollout.status(application.newest(service), service)
         baseline, count = application.baseline(older, service), _count(rollout, older, service)
         before_s = rollout.now_s - wait_s
-        if baseline.is_exceeded and min(count.during(before_s)) > baseline.workers:
+        was_there = any(count.during(before_s - wait_s, before_s))
+        # Above a baseline of 0, the gaps between the restarts of a lone worker do not matter.
+        has_more = min(count.during(before_s)) > baseline.workers or (
+            was_there and not baseline.workers
+        )
+        if baseline.is_exceeded and has_more:
             is_due = rollout.now_s - newer.since_s >= wait_s  # Also while it drains.
         elif baseline.is_kept and application.would_read_newer_state(service, older):
             is_due = False
         else:  # After a long outage of both versions, the older one may just be the first.
-            was_there = any(count.during(before_s - wait_s, before_s))
             is_due = was_there and rollout.is_absent(newer, SETTLE_S)
         if is_due:
             return service, older
@@ -94,7 +97,10 @@ def _baseline(rollout: Rollout, version: str, service: str) -> Baseline:
     baseline = _raised(application.baseline(version, service), count.workers)
     newer = rollout.status(newest := application.newest(service), service)
     beside_s = now_s - newer.since_s if newer.is_connected and newest in application.versions else 0
-    is_expected_back = baseline.is_kept or rollout.status(version, service).state in _LOST
+    state = rollout.status(version, service).state
+    # The orderly end of an idle tunnel looks like a crash.
+    has_crashed = state is WorkerState.CRASHED and application.policy is LINK
+    is_expected_back = baseline.is_kept or has_crashed or state is WorkerState.RECONNECTING
     missed_s = SETTLE_S if is_expected_back else STOPPED_S
     if beside_s >= missed_s and (most := max(count.during(now_s - missed_s))) < baseline.workers:
         return Baseline(most, is_kept=baseline.is_kept and most > 0)

@@ -181,6 +181,10 @@ WRITERS = {
         f"stop v2 4{RECYCLE * 2}",
         {"Account": "v1"},
     ),
+    "not even those of a lone worker": (
+        f"start v1; start v2; stop v1; wait 60; start v1; stop v2{RECYCLE * 2}",
+        {"Account": "v1"},
+    ),
     "nor do they delay the end of a canary": (
         f"start v1; wait 9; start v2; wait 9; stop v2{RECYCLE * 47}",
         {"Account": "v1"},
