@@ -16,7 +16,7 @@ from restate_node.runtime.simulated.hosts import Incarnation, SimClock, current_
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import patched, replaced
+from restate_node.runtime.simulated.patching import Patch, patched, replaced
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing import sdk_clock
@@ -39,8 +39,6 @@ T = TypeVar("T")
 
 TEST: Final = "test"
 """The simulated process of the test itself."""
-_NO_CRON: Final = replaced(declarations, "schedules_of", lambda *_: ())  # pyright: ignore[reportUnknownLambdaType]
-"""A test runs only the schedules that it creates with `restate.schedules`."""
 START_UNIX_MS: Final = 1_767_225_600_000
 """Virtual time starts with the year 2026."""
 
@@ -165,7 +163,7 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
         *sdk_clock.patches(time.unix_ms),
         *threads.patches(),
     ]
-    with patched([*patches, _NO_CRON]), _logs(parts):
+    with patched([*patches, _without_cron()]), _logs(parts):
         await restate.start_all()
         explaining: list[asyncio.Task[None]] = []
 
@@ -202,7 +200,7 @@ async def _real(options: ClusterOptions, seed: int) -> AsyncGenerator[Cluster]:
     environment = RealEnvironment(services, options.options)
     parts = _parts(options, AsyncioProcessRunner(), environment, network, services, streams)
     restate = Cluster(parts)
-    with _logs(parts), patched([_NO_CRON]):
+    with _logs(parts), patched([_without_cron()]):
         await restate.start_all()
         node = parts.machines.ready[0].node
         assert node is not None, "a machine that is ready has a node"
@@ -242,3 +240,12 @@ def _logs(parts: ClusterComponents) -> Generator[None]:
         logs.listener = lambda who, level, text: parts.log.append(f"{who} {level} {text}")
         yield
         logs.listener = None
+
+
+def _without_cron() -> Patch:
+    """A test runs only the schedules that it creates with `restate.schedules`."""
+
+    def none(*_: object) -> tuple[()]:
+        return ()
+
+    return replaced(declarations, "schedules_of", none)
