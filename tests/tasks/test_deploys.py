@@ -21,6 +21,7 @@ from restate_node.client.api.open_nodes import offered
 from restate_node.client.host.long_steps import LongSteps
 from restate_node.embedding import ConfigurationError
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
+from restate_node.roles.worker.invoker import slots
 from restate_node.tasks import JobCancelledError, JobFailedError, job_log
 from restate_node.tasks.errors import CodeChangedError
 from restate_node.tasks.values import Signature
@@ -29,6 +30,7 @@ from restate_node.types.options.worker import WorkerOptions
 from restate_node.worker_pool import wait_queue
 from tests.embedding.test_embedded_versions import use_embedded_sessions
 from tests.waiting import until
+from tests.workers.test_kept_releases import Shop
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 pytestmark = pytest.mark.medium
@@ -522,3 +524,13 @@ async def test_retries_keep_the_rate_through_a_deploy(world, node):
     await world.connect(jobs)
     await asyncio.gather(*(job.aresult(5) for job in sent))
     assert [round(later - earlier) for earlier, later in pairwise(starts)] == [1, 1]
+
+
+@with_caller
+async def test_why_names_the_missing_task_of_a_queued_job(world, node, monkeypatch):
+    """Goal: it does not blame the idle worker. How: more jobs than may wait with a run."""
+    monkeypatch.setattr(slots, "IDLE_JOBS_MAX", 2)
+    await world.connect(release(mail)[0])
+    jobs = [await release(invoice)[1].adelay() for _ in range(5)]
+    await asyncio.sleep(1)
+    assert "none has Jobs/invoice" in (await Shop(world, None).why(jobs[-1].id)).waits_for

@@ -148,3 +148,18 @@ def test_the_slot_of_a_stopped_call_is_reserved(nodes: int) -> None:
         assert fan_out.begun == list(range(0, 12, 2))
 
     run(scenario)
+
+
+def test_a_handler_sees_its_own_cancellation() -> None:
+    """Goal: it can undo what its sender has done. How: `node.cancel`, while it waits for a slot."""
+    fan_out = FanOut(0)
+
+    async def scenario(world: WorkerWorld) -> None:
+        await world.cluster()
+        client = await world.connect(fan_out.apps[1], name="mail", slots=1)
+        await send(client, "/Mail/one", 0)
+        await until(lambda: fan_out.begun)
+        assert await client.run(client.node.cancel(await send(client, "/Mail/one", 1)))
+        await until(lambda: fan_out.begun == [0, 1], 2 * STEP_S)
+
+    run(scenario)
