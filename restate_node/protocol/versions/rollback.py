@@ -97,6 +97,8 @@ def _baseline(rollout: Rollout, version: str, service: str) -> Baseline:
     baseline = _raised(application.baseline(version, service), count.workers)
     newer = rollout.status(newest := application.newest(service), service)
     beside_s = now_s - newer.since_s if newer.is_connected and newest in application.versions else 0
+    if 0 < beside_s < SETTLE_S and _steady(_count(rollout, newest, service), now_s):
+        beside_s = SETTLE_S  # Its lone worker has only restarted.
     state = rollout.status(version, service).state
     # The orderly end of an idle tunnel looks like a crash.
     has_crashed = state is WorkerState.CRASHED and application.policy is LINK

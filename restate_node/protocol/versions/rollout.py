@@ -115,8 +115,13 @@ class Rollout:
         application = self.application
         if version not in application.versions or application.retained(version):
             return False
-        if any(one.workers for one in application.ownership.baselines.get(version, {}).values()):
-            return False  # They may return, as after a reboot, and would then count as redeployed.
+        for service, left in application.ownership.baselines.get(version, {}).items():
+            has_newer = (
+                service in application.routes
+                and application.newest(service) in application.versions
+            )
+            if left.workers and has_newer:
+                return False  # They may return, as after a reboot, and would count as redeployed.
         current, owners = application.current, application.ownership.owners
         for service in application.versions[current].services.keys() & owners.keys():
             route, owner = application.routes[service], owners[service]

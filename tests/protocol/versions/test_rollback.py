@@ -20,7 +20,7 @@ from restate_node.types.messages.workers import WorkerState
 from tests.protocol.test_schema_registration import EMPTY, service
 from tests.protocol.versions.test_releases import offered
 
-PROGRAMS = {"": ("Account", "Jobs"), "carts": ("Cart",)}
+PROGRAMS = {"": ("Account", "Jobs"), "carts": ("Cart",), "jobs": ("Jobs",)}
 OBJECTS = ("Account", "Cart")
 WRITES_MAX = 20
 
@@ -154,6 +154,7 @@ def _keys(name: str) -> list[Key]:
 
 
 RECYCLE = "; stop v1; wait 8; start v1; wait 12"
+RECYCLE_V2 = "; wait 300; stop v2; wait 2; start v2"
 PROGRAMS_UPDATED = (
     "start v1; start v1:carts; wait 9; start v2; start v2:carts; wait 9; stop v1; stop v1:carts; "
     "wait 60"
@@ -189,6 +190,14 @@ WRITERS = {
         f"start v1; wait 9; start v2; wait 9; stop v2{RECYCLE * 47}",
         {"Account": "v1"},
     ),
+    "restarts of a lone v2 do not prevent that v1 is kept": (
+        f"start v1; start v2{RECYCLE_V2 * 4}; stop v2; wait 1000",
+        {"Account": "v2"},
+    ),
+    "nor that a stopped v1 is no longer left": (
+        f"start v1; start v2; wait 1000; stop v1{RECYCLE_V2 * 4}; start v1; stop v2; wait 33",
+        {"Account": "v1"},
+    ),
     "after a long outage of both, v1 is only the first": (
         "start v1; start v2; wait 9; stop v1; stop v2; wait 2000; start v1; wait 20",
         {"Account": "v2"},
@@ -201,6 +210,13 @@ def test_who_has_written_last(case: str) -> None:
     """Goal: the name of each case holds. How: its steps, with a call of each object each second."""
     steps, writers = WRITERS[case]
     assert Registry().play(steps).writers == writers
+
+
+def test_a_dropped_service_keeps_no_version() -> None:
+    """Goal: its baseline can never fall. How: v3 drops it while v1 still counts as left."""
+    site = Registry().play("start v1; start v2; wait 1000; stop v1; wait 60")
+    site.play("quiet; start v3:jobs; stop v2; wait 1000")
+    assert list(site.shop.versions) == ["v3"]
 
 
 def test_beside_a_node_of_format_12_only_the_command_rolls_back() -> None:
