@@ -72,6 +72,7 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
     events |= {metrics.BACKUP_VERIFICATION_AGE, metrics.BACKUP_VERIFICATION_FAILED}
     events |= {metrics.BACKUP_RESTORE_TIME}
     events |= {metrics.WAITING_ATTEMPTS, metrics.RUNNING_ATTEMPTS, metrics.CONNECTED_WORKERS}
+    events |= {metrics.ATTEMPTS_AWAITING_ROLLBACK}
     expected = {one for topic in metrics.TOPICS for one in topic.metrics} - events
     types = {f"# TYPE {one.name} {one.kind.value}" for one in expected}
     with started(tmp_path, 'tracing-endpoint = "http://"') as node:

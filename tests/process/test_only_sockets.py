@@ -217,11 +217,15 @@ def test_a_refused_start_changes_no_permission(nodes: list[SocketNode]) -> None:
     (directory / "notes").touch()
     (directory / "notes").chmod(0o640)
     before = modes()
-    for keys in ([], [UNIX]):
+    for starts, keys in enumerate(([], [UNIX]), 1):
         second = SocketNode(node.directory, node.name, keys)
         nodes.append(second)
         assert second.start().ended() != 0
-        assert "another process uses" in second.last_lines().splitlines()[-1]
+        lines = second.log.read_text().splitlines()  # The running node writes to it, too.
+        assert (
+            sum(one.startswith("restate-node: ") and "another process uses" in one for one in lines)
+            == starts
+        )
         assert modes() == before
 
 

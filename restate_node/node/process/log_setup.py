@@ -65,10 +65,15 @@ def print_on_terminal(text: str, log_format: LogFormat) -> None:
         writer.write(text)
 
 
-def print_failure(message: str) -> None:
-    """Say on standard error, after all log lines, why the process ends."""
+def drain_log() -> None:
+    """Wait briefly until all log lines are written."""
     if isinstance(writer := log_queue(), LogWriter):
         writer.drain()
+
+
+def print_failure(message: str) -> None:
+    """Say on standard error, after all log lines, why the process ends."""
+    drain_log()
     _to_stderr(f"restate-node: {visible(message)}\n")
 
 

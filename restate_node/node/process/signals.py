@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from restate_node.node.node import Node
+from restate_node.node.process.log_setup import drain_log
 from restate_node.node.reloading.jwks_refresher import JwksRefresher
 from restate_node.node.reloading.reloader import ConfigFile, Reloader
 from restate_node.node.reloading.sighup import follow_hangups
@@ -33,6 +34,7 @@ def follow_signals(node: Node, stop: Callable[[str], None] | None) -> None:
     def stop_node(reason: str) -> None:
         if reason.endswith("SIGINT") and node.stopping_for_s > DUPLICATE_S:
             logger.warning("ending at once, running steps will run again", reason=reason)
+            drain_log()
             os._exit(EXIT_INTERRUPTED)  # As after a crash, all that was confirmed is on disk.
         node.tasks.request_shutdown(reason)
 
