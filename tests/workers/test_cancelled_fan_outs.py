@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 import restate
 
+from restate_node.node.node import Node
 from restate_node.protocol.partition.invocations.open_calls import POSTPONED_MS_MIN
+from restate_node.roles.admin.invocation_control import InvocationControl
+from restate_node.roles.admin.rest.batches import BatchExecutor
+from restate_node.sim.workloads.batch_operations import read_rows
+from restate_node.types.execution.batches import BatchAction, BatchPart, BatchRequest
+from restate_node.types.execution.invocation_filters import Selection
 from restate_node.worker_pool.worker import RESERVED_S
 from tests.waiting import until
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
@@ -161,5 +168,35 @@ def test_a_handler_sees_its_own_cancellation() -> None:
         await until(lambda: fan_out.begun)
         assert await client.run(client.node.cancel(await send(client, "/Mail/one", 1)))
         await until(lambda: fan_out.begun == [0, 1], 2 * STEP_S)
+
+    run(scenario)
+
+
+async def cancel_letters(node: Node) -> None:
+    """As `restatectl` does with a low `--rate`. A node in virtual time has no SQL."""
+    controls = InvocationControl(node.parts.calls, node.ports.stream())
+    batches = BatchExecutor(controls, node.cache.schema, node.ports.stream())
+    rows = await read_rows(SimpleNamespace(node=node), "Letter", "")
+    request = BatchRequest(BatchAction.CANCEL, Selection(service="Letter"))
+    plan = await batches.plan_for(request, rows, [])
+    for subject in plan.subjects:
+        await batches.apply(BatchPart(request.action, plan.batch, [subject]), "ada")
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_only_a_batch_of_one_reaches_a_waiting_handler(count: int) -> None:
+    """Goal: a bulk cancellation runs no code, also in parts of one. How: plan and apply."""
+    fan_out = FanOut(0)
+
+    async def scenario(world: WorkerWorld) -> None:
+        await world.cluster()
+        client = await world.connect(fan_out.apps[1], name="mail", slots=1)
+        await send(client, "/Mail/one", 0)
+        await until(lambda: fan_out.begun)
+        for number in range(1, count + 1):
+            await send(client, f"/Letter/{number}/write", number)
+        await world.run("node-1", cancel_letters(world.nodes["node-1"]))
+        await asyncio.sleep(2 * STEP_S)
+        assert fan_out.begun == ([0, 1] if count == 1 else [0])
 
     run(scenario)
