@@ -37,8 +37,6 @@ from restate_node.types.messages.workers import WorkerState
 SETTLE_S: Final = 900.0
 STOPPED_S: Final = 5.0
 """How long the newer version must outlast an older worker. Otherwise they were stopped together."""
-SLICES: Final = 15
-"""A worker that is there in each slice of `SETTLE_S` has run all the time, apart from restarts."""
 
 
 def next_rollback(rollout: Rollout) -> tuple[str, str] | None:
@@ -50,18 +48,16 @@ def next_rollback(rollout: Rollout) -> tuple[str, str] | None:
             continue
         newer = rollout.status(application.newest(service), service)
         baseline, count = application.baseline(older, service), _count(rollout, older, service)
-        before_s = rollout.now_s - wait_s
-        was_there = any(count.during(before_s - wait_s, before_s))
+        has_run = _steady(count, rollout.now_s, wait_s, slices=3) > 0
+        has_more = min(count.during(rollout.now_s - wait_s)) > baseline.workers
         # Above a baseline of 0, the gaps between the restarts of a lone worker do not matter.
-        has_more = min(count.during(before_s)) > baseline.workers or (
-            was_there and not baseline.workers
-        )
+        has_more |= has_run and not baseline.workers
         if baseline.is_exceeded and has_more:
             is_due = rollout.now_s - newer.since_s >= wait_s  # Also while it drains.
         elif baseline.is_kept and application.would_read_newer_state(service, older):
             is_due = False
         else:  # After a long outage of both versions, the older one may just be the first.
-            is_due = was_there and rollout.is_absent(newer, SETTLE_S)
+            is_due = has_run and rollout.is_absent(newer, SETTLE_S)
         if is_due:
             return service, older
     return None
@@ -89,15 +85,13 @@ def with_baselines(rollout: Rollout) -> Ownership:
 
 
 def _baseline(rollout: Rollout, version: str, service: str) -> Baseline:
-    application, now_s, count = (
-        rollout.application,
-        rollout.now_s,
-        _count(rollout, version, service),
-    )
-    baseline = _raised(application.baseline(version, service), count.workers)
+    application, now_s = rollout.application, rollout.now_s
+    count = _count(rollout, version, service)
+    # A worker may have stopped between the release and this decision.
+    baseline = _raised(application.baseline(version, service), max(count.during(now_s - STOPPED_S)))
     newer = rollout.status(newest := application.newest(service), service)
     beside_s = now_s - newer.since_s if newer.is_connected and newest in application.versions else 0
-    if 0 < beside_s < SETTLE_S and _steady(_count(rollout, newest, service), now_s):
+    if 0 < beside_s < SETTLE_S and _steady(_count(rollout, newest, service), now_s, SETTLE_S):
         beside_s = SETTLE_S  # Its lone worker has only restarted.
     state = rollout.status(version, service).state
     # The orderly end of an idle tunnel looks like a crash.
@@ -106,7 +100,7 @@ def _baseline(rollout: Rollout, version: str, service: str) -> Baseline:
     missed_s = SETTLE_S if is_expected_back else STOPPED_S
     if beside_s >= missed_s and (most := max(count.during(now_s - missed_s))) < baseline.workers:
         return Baseline(most, is_kept=baseline.is_kept and most > 0)
-    if beside_s >= SETTLE_S and (steady := min(count.workers, _steady(count, now_s))):
+    if beside_s >= SETTLE_S and (steady := min(count.workers, _steady(count, now_s, SETTLE_S))):
         is_kept = baseline.is_kept or service not in rollout_targets(application.versions[newest])
         return replace(baseline, workers=max(baseline.workers, steady), is_kept=is_kept)
     return baseline
@@ -118,9 +112,10 @@ def _raised(baseline: Baseline, workers: int) -> Baseline:
     return replace(baseline, workers=workers) if is_higher else baseline
 
 
-def _steady(count: WorkerCount, now_s: float) -> int:
-    ends_s = (now_s - SETTLE_S * at / SLICES for at in range(SLICES + 1))
-    return min(max(count.during(end_s - SETTLE_S / SLICES, end_s)) for end_s in ends_s)
+def _steady(count: WorkerCount, now_s: float, span_s: float, slices: int = 15) -> int:
+    """The workers that have run for this time, apart from restarts: they were in each slice."""
+    ends_s = (now_s - span_s * at / slices for at in range(slices + 1))
+    return min(max(count.during(end_s - span_s / slices, end_s)) for end_s in ends_s)
 
 
 def _is_superseded(application: Application, version: str, service: str) -> bool:

@@ -198,6 +198,10 @@ WRITERS = {
         f"start v1; start v2; wait 1000; stop v1{RECYCLE_V2 * 4}; start v1; stop v2; wait 33",
         {"Account": "v1"},
     ),
+    "a redeployed v1 must run for 30 s, also if it was there shortly before": (
+        "start v1; start v2; stop v1; wait 9; stop v2; wait 35; start v1; wait 20",
+        {"Account": "v2"},
+    ),
     "after a long outage of both, v1 is only the first": (
         "start v1; start v2; wait 9; stop v1; stop v2; wait 2000; start v1; wait 20",
         {"Account": "v2"},
@@ -210,6 +214,12 @@ def test_who_has_written_last(case: str) -> None:
     """Goal: the name of each case holds. How: its steps, with a call of each object each second."""
     steps, writers = WRITERS[case]
     assert Registry().play(steps).writers == writers
+
+
+def test_workers_that_stop_just_after_a_release_are_left() -> None:
+    """Goal: their return is no redeploy. How: v1 stops before the controller has seen v2."""
+    site = Registry().play("start v1; wait 9; stop v1; start v2; wait 1; stop v2; wait 35")
+    assert site.play("start v1; wait 60").writers == {"Account": "v2"}
 
 
 def test_a_dropped_service_keeps_no_version() -> None:
