@@ -109,9 +109,9 @@ _ROWS = (
         f"{IDLE}; wait a day; stop v1; wait 60; start v1; wait 20{RESTART_V2}",
     ),
     (
-        "such a v1 crashes, and restarts late",
+        "such a kept v1 crashes, and restarts late",
         V2_KEEPS,
-        f"{IDLE}; kill v1; wait 60; start v1; wait 20{RESTART_V2}",
+        f"{IDLE}; wait a day; kill v1; wait 60; start v1; wait 20{RESTART_V2}",
     ),
     ("--max-requests replaces v1", V2_KEEPS, f"{KEPT}{RECYCLE}; wait 9{RESTART_V2}"),
     ("an outage of the node", V2_KEEPS, f"{KEPT}; outage 60; wait 60"),
@@ -130,6 +130,11 @@ _ROWS = (
         "v1 returns for paused calls, and v2 restarts at once",
         MISTAKEN,
         f"{BESIDE}; stop v1; wait 60; start v1; wait 20{RESTART_V2}",
+    ),
+    (
+        "v1 crashes just after the release, restarts late, and v2 restarts at once",
+        MISTAKEN,
+        f"{IDLE}; kill v1; wait 60; start v1; wait 20{RESTART_V2}",
     ),
     ("a new v2 is down for an hour", MISTAKEN, f"{BESIDE}; kill v2; wait a day; start v2"),
     ("v2 alone scales to zero", V2_KEEPS, f"{ROLLED}; wait 60; stop v2 3; wait a day; start v2"),

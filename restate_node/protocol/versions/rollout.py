@@ -120,7 +120,7 @@ class Rollout:
                 service in application.routes
                 and application.newest(service) in application.versions
             )
-            if left.workers and has_newer:
+            if left.is_kept and has_newer:
                 return False  # They may return, as after a reboot, and would count as redeployed.
         current, owners = application.current, application.ownership.owners
         for service in application.versions[current].services.keys() & owners.keys():
