@@ -3,8 +3,8 @@
     task ─▶ handler's metadata ─▶ registry ─▶ controller ─▶ rules, schedules
                                       ▲───────────┘ `Stored`
 
-The controller writes them once for each version of a service, so an operator's change lasts until
-the next one. During a fallback it only adds schedules and lowers limits (`versions.rollback`).
+They are written for each version of a service, and at each start of a worker. An operator's change
+lasts until then. A fallback only adds schedules and lowers limits (`versions.rollback`).
 
 Driven by `roles.admin.releases.declarations`, and read by `roles.worker.invoker.job_pacer`.
 """

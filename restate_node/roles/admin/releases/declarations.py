@@ -47,11 +47,12 @@ class DeclarationWriter:
             await self.registry.watch.until(lambda schema: bool(_unstored(schema)))
             if not (
                 self.has_turn()
-                and all([await self._try(one) for one in _unstored(self.registry.schema)])
+                and all([await self.store(one) for one in _unstored(self.registry.schema)])
             ):
                 await asyncio.sleep(RETRY_S)
 
-    async def _try(self, service: str) -> bool:
+    async def store(self, service: str) -> bool:
+        """Write the declarations of a service, and note that. False after a failure."""
         try:
             with audited(
                 AuditRecord(RECONCILER, "node", "workers", "store_declarations", [service])
