@@ -8,8 +8,8 @@ It works in repeated passes.
 
 Invariant: an idle invocation with a verdict is replayed again only in another `MigrationTarget`, or
 while another idle one of its handler gets no answer. A runnable one that cannot move *rests*: it is
-not replayed again if it certainly does not fit, and otherwise only after ten times as long as its
-check has taken. So the parent of a fan-out does not keep the new workers busy.
+not replayed again if it certainly does not fit. After a second check without an answer, it rests
+for ten times as long as that took. So the parent of a fan-out does not keep the new workers busy.
 
 Driven by `roles.admin.releases.drain`.
 """
@@ -65,6 +65,7 @@ class DrainState:
         """
         self._resting: dict[str, tuple[float, bool]] = {}
         """For the id of each resting invocation: until when, and whether its verdict may pass."""
+        self._unanswered: set[str] = set()
 
     @property
     def awaits_lease(self) -> bool:
@@ -114,7 +115,13 @@ class DrainState:
 
     def rest(self, invocation: str, verdict: Mismatch, began_s: float, now_s: float) -> None:
         """Put off the next replay of a runnable invocation that neither moves nor is paused."""
-        if verdict.cause is MismatchCause.BUSY or len(self._resting) >= RESTING_MAX:
+        if (
+            verdict.cause is MismatchCause.BUSY
+            or len(self._resting) + len(self._unanswered) >= RESTING_MAX
+        ):
+            return
+        if verdict.may_pass and invocation not in self._unanswered:
+            self._unanswered.add(invocation)  # The time may be that of a lost worker's silence.
             return
         rest_s = min(REST_FACTOR * (now_s - began_s), REST_S_MAX)
         self._resting[invocation] = (

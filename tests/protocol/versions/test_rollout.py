@@ -238,8 +238,10 @@ def test_the_reason_of_a_pause_tells_doubt_from_proof(verdict: Verdict, words: s
     [(MismatchCause.DIFFERS, 1000), (MismatchCause.UNANSWERED, 22), (MismatchCause.BUSY, 2)],
 )
 def test_a_call_that_cannot_move_rests(cause: MismatchCause, rests_until_s: int) -> None:
-    """Goal: no pass replays it again at once, unless it was only busy. How: a check of 2 s."""
+    """Goal: no pass replays it again at once, unless it was busy, or once had no answer."""
     draining = DrainState({"S": MigrationTarget(deployment(1), WorkerState.CRASHED)})
+    draining.rest("inv", Mismatch(cause, ""), 0, 2)
+    assert draining.rests("inv", "S", "h", 2) == (cause is MismatchCause.DIFFERS)
     draining.rest("inv", Mismatch(cause, ""), 0, 2)
     assert not draining.rests("other", "S", "h", 2)
     assert (
