@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 
 JSON: Final = "application/json"
 APPLY_BATCH: Final = "/internal/batches/apply"
-BATCH_BITS: Final = 53
-"""The size of a batch's random id, as in `types.execution.batches`. A batch acts once, however
+BATCH_BITS: Final = 52
+"""The size of a random batch id below `batches.BULK_CANCELLATIONS`. A batch acts once, however
 often it is sent."""
 NOT_READY: Final = 470
 RESOLVES: Final = re.compile("/?restate/(a|awakeables)/[^/]+/resolve")
