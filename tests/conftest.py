@@ -1,14 +1,16 @@
-"""Makes all tests independent of the shell that starts them, and of the machine's load."""
+"""Makes all tests independent of their shell, of earlier tests, and of the machine's load."""
 
 from __future__ import annotations
 
 import gc
 import signal
+from math import inf
 
 import pytest
 from hypothesis import HealthCheck, settings
 from structlog.dev import ConsoleRenderer, plain_traceback
 
+from restate_node.client.steps.step import StepTask
 from tests.prerequisites import extend_path, require
 from tests.process.node_processes import clean_environment
 
@@ -29,5 +31,6 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    StepTask.shared_child_s = -inf  # The process pool of an earlier test would count for each step.
     for mark in item.iter_markers("needs"):
         require(*mark.args)
