@@ -12,9 +12,7 @@ Driven by `roles.admin.releases.declarations`, and read by `roles.worker.invoker
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache
 from math import inf
 from typing import Final
 
@@ -31,16 +29,19 @@ from restate_node.protocol.schema_registration import (
     deployment_at,
     with_deployment,
 )
-from restate_node.protocol.versions.application import application_named, names_of, with_metadata
+from restate_node.protocol.versions.application import (
+    application_named,
+    from_metadata,
+    names_of,
+    with_metadata,
+)
 from restate_node.types.execution.jobs import DECLARATION_KEY, scope_of
 from restate_node.types.execution.rules import Limits, Rate, RuleBook
 from restate_node.types.execution.schedule_models import NewSchedule
 from restate_node.types.execution.schema import Deployment, Handler, Schema, Service
-from restate_node.types.texts.decoding import UNDECODABLE
 
 STORED_KEY: Final = "restate-node.declarations"
 """In the metadata of a deployment: JSON with a `Stored` for each service with tasks."""
-DECODED_MAX: Final = 1024
 NO_LIMITS: Final = Limits()
 
 
@@ -69,7 +70,7 @@ def declarations_of(service: Service | None) -> dict[str, Declaration]:
     return {
         name: found
         for name, handler in handlers
-        if (text := handler.metadata.get(DECLARATION_KEY)) and (found := _decoded(text))
+        if (found := from_metadata(handler, DECLARATION_KEY, Declaration))
     }
 
 
@@ -222,10 +223,7 @@ def stricter(one: Limits, other: Limits) -> Limits:
 
 
 def _stored_in(deployment: Deployment | None) -> dict[str, Stored]:
-    with suppress(*UNDECODABLE):
-        if deployment is not None and STORED_KEY in deployment.metadata:
-            return msgspec.json.decode(deployment.metadata[STORED_KEY], type=dict[str, Stored])
-    return {}
+    return (deployment and from_metadata(deployment, STORED_KEY, dict[str, Stored])) or {}
 
 
 def _with_declarations(service: Service, texts: Mapping[str, str]) -> Service:
@@ -240,10 +238,3 @@ def _with_declarations(service: Service, texts: Mapping[str, str]) -> Service:
 
 def _per_ms(rate: Rate) -> float:
     return rate.count / PERIOD_MS[rate.per]
-
-
-@lru_cache(DECODED_MAX)
-def _decoded(text: str) -> Declaration | None:
-    with suppress(*UNDECODABLE):
-        return msgspec.json.decode(text, type=Declaration)
-    return None

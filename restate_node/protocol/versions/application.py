@@ -10,12 +10,11 @@ An embedded application has one deployment, whose code each version replaces.
 
 from __future__ import annotations
 
-import json
 import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, TypeVar
 from urllib.parse import quote
 
 import msgspec
@@ -28,7 +27,7 @@ from restate_node.protocol.versions.availability import (
     VersionPolicy,
     unreleased,
 )
-from restate_node.types.execution.schema import CONNECTED, Deployment, Schema
+from restate_node.types.execution.schema import CONNECTED, Deployment, Handler, Schema
 from restate_node.types.execution.targets import ServiceType
 from restate_node.types.texts.decoding import UNDECODABLE
 
@@ -51,6 +50,7 @@ UNCHECKED_KEY: Final = "restate-node.unchecked"
 ROLLOUT_KEY: Final = "restate-node.rollout"
 """JSON with the `rollout_targets`."""
 OWNERSHIP_KEY: Final = "restate-node.ownership"
+_T = TypeVar("_T")
 
 
 class Baseline(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -181,7 +181,7 @@ def _application(schema: Schema, name: str, versions: Mapping[str, Deployment]) 
         for service in deployment.services
         if schema.latest_deployment(service) is deployment
     }
-    stored, last = _ownership(current), history.order[-1]
+    stored, last = from_metadata(current, OWNERSHIP_KEY, Ownership), history.order[-1]
     released = versions[last].services if last in versions else routes
     record = stored or Ownership(dict.fromkeys(released, last))
     owners = {
@@ -210,9 +210,7 @@ def rollout_targets(version: Deployment) -> dict[str, int]:
 
     Only calls of these services may overflow to the previous version.
     """
-    with suppress(KeyError, ValueError, TypeError, AttributeError):
-        return {name: int(n) for name, n in json.loads(version.metadata[ROLLOUT_KEY]).items()}
-    return {}
+    return from_metadata(version, ROLLOUT_KEY, dict[str, int]) or {}
 
 
 def has_same_source(old: Deployment, new: Deployment) -> bool:
@@ -258,6 +256,13 @@ def unchecked_services(deployment: Deployment) -> set[str]:
     return set(deployment.metadata.get(UNCHECKED_KEY, "").split())
 
 
+def from_metadata(holder: Deployment | Handler, key: str, shape: type[_T]) -> _T | None:
+    """Decode the JSON under a key. None if it is missing, or has another shape."""
+    with suppress(KeyError, *UNDECODABLE):
+        return msgspec.json.decode(holder.metadata[key], type=shape)
+    return None
+
+
 def with_metadata(deployment: Deployment, texts: Mapping[str, str]) -> Deployment:
     """The deployment with these entries in its metadata. An empty text removes its key."""
     metadata = {**deployment.metadata, **texts}
@@ -287,23 +292,13 @@ def _owner(history: VersionHistory, stored: str | None, route: str, *, has_state
     return (min if has_state else max)(stored, route, key=history.order.index)
 
 
-def _ownership(current: Deployment) -> Ownership | None:
-    with suppress(KeyError, *UNDECODABLE):
-        return msgspec.json.decode(current.metadata[OWNERSHIP_KEY], type=Ownership)
-    return None
-
-
 def _has_state(version: Deployment, service: str) -> bool:
     return version.services[service].type is not ServiceType.SERVICE
 
 
 def _promotion(deployment: Deployment) -> int:
-    with suppress(KeyError, ValueError):
-        return int(deployment.metadata[PROMOTION_KEY])
-    return 0
+    return from_metadata(deployment, PROMOTION_KEY, int) or 0
 
 
 def _listed(deployment: Deployment, key: str) -> tuple[str, ...]:
-    with suppress(KeyError, ValueError, TypeError):
-        return tuple(str(version) for version in json.loads(deployment.metadata[key]))
-    return ()
+    return from_metadata(deployment, key, tuple[str, ...]) or ()
