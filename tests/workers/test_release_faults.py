@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata.errors import MetadataError
+from restate_node.protocol.versions.draining import ROUND_S
 from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.roles.admin.releases.drain import RETRY_S
 from restate_node.roles.admin.replay.checks import ReplayChecker
 from tests.waiting import until
 from tests.workers.test_kept_releases import Shop
@@ -36,9 +36,9 @@ def test_a_rollback_is_retried_with_pauses(monkeypatch, failing) -> None:
             await new.stop()
             await shop.approve("open")
             await asyncio.sleep(FAULT_S)
-        assert not shop.shipped and 2 <= len(tries) <= FAULT_S / RETRY_S + 3
+        assert not shop.shipped and 2 <= len(tries) <= FAULT_S / ROUND_S + 3
         await shop.send("new")
-        await until(lambda: shop.shipped == {"open": "v1", "new": "v1"}, RETRY_S + 2)
+        await until(lambda: shop.shipped == {"open": "v1", "new": "v1"}, ROUND_S + 2)
 
     run(story)
 

@@ -28,11 +28,13 @@ from restate_node.types.messages.workers import WorkerState
 
 BACKOFF: Final = Backoff(0.25, 60.0)
 """The backoff between passes that leave work."""
+TICK_S: Final = 0.25
+"""How often the controller compares the registry with the workers, which needs no request."""
 ROUND_S: Final = 2.0
+"""The pause until it asks the partitions again, or repeats what has failed."""
 HANDOVER_ROUND_S: Final = 0.5
 """The pause between passes while invocations may wake in a version without workers."""
 REST_FACTOR: Final = 10
-REST_S_MAX: Final = 60.0
 RESTING_MAX: Final = 10_000
 
 
@@ -123,7 +125,7 @@ class DrainState:
         if verdict.may_pass and invocation not in self._unanswered:
             self._unanswered.add(invocation)  # The time may be that of a lost worker's silence.
             return
-        rest_s = min(REST_FACTOR * (now_s - began_s), REST_S_MAX)
+        rest_s = min(REST_FACTOR * (now_s - began_s), BACKOFF.longest_s)
         self._resting[invocation] = (
             inf if verdict.cause.is_certain else now_s + rest_s,
             verdict.may_pass,

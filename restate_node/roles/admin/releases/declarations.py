@@ -16,7 +16,9 @@ from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.limits import declarations
+from restate_node.protocol.limits.declarations import with_stored
 from restate_node.protocol.limits.rule_book import RuleBookFull
+from restate_node.protocol.versions.draining import ROUND_S, TICK_S
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
@@ -27,7 +29,6 @@ from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
-RETRY_S: Final = 1.0
 _PASSING: Final = (MetadataError, CodecError, LeaderTimeout, RegistryError, ScheduleError)
 
 
@@ -45,23 +46,19 @@ class DeclarationWriter:
         """Run until cancelled."""
         while True:
             await self.registry.watch.until(lambda schema: bool(_unstored(schema)))
-            if not (
-                self.has_turn()
-                and all([await self.store(one) for one in _unstored(self.registry.schema)])
-            ):
-                await asyncio.sleep(RETRY_S)
+            if not self.has_turn():
+                await asyncio.sleep(TICK_S)
+            elif not all([await self.store(one) for one in _unstored(self.registry.schema)]):
+                await asyncio.sleep(ROUND_S)
 
     async def store(self, service: str) -> bool:
         """Write the declarations of a service, and note that. False after a failure."""
+        record = AuditRecord(RECONCILER, "node", "workers", "store_declarations", [service])
         try:
-            with audited(
-                AuditRecord(RECONCILER, "node", "workers", "store_declarations", [service])
-            ) as change:
+            with audited(record) as change:
                 done = await self._write(self.registry.schema, service)
                 change.result = "failed" if done.problem else "ok"
-            await self.registry.change(
-                partial(declarations.with_stored, service=service, done=done)
-            )
+            await self.registry.change(partial(with_stored, service=service, done=done))
         except _PASSING as error:
             logger.warning(
                 "limits and schedules not stored yet", service=service, reason=str(error)
@@ -73,11 +70,8 @@ class DeclarationWriter:
 
     async def _write(self, schema: Schema, service: str) -> declarations.Stored:
         tasks = declarations.declarations_of(schema.service(service))
-        holds_back, book, problem = (
-            declarations.is_fallback(schema, service),
-            await self.rules.read(),
-            "",
-        )
+        holds_back = declarations.is_fallback(schema, service)
+        book, problem = await self.rules.read(), ""
         try:
             if puts := declarations.rule_changes(service, tasks, book, holds_back=holds_back):
                 await self.flow.put(puts)

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import structlog
 
@@ -51,8 +51,6 @@ from restate_node.types.messages.invocations import ControlStatus
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
-
-RETRY_S: Final = 5.0
 
 _Counts: TypeAlias = Counter[tuple[str, str, str | None]]
 """The numbers of open invocations, as `InvocationReader.count_open` returns them."""
@@ -113,7 +111,7 @@ class VersionDrainer:
             logger.warning(
                 "old versions not drained yet", application=application.name, reason=str(error)
             )
-            self._due_s = self.rollout.now_s + RETRY_S
+            self._due_s = self.rollout.now_s + ROUND_S
             return
         self._drainings = {name: one for name, one in found.items() if one is not None}
         self._needed.intersection_update(self._drainings)

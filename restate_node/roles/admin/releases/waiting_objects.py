@@ -6,7 +6,6 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Final
 
 import msgspec
 from xxhash import xxh3_128_intdigest
@@ -16,6 +15,7 @@ from restate_node.protocol.diagnosis.workload import WORKER_LONG_WAIT_MS
 from restate_node.protocol.invocation.hooks import InvalidHookError, find_hook, hook_name
 from restate_node.protocol.partition.invocations.incidents import EVENT_HEADERS, seed_of_event
 from restate_node.protocol.versions.application import use_command
+from restate_node.protocol.versions.draining import ROUND_S
 from restate_node.protocol.versions.rollout import Rollout
 from restate_node.roles.admin.releases.drain import ReleaseContext
 from restate_node.roles.admin.replay.invocation_reader import RUNNABLE
@@ -26,8 +26,6 @@ from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.messages.invocations import SubmitInvocation, SubmitReply
 from restate_node.types.partition_keys import SERVICE_BUCKETS
-
-SEARCH_PAUSE_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,27 +58,25 @@ class WaitReporter:
             with suppress(LeaderTimeout):
                 if await self._send(service, message):
                     self.reported[service] = since_s
-        await asyncio.sleep(SEARCH_PAUSE_S)
+        await asyncio.sleep(ROUND_S)
 
     async def _send(self, service: str, message: str) -> bool:
         """Send the event, with a waiting call as its example. False if no call waits."""
-        one = await self.context.checks.stored.any_of(RUNNABLE, (service,))
-        row = one and await self.context.controls.columns_of(
-            parse_id_text(one.id), ("target", "scope")
-        )
+        context = self.context
+        one = await context.checks.stored.any_of(RUNNABLE, (service,))
+        row = one and await context.controls.columns_of(parse_id_text(one.id), ("target", "scope"))
         if one is None or not row:
             return False
         code = HTTPStatus.SERVICE_UNAVAILABLE.value
         incident = Incident(
             one.id, row["target"], service, row["scope"], "waiting", code, message, None, 0, None
         )
-        schema, defaults = self.context.registry.schema, self.defaults.value
+        schema, defaults = context.registry.schema, self.defaults.value
         name = hook_name(schema, defaults, Target(TargetKind.SERVICE, service, one.handler))
         with suppress(InvalidHookError):  # There is none, or a finding names it.
             hook, retention = find_hook(schema, defaults, name, service)
-            number = xxh3_128_intdigest(
-                one.id.encode()
-            )  # The next controller sends the same event.
+            # The next controller sends the same event.
+            number = xxh3_128_intdigest(one.id.encode())
             key = hook.partition_key(None, number % SERVICE_BUCKETS)
             event = Invocation(
                 id := raw_id(key, number),
@@ -89,7 +85,7 @@ class WaitReporter:
                 EVENT_HEADERS,
                 Origin.HOOK,
                 retention=retention,
-                created_at_ms=self.context.registry.clock.unix_ms(),
+                created_at_ms=context.registry.clock.unix_ms(),
                 random_seed=seed_of_event(id),
             )
             await self.calls.call(key, lambda at: SubmitInvocation(at, event, False), SubmitReply)
