@@ -81,13 +81,14 @@ def admit(
 
     `served` has the services of the other connected workers of this version.
     """
-    application = application_named(schema, registration.application)
-    decision = _admitted(schema, application, found, registration, served)
-    if application is None or registration.is_reconnecting:
-        return _recorded(schema, decision, application)
-    others = {name: registration.workers.get((found.uri, name), 0) for name in found.services}
-    ownership = after_start(application, registration.version, others)
-    return _recorded(schema, decision, application, ownership)
+    before = application_named(schema, registration.application)
+    decision = _recorded(schema, _admitted(schema, before, found, registration, served), before)
+    if registration.is_reconnecting or not isinstance(decision, RegistrationResult):
+        return decision
+    admitted = application_named(decision.schema, registration.application)
+    assert admitted is not None, "the decision has a version of it"
+    ownership = after_start(admitted, registration.version, found.services, registration.workers)
+    return _recorded(decision.schema, decision, admitted, ownership)
 
 
 def _admitted(

@@ -19,7 +19,8 @@ Driven by `roles.admin.releases`, which stores each result in the application's 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from itertools import product
 from typing import Final
 
 from msgspec.structs import replace
@@ -30,7 +31,7 @@ from restate_node.protocol.versions.application import (
     Ownership,
     rollout_targets,
 )
-from restate_node.protocol.versions.availability import LINK, WorkerCount
+from restate_node.protocol.versions.availability import LINK, Key, WorkerCount
 from restate_node.protocol.versions.rollout import Rollout
 from restate_node.types.messages.workers import WorkerState
 
@@ -63,15 +64,22 @@ def next_rollback(rollout: Rollout) -> tuple[str, str] | None:
     return None
 
 
-def after_start(application: Application, version: str, others: Mapping[str, int]) -> Ownership:
-    """The ownership after a worker has started. `others` counts its version's further workers."""
-    baselines = dict(application.ownership.baselines.get(version, {}))
-    for service, count in others.items():
-        baseline = application.baseline(version, service)
-        if _is_superseded(application, version, service) and count >= baseline.workers:
-            baselines[service] = replace(_raised(baseline, count), is_exceeded=True)
-    changed = {version: baselines} if baselines else {}
-    return replace(application.ownership, baselines=application.ownership.baselines | changed)
+def after_start(
+    application: Application, version: str, services: Iterable[str], others: Mapping[Key, int]
+) -> Ownership:
+    """The ownership after a worker has started. `others` counts the workers that run already.
+
+    A release stores the baselines at once: older workers may stop before the controller sees it.
+    """
+    found = {name: dict(one) for name, one in application.ownership.baselines.items()}
+    for name, service in product(application.versions, services):
+        baseline = application.baseline(name, service)
+        count = others.get((application.uri(name), service), 0)
+        if _is_superseded(application, name, service) and count >= baseline.workers:
+            is_exceeded = baseline.is_exceeded or name == version
+            if (new := replace(_raised(baseline, count), is_exceeded=is_exceeded)) != baseline:
+                found.setdefault(name, {})[service] = new
+    return replace(application.ownership, baselines=found)
 
 
 def with_baselines(rollout: Rollout) -> Ownership:
@@ -87,8 +95,7 @@ def with_baselines(rollout: Rollout) -> Ownership:
 def _baseline(rollout: Rollout, version: str, service: str) -> Baseline:
     application, now_s = rollout.application, rollout.now_s
     count = _count(rollout, version, service)
-    # A worker may have stopped between the release and this decision.
-    baseline = _raised(application.baseline(version, service), max(count.during(now_s - STOPPED_S)))
+    baseline = _raised(application.baseline(version, service), count.workers)
     newer = rollout.status(newest := application.newest(service), service)
     beside_s = now_s - newer.since_s if newer.is_connected and newest in application.versions else 0
     if 0 < beside_s < SETTLE_S and _steady(_count(rollout, newest, service), now_s, SETTLE_S):

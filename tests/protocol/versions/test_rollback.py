@@ -34,7 +34,7 @@ class Registry:
         """The version that has written each object, since its last rollback."""
         self._availability = Availability()
         self._workers, self._ends = Counter[str](), dict[str, WorkerState]()
-        self._needed, self._is_busy = set[str](), True
+        self._needed, self._is_busy, self._has_controller = set[str](), True, True
 
     @property
     def shop(self) -> Application:
@@ -74,6 +74,9 @@ class Registry:
 
     def busy(self) -> None:
         self._is_busy = True
+
+    def controller(self, state: str) -> None:
+        self._has_controller = state == "on"
 
     def upgrade(self) -> None:
         self.is_upgraded = True
@@ -121,6 +124,8 @@ class Registry:
         return Rollout(shop, self._availability, self.now_s, 30)
 
     def _control(self) -> None:
+        if not self._has_controller:
+            return
         for _ in range(WRITES_MAX):
             before, rollout, shop = self.schema, self._rollout(), self.shop
             unused = filter(rollout.is_abandoned, sorted(shop.versions.keys() - self._needed))
@@ -218,8 +223,23 @@ def test_who_has_written_last(case: str) -> None:
 
 def test_workers_that_stop_just_after_a_release_are_left() -> None:
     """Goal: their return is no redeploy. How: v1 stops before the controller has seen v2."""
-    site = Registry().play("start v1; wait 9; stop v1; start v2; wait 1; stop v2; wait 35")
-    assert site.play("start v1; wait 60").writers == {"Account": "v2"}
+    site = Registry().play("start v1; wait 9; controller off; start v2; stop v1; controller on")
+    assert site.play("wait 1; stop v2; wait 35; start v1; wait 60").writers == {"Account": "v2"}
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        "stop v1; wait 2; start v2; wait 3; kill v2; wait 60",
+        "kill v1; wait 2; start v2; wait 20; stop v2; wait 2",
+        "pause v1; kill v1; wait 2; start v2; wait 300; stop v2; wait 2",
+    ],
+)
+def test_workers_that_stop_just_before_a_release_are_not_left(release: str) -> None:
+    """Goal: their return is a redeploy. How: a deploy that stops v1 first, and is undone."""
+    site = Registry().play(f"start v1; wait 99; {release}")
+    assert site.writers == {"Account": "v2"}
+    assert site.play("start v1; wait 35").writers == {"Account": "v1"}
 
 
 def test_a_dropped_service_keeps_no_version() -> None:
