@@ -117,12 +117,10 @@ class DrainState:
 
     def rest(self, invocation: str, verdict: Mismatch, began_s: float, now_s: float) -> None:
         """Put off the next replay of a runnable invocation that neither moves nor is paused."""
-        if (
-            verdict.cause is MismatchCause.BUSY
-            or len(self._resting) + len(self._unanswered) >= RESTING_MAX
-        ):
+        if verdict.cause is MismatchCause.BUSY or len(self._resting) >= RESTING_MAX:
             return
-        if verdict.may_pass and invocation not in self._unanswered:
+        is_first = invocation not in self._unanswered and len(self._unanswered) < RESTING_MAX
+        if verdict.may_pass and is_first:
             self._unanswered.add(invocation)  # The time may be that of a lost worker's silence.
             return
         rest_s = min(REST_FACTOR * (now_s - began_s), BACKOFF.longest_s)
