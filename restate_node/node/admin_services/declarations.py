@@ -12,16 +12,14 @@ from restate_node.types.data_format import Feature
 
 
 def declaration_writer(node: NodeContext) -> DeclarationWriter:
-    """The writer of a node that has joined its cluster. Only an admin node may `run` it."""
+    """The writer of an admin node that has joined its cluster."""
     admin, rng, rules = node.parts.admin, node.ports.stream(), RuleStore(node.client)
+    assert admin is not None, "only an admin node writes declarations"
     return DeclarationWriter(
         SchemaRegistry(node.cache, node.client, node.workers, node.clock, rng),
         rules,
         FlowControl(rules, node.cache, node.parts.calls, node.clock),
         schedule_control(node, rng),
         # A controller of 0.14.0 would write nothing.
-        lambda: (
-            (admin is not None and admin.controller.is_controller)
-            or not node.cluster_format.has(Feature.OWNERSHIP)
-        ),
+        lambda: admin.controller.is_controller or not node.cluster_format.has(Feature.OWNERSHIP),
     )

@@ -133,13 +133,16 @@ def is_stored(schema: Schema, service: str) -> bool:
     return schema.derived(stored).get(service, True) is not None
 
 
-def with_stored(schema: Schema, service: str, done: Stored) -> Decision:
-    """Note what was stored last. If the service has changed meanwhile, the tag does not match."""
+def with_stored(schema: Schema, service: str, done: Stored | None) -> Decision:
+    """Note what was stored last. If the service has changed meanwhile, the tag does not match.
+
+    After None, the controller stores the declarations again.
+    """
     if (latest := schema.latest_deployment(service)) is None:
         return RegistrationRejection(RejectionKind.NOT_FOUND, f"{service} was removed")
     for known in list(schema.deployments.values()):
         notes = {name: one for name, one in _stored_in(known).items() if name != service}
-        notes |= {service: done} if known is latest else {}
+        notes |= {service: done} if done and known is latest else {}
         text = msgspec.json.encode(notes).decode() if notes else ""
         if text != known.metadata.get(STORED_KEY, ""):
             schema = with_deployment(schema, with_metadata(known, {STORED_KEY: text}))

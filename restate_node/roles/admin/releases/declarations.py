@@ -48,10 +48,10 @@ class DeclarationWriter:
             await self.registry.watch.until(lambda schema: bool(_unstored(schema)))
             if not self.has_turn():
                 await asyncio.sleep(TICK_S)
-            elif not all([await self.store(one) for one in _unstored(self.registry.schema)]):
+            elif not all([await self._store(one) for one in _unstored(self.registry.schema)]):
                 await asyncio.sleep(ROUND_S)
 
-    async def store(self, service: str) -> bool:
+    async def _store(self, service: str) -> bool:
         """Write the declarations of a service, and note that. False after a failure."""
         record = AuditRecord(RECONCILER, "node", "workers", "store_declarations", [service])
         try:
