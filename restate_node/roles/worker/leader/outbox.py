@@ -7,6 +7,10 @@ messages of the outbox again, and the other partitions drop duplicates by their 
 a second, a record in this partition's own log removes the rows of the committed messages.
 
 If a message refers to a large value, the pieces of the value go to the other log before it.
+
+A retry puts the messages for all its callees into the outbox at once, and a log takes them much
+faster than a replica applies them. Each other call would wait behind them, in every partition. So
+they are charged to the `LoopBudget` as they leave, and take turns with the node's replicas.
 """
 
 from __future__ import annotations
@@ -25,8 +29,10 @@ from restate_node.protocol.partition.rows.outbox_table import (
 from restate_node.protocol.partition.rows.tables import read_outbox_number
 from restate_node.protocol.partition.rows.value_table import large_value_in, pieces_of
 from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.loop_budget import LoopBudget
 from restate_node.roles.worker.replica.log import Log, LogAppender
 from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.ports import Clock
 from restate_node.runtime.transfer_limiter import TransferLimiter
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.large_values import LargeValue, Piece
@@ -34,13 +40,15 @@ from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition, PartitionTable
 from restate_node.types.producers import PartitionProducer
-from restate_node.types.wal import Envelope, StorePiece, TruncateOutbox
+from restate_node.types.wal import Envelope, RepeatCall, RetryCall, StorePiece, TruncateOutbox
 
 logger = structlog.get_logger(__name__)
 
 MESSAGES_MAX: Final = 128
 """The limit for messages that are sent and not yet committed."""
 MESSAGES_PER_TURN_MAX: Final = 32
+RETRIED_CALL_S: Final = 0.002
+"""The charge for a message of a retry. It is more than a slow core takes to apply one."""
 TRUNCATE_AFTER_S: Final = 0.25
 TRUNCATED_MAX: Final = 256
 """The number of delivered messages that are removed without further waiting. A replica applies that
@@ -60,6 +68,8 @@ class Outbox:
         log: Log,
         table: Watch[PartitionTable],
         window: TransferLimiter,
+        budget: LoopBudget,
+        clock: Clock,
     ) -> None:
         self._partition = partition
         self._store = store
@@ -67,6 +77,10 @@ class Outbox:
         self._log = log
         self._table = table
         self._window = window
+        self._budget = budget
+        self._clock = clock
+        self._paced_ms = 0
+        """When the last message of a retry got its turn."""
         self._appenders: dict[LogId, LogAppender] = {}
         self._wake = asyncio.Event()
         self._next = 1
@@ -84,9 +98,12 @@ class Outbox:
         self._wake.set()
 
     def oldest_ms(self) -> int | None:
-        """The creation time of the oldest message that has not arrived. Raises StoreError."""
+        """Since when the oldest message that has not arrived is waiting. Raises StoreError.
+
+        The time behind a retry that is advancing does not count, or `doctor` would report it.
+        """
         first = read_message(self._store, next(iter(self._under_way), self._next))
-        return None if first is None else first.at_ms
+        return None if first is None else max(first.at_ms, self._paced_ms)
 
     async def run(self) -> None:
         """Deliver messages until cancelled, or until an append fails permanently.
@@ -123,6 +140,10 @@ class Outbox:
         for number in range(self._next, min(self._end, self._next + room)):
             message = read_message(self._store, number)
             assert message is not None, "only this leader removes messages, after it has sent them"
+            if isinstance(message.command, RetryCall | RepeatCall):
+                await self._budget.room_for(RETRIED_CALL_S)
+                self._budget.spend(RETRIED_CALL_S)
+                self._paced_ms = self._clock.unix_ms()
             appender = await self._appender(group, message.partition_key)
             batch = self._term.batch_of(self._envelope(number, message))
             if (value := large_value_in(self._store, batch.body)) is not None:

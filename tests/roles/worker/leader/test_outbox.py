@@ -8,15 +8,29 @@ from dataclasses import replace
 import pytest
 
 from restate_node.bifrost.errors import AppendFailed
+from restate_node.protocol.partition import apply
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.roles.worker.leader import outbox
+from restate_node.roles.worker.loop_budget import PARTITIONS_TURN_S_MAX
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.workloads.fake_sdk import SdkContext
+from restate_node.types.execution.invocations import Caller, Invocation, raw_id
+from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.wal import NOTHING, Invoke, TruncateOutbox
+from restate_node.types.wal import (
+    NOTHING,
+    Command,
+    FireTimer,
+    Invoke,
+    RepeatCall,
+    RetryCall,
+    TruncateOutbox,
+)
 from restate_node.wire import value_splitter
 from restate_node.wire.wal import decode_record
-from tests.roles.worker.invocation_playground import Playground, submit
+from tests.roles.worker.invocation_playground import Playground, now_ms, submit
 from tests.roles.worker.worker_world import P0, MemoryAppender, MemoryLogs, Worker, World, run
 from tests.waiting import until
 
@@ -164,4 +178,92 @@ def test_a_large_value_travels_with_its_message(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(MemoryAppender, "_write", slowly)
     monkeypatch.setattr(value_splitter, "INLINE_BYTES_MAX", 4000)
     monkeypatch.setattr(value_splitter, "PIECE_BYTES", 4000)
+    run(main)
+
+
+THIRD_LOG = LogId(2)
+CALLEE, TARGET = raw_id(1 << 63, 1), Target(TargetKind.SERVICE, "Greeter", "greet", "")
+CALL = Invocation(CALLEE, TARGET, b"")
+RETRY_CALL = RetryCall(CALLEE, Caller(raw_id(7, 1), TARGET, 1), None)
+RETRIES_PER_TURN = round(PARTITIONS_TURN_S_MAX / outbox.RETRIED_CALL_S)
+
+
+async def fill_outboxes(world: World, command: Command, count: int) -> list[outbox.Outbox]:
+    """Give two leaders on one node this many messages each, for a partition without a leader."""
+    world.table.set(PartitionTable.equal_ranges(3))
+    (worker,) = await world.add_workers(1)
+    world.place(1, partition=OTHER)
+    for partition in (P0, OTHER):
+        await world.elect(worker, partition)
+    outboxes = [worker.manager.processor(one).work.outbox for one in (P0, OTHER)]
+
+    def fill(context: ApplyContext, _: FireTimer) -> None:
+        for _ in range(count):
+            context.send_later((1 << 64) - 1, command)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(apply._COMMANDS, FireTimer, fill)
+        for one in outboxes:
+            one._term.propose(one._partition.key_range.start, FireTimer(b""))
+        await until(lambda: all(one._end > count for one in outboxes))
+    return outboxes
+
+
+@pytest.mark.parametrize(
+    ("command", "per_turn"),
+    [
+        (RETRY_CALL, RETRIES_PER_TURN),
+        (RepeatCall(CALL), RETRIES_PER_TURN),
+        (Invoke(CALL), 2 * outbox.MESSAGES_PER_TURN_MAX),
+    ],
+    ids=["retried", "repeated", "ordinary"],
+)
+def test_the_messages_of_retries_share_a_turn_of_the_loop(
+    command: Command, per_turn: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a new call finds few of them before it in its log, and other messages are not slowed
+    down. How: count what two outboxes send in each turn.
+    """
+    accept, turn, turns = MemoryAppender.submit, SimLoop._turn, [0]
+
+    def begin_turn(loop: SimLoop) -> None:
+        turns.append(0)
+        turn(loop)
+
+    def count(appender: MemoryAppender, batch, on_committed) -> None:
+        turns[-1] += appender._log == THIRD_LOG
+        accept(appender, batch, on_committed)
+
+    async def main(world: World) -> None:
+        await fill_outboxes(world, command, 100)
+        await until(lambda: sum(turns) == 200)
+        assert per_turn <= max(turns) <= 2 * per_turn  # A budget can be renewed within a turn.
+
+    monkeypatch.setattr(SimLoop, "_turn", begin_turn)
+    monkeypatch.setattr(MemoryAppender, "submit", count)
+    run(main)
+
+
+def test_a_retry_counts_as_stuck_only_while_it_does_not_advance(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Goal: `doctor` reports a log that takes nothing, but no long retry. How: a slow log, which
+    then stalls.
+    """
+    write = MemoryAppender._write
+
+    async def slowly(appender: MemoryAppender, log) -> None:
+        await asyncio.sleep(0.5 if appender._log == THIRD_LOG else 0)
+        await write(appender, log)
+
+    async def main(world: World) -> None:
+        first, _ = await fill_outboxes(world, RETRY_CALL, 100)
+        await asyncio.sleep(20)
+        assert now_ms(world) - first.oldest_ms() < 1000
+        world.logs.held.set(True)
+        await asyncio.sleep(20)
+        assert now_ms(world) - first.oldest_ms() >= 20_000
+
+    monkeypatch.setattr(outbox, "MESSAGES_MAX", 2)
+    monkeypatch.setattr(MemoryAppender, "_write", slowly)
     run(main)
