@@ -24,6 +24,8 @@ from tests.waiting import until
 from tests.workers.step_lab import in_lab
 
 HANG_S = 30.0
+ROUNDING_S = 1e-9
+"""A sleep until the end of a hang can end one floating-point step before it."""
 
 
 @pytest.fixture
@@ -33,7 +35,7 @@ def blocked(monkeypatch) -> list[str]:
 
     def record(name):
         def call(disk, path, *arguments):
-            if asyncio.get_running_loop().time() < disk._volume.stalled_until:
+            if asyncio.get_running_loop().time() < disk._volume.stalled_until - ROUNDING_S:
                 calls.append(f"{name} {path}")
             return original(disk, path, *arguments)
 
