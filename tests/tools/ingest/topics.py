@@ -55,7 +55,8 @@ def start(
     stack: ExitStack, command: Sequence[str], log: Path, release: Path | None
 ) -> subprocess.Popen[bytes]:
     variables = {"PYTHONPATH": str(release)} if release else {}
-    if release and command[0] == "restate-ingest":  # Today's script imports another module.
+    if release and command[0] == "restate-ingest" and (release / "restate_node/ingest").is_dir():
+        # Today's script imports another module than that of an old release.
         command = "python", "-P", "-m", "restate_node.ingest", *command[1:]
     with log.open("ab") as output:
         process = subprocess.Popen(guarded(command), stdout=output, stderr=output, env=variables)
