@@ -31,13 +31,14 @@ async def _fan_out(bench: Bench, size: int) -> Cost:
 
 
 async def _suspended_fan_out(bench: Bench, size: int) -> Cost:
+    """Ends when the parent wakes: the Python SDK's `gather` then takes quadratic time."""
     await bench.call("/Idle/one/parent/send", size)
     await bench.until(1 + size, "target_service_name = 'Idle' and status = 'suspended'")
 
     async def end_children() -> None:
         for key in range(min(size, GATES)):
             await bench.call(f"/Idle/{key}/go")
-        await bench.until(0, "target_service_name = 'Idle' and status <> 'completed'")
+        await bench.until(0, "target_service_name = 'Idle' and status = 'suspended'")
 
     return await bench.measure(size, end_children())
 
