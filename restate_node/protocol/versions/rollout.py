@@ -13,6 +13,7 @@ Driven by `roles.admin.releases`, and by `worker_pool.version_states` for the ov
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import product
 from typing import Final
 
 from restate_node.protocol.versions.application import Application, rollout_targets
@@ -122,6 +123,13 @@ class Rollout:
             )
             if left.is_kept and has_newer:
                 return False  # They may return, as after a reboot, and would count as redeployed.
+        for service, older in product(application.versions[version].services, application.versions):
+            if (
+                application.routes.get(service) == version
+                and application.would_read_newer_state(service, older)
+                and self.status(older, service).is_connected
+            ):
+                return False  # The removal would give the state to older code.
         current, owners = application.current, application.ownership.owners
         for service in application.versions[current].services.keys() & owners.keys():
             route, owner = application.routes[service], owners[service]

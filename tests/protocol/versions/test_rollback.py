@@ -207,6 +207,10 @@ WRITERS = {
         "start v1; start v2; stop v1; wait 9; stop v2; wait 35; start v1; wait 20",
         {"Account": "v2"},
     ),
+    "a kept v1 gets no object that v3 has dropped": (
+        "start v1; wait 9; start v2; wait 1000; start v3:jobs; wait 9; stop v2; wait 99",
+        {"Account": "v2"},
+    ),
     "after a long outage of both, v1 is only the first": (
         "start v1; start v2; wait 9; stop v1; stop v2; wait 2000; start v1; wait 20",
         {"Account": "v2"},
