@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 import restate as sdk
 
+from restate_node.roles.worker.leader.outbox import Outbox
 from restate_node.testing import Cluster, HandlerFailed, Invocation, NotFound, NotPossible
 from restate_node.types.introspection import SYS_STEPS
 
@@ -422,6 +423,27 @@ async def test_a_stopped_run_goes_on(restate: Cluster, stop: str) -> None:
     await restate.time.advance(HOUR)
     await sent.retry()
     assert (await sent.attach(), twice()) == (PIECES, [])
+
+
+@pytest.mark.restate(app=APP, partitions=1)
+@pytest.mark.parametrize("stop", ["cancel", "kill"])
+async def test_a_stop_does_not_overtake_a_retry(restate: Cluster, monkeypatch, stop: str) -> None:
+    """Goal: it reaches the callees after their retry. How: each message takes 0.1 s."""
+
+    async def late(*arguments: object) -> object:
+        await asyncio.sleep(0.1)
+        return await appender(*arguments)
+
+    appender = Outbox._appender
+    sent = await failed(restate, gather, *(f"prepare.{one}" for one in PIECES))
+    slow.update(dict.fromkeys(PIECES, HOUR))
+    monkeypatch.setattr(Outbox, "_appender", late)
+    await sent.retry()
+    await getattr(sent, stop)()
+    for _ in range(20):
+        await restate.time.idle()  # Each takes a quarter of a second, without a jump.
+    await restate.time.advance(DAY)
+    assert not paid.keys() & PIECES
 
 
 async def test_which_failures_stay(restate: Cluster) -> None:

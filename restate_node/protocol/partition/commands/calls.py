@@ -181,7 +181,7 @@ def send_signal(
     if is_cancellation and (cancelled := read_stop(context.rows, invocation)):
         command = CancelCall(meaning.invocation, signal, stop_of_callees(cancelled.stop, record))
     # Otherwise a cancellation on this partition would overtake the postponements of a fan-out.
-    send = sender(context, record.commands) if type(command) is CancelCall else context.send
+    send = sender(context, record, record.commands if type(command) is CancelCall else 1)
     send(partition_key_of_id(meaning.invocation), command)
 
 
@@ -191,7 +191,7 @@ def attach(
     """Request the outcome of another invocation, now or when it ends."""
     other, waiter_seed = resolve(meaning.other), record.waiter_seed
     command = AttachTo(other, invocation, meaning.completion, meaning.wait, waiter_seed)
-    context.send(partition_key_of_id(other), command)
+    sender(context, record)(partition_key_of_id(other), command)
 
 
 def resolve(other: OtherInvocation) -> RawInvocationId:

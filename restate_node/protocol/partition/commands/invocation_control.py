@@ -222,9 +222,9 @@ def _kill_calls(
     callees = open_calls(context, invocation)
     if stop is None:
         for callee in callees:
-            context.send(partition_key_of_id(callee), Terminate(callee))
+            sender(context, record)(partition_key_of_id(callee), Terminate(callee))
         return
-    send = sender(context, len(callees))
+    send = sender(context, record, len(callees))
     # The newest come first: they are those that wait, if they were made after the postponement.
     for callee in reversed(callees):
         send(partition_key_of_id(callee), KillCall(callee, stop_of_callees(stop, record)))
@@ -254,7 +254,7 @@ def cancel(
     may_have_calls = record.commands > 1 and context.has(Feature.RESERVATIONS)
     # After an earlier cancellation, its calls may undo work.
     if may_have_calls and not has_cancel_signal(context.rows, invocation):
-        postpone_calls(context, invocation, open_calls(context, invocation), is_deep=is_deep)
+        postpone_calls(context, invocation, record, is_deep=is_deep)
     context.put(*write_retry_time(context.rows, invocation, record, None))
     record = notify(context, invocation, record, signal)
     if record.stage in (Stage.PAUSED, Stage.READY):
@@ -283,7 +283,7 @@ def _operate(
             return ControlStatus.NOT_RUNNING
         case ControlAction.KILL:
             if record.commands > 1 and context.has(Feature.RESERVATIONS):
-                postpone_calls(context, invocation, open_calls(context, invocation), is_deep=True)
+                postpone_calls(context, invocation, record, is_deep=True)
             terminate(context, invocation, record, KILLED, stop)
             return ControlStatus.DONE
         case ControlAction.CANCEL:

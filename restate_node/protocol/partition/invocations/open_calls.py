@@ -20,6 +20,7 @@ from restate_node.protocol.partition.invocations.lifecycle import move
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
+    RetriedRecord,
     read_invocation,
     write_invocation,
 )
@@ -42,21 +43,29 @@ POSTPONED_MS_PER_CALL: Final = 60
 """All replicas MUST use the same three values."""
 
 
-def sender(context: ApplyContext, calls: int) -> Callable[[int, Command], None]:
-    """How a stop sends its messages to this many calls."""
-    return context.send if calls <= SENT_AT_ONCE_MAX else context.send_later
+def sender(
+    context: ApplyContext, caller: InvocationRecord, calls: int = 1
+) -> Callable[[int, Command], None]:
+    """How an invocation sends its messages to this many calls.
+
+    After a retry, a message must not overtake the `RetryCall` in the outbox: its callee would still
+    be completed, ignore it, and then continue.
+    """
+    is_direct = calls <= SENT_AT_ONCE_MAX and not isinstance(caller, RetriedRecord)
+    return context.send if is_direct else context.send_later
 
 
 def postpone_calls(
     context: ApplyContext,
     caller: RawInvocationId,
-    callees: list[RawInvocationId],
+    record: InvocationRecord,
     *,
     is_deep: bool,
     after_ms: int = POSTPONED_MS_MIN,
 ) -> None:
-    """Keep the waiting ones of these calls from beginning. See `PostponeCall`."""
-    send = sender(context, len(callees))
+    """Keep the caller's waiting calls from beginning. See `PostponeCall`."""
+    callees = open_calls(context, caller)
+    send = sender(context, record, len(callees))
     after_ms = max(after_ms, POSTPONED_MS_PER_CALL * len(callees))
     for callee in callees:
         send(partition_key_of_id(callee), PostponeCall(callee, caller, after_ms, is_deep))
@@ -73,8 +82,7 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
     if record.entries > 1:
         # After a cancellation, its calls may undo work.
         if command.is_deep and not has_cancel_signal(context.rows, invocation):
-            callees = open_calls(context, invocation)
-            postpone_calls(context, invocation, callees, is_deep=True, after_ms=command.after_ms)
+            postpone_calls(context, invocation, record, is_deep=True, after_ms=command.after_ms)
         return
     at_ms = context.now_ms + command.after_ms
     if record.stage is Stage.INBOXED and not record.target.kind.is_exclusive:
