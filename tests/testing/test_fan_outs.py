@@ -107,6 +107,19 @@ async def dawdle(ctx: sdk.Context, cancels: bool) -> None:
         await sdk.gather(*calls)
 
 
+@account.handler()
+async def hold(ctx: sdk.ObjectContext) -> None:
+    await ctx.sleep(timedelta(seconds=7))
+
+
+@payroll.handler()
+async def leave(ctx: sdk.Context, is_direct: bool) -> None:
+    """Ends before it sees its cancellation, so that the SDK does not cancel its call."""
+    _ = ctx.object_call(debit, "firm", 1) if is_direct else ctx.service_call(through, 1)
+    await ctx.sleep(timedelta(seconds=1))
+    await asyncio.sleep(8)
+
+
 APP = sdk.app([payroll, account, model])
 
 
@@ -204,3 +217,17 @@ async def test_a_slow_caller_starts_nothing_after_its_cancellation(
     assert begun == [0]
     await restate.time.advance(40)
     assert len(begun) == (1 if cancels else 2)
+
+
+@pytest.mark.restate(app=APP, partitions=4)
+@pytest.mark.parametrize("is_direct", [True, False])
+async def test_a_call_that_is_left_does_not_block_its_object(restate: Cluster, is_direct) -> None:
+    """Goal: it is postponed only until its caller ends. How: it gets the key meanwhile."""
+    await restate.send("Account/firm/hold")
+    caller = await restate.send("Payroll/leave", is_direct)
+    await asyncio.sleep(4)
+    await caller.cancel()
+    await asyncio.sleep(4)
+    assert begun == []
+    await asyncio.sleep(4)
+    assert begun == [1]

@@ -2,6 +2,7 @@
 
     caller is stopped ─▶ PostponeCall for each call, and for the calls below them
                       └▶ then the kills, or the cancellations that its handler sends
+    its handler ends  ─▶ the calls that it has not cancelled go on
 
 An SDK may need minutes to cancel its calls, or the handler may have no worker. The calls are not
 ended in its place, because a handler may choose to let them run.
@@ -31,8 +32,13 @@ from restate_node.protocol.partition.rows.journal_table import (
 )
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
-from restate_node.types.execution.journal import CompletionId, MessageType
-from restate_node.types.execution.journal_commands import Call
+from restate_node.types.execution.journal import (
+    CANCEL_SIGNAL,
+    CompletionId,
+    MessageType,
+    SignalIndex,
+)
+from restate_node.types.execution.journal_commands import Call, SendSignal
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Command, PostponeCall
 
@@ -71,13 +77,31 @@ def postpone_calls(
         send(partition_key_of_id(callee), PostponeCall(callee, caller, after_ms, is_deep))
 
 
+def end_postponements(context: ApplyContext, caller: RawInvocationId) -> None:
+    """Release the calls that a cancelled handler has left, since they may hold an object's key."""
+    entries = (row.entry for row in journal_of(context.rows, caller))
+    signals = (one for one in entries if one.kind == MessageType.SEND_SIGNAL_COMMAND)
+    cancelled = {
+        one.invocation
+        for one in map(context.codec.meaning, signals)
+        if isinstance(one, SendSignal) and one.signal == SignalIndex(CANCEL_SIGNAL)
+    }
+    for callee in (one for one in open_calls(context, caller) if one not in cancelled):
+        context.send_later(partition_key_of_id(callee), PostponeCall(callee, caller, 0, True))
+
+
 def postpone(context: ApplyContext, command: PostponeCall) -> None:
     """Let a call begin later, if it has stored nothing yet, and only this caller waits for it."""
     invocation = command.invocation
     record = read_invocation(context.rows, invocation)
-    if record is None or record.waiters or record.stage in (Stage.SCHEDULED, Stage.COMPLETED):
+    if record is None or record.stage in (Stage.SCHEDULED, Stage.COMPLETED):
         return
     if record.caller is None or record.caller.invocation != command.caller:
+        return
+    if not command.after_ms:
+        _end_postponement(context, invocation, record)
+        return
+    if record.waiters:
         return
     if record.entries > 1:
         # After a cancellation, its calls may undo work.
@@ -94,6 +118,16 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
     # begun. So these keep their stage, and each leader looks at `postponed_until`.
     context.put(write_invocation(invocation, record.with_(start_at_ms=at_ms)))
     context.effects.append(PostponeRun(invocation))
+
+
+def _end_postponement(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+) -> None:
+    if postponed_until(record) > context.now_ms:
+        context.put(write_invocation(invocation, record.with_(start_at_ms=context.now_ms)))
+        context.effects.append(PostponeRun(invocation))
+    elif record.commands > 1 and not has_cancel_signal(context.rows, invocation):
+        end_postponements(context, invocation)
 
 
 def postponed_until(record: InvocationRecord) -> int:
