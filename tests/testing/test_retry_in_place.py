@@ -428,7 +428,7 @@ async def test_a_stopped_run_goes_on(restate: Cluster, stop: str) -> None:
 @pytest.mark.restate(app=APP, partitions=1)
 @pytest.mark.parametrize("stop", ["cancel", "kill"])
 async def test_a_stop_does_not_overtake_a_retry(restate: Cluster, monkeypatch, stop: str) -> None:
-    """Goal: it reaches the callees after their retry. How: each message takes 0.1 s."""
+    """Goal: it ends the retried callee, and no other begins. How: each message takes 0.1 s."""
 
     async def late(*arguments: object) -> object:
         await asyncio.sleep(0.1)
@@ -442,8 +442,11 @@ async def test_a_stop_does_not_overtake_a_retry(restate: Cluster, monkeypatch, s
     await getattr(sent, stop)()
     for _ in range(20):
         await restate.time.idle()  # Each takes a quarter of a second, without a jump.
-    await restate.time.advance(DAY)
-    assert not paid.keys() & PIECES
+    assert {one.status for one in await restate.invocations()} == {"completed"}
+    assert len(twice()) <= 1
+    monkeypatch.undo()
+    await sent.retry()
+    assert await sent.attach() == PIECES
 
 
 async def test_which_failures_stay(restate: Cluster) -> None:

@@ -47,6 +47,8 @@ from restate_node.protocol.partition.rows.journal_table import (
     NOTIFICATION,
     JournalRow,
     journal_of,
+    read_notification,
+    read_row,
     renumbered_notifications,
     write_entry,
 )
@@ -61,12 +63,19 @@ from restate_node.protocol.partition.rows.stream_table import STREAM, read_head
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.invocations import (
+    KILLED,
     NOT_FOUND,
     Caller,
     Failure,
     RawInvocationId,
 )
-from restate_node.types.execution.journal import CompletionId, MessageType, is_command
+from restate_node.types.execution.journal import (
+    CANCEL_SIGNAL,
+    CompletionId,
+    MessageType,
+    SignalIndex,
+    is_command,
+)
 from restate_node.types.execution.retries import RetryPlan
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlStatus
@@ -236,6 +245,26 @@ def _renew(
             record, ready = perform(context, invocation, record, entry, None)
             for answer in ready:
                 record = notify(context, invocation, record, answer)
+
+
+def unless_stopped(
+    rows: tables.TableReader, message: RetryCall | RepeatCall, sent_ms: int
+) -> RetryCall | RepeatCall:
+    """What a leader delivers for this message: no retry, if its caller was stopped meanwhile.
+
+    The stop is behind it in the outbox, and would come too late for a short callee.
+    """
+    if isinstance(message, RetryCall):
+        callee, caller = message.invocation, message.caller
+    else:
+        callee, caller = message.invocation.id, message.invocation.caller
+    if caller is None or (record := read_invocation(rows, caller.invocation)) is None:
+        return message
+    index = read_notification(rows, caller.invocation, SignalIndex(CANCEL_SIGNAL))
+    signal = None if index is None else read_row(rows, caller.invocation, index)
+    # After a cancellation, its calls may undo work.
+    is_stopped = record.outcome == KILLED or (signal is not None and signal.at_ms >= sent_ms)
+    return RetryCall(callee, caller, None) if is_stopped else message
 
 
 def retry_call(context: ApplyContext, message: RetryCall) -> None:

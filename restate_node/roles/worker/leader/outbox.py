@@ -19,8 +19,10 @@ import asyncio
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from restate_node.bifrost.errors import AppendFailed, LogError
+from restate_node.protocol.partition.commands.retry import unless_stopped
 from restate_node.protocol.partition.rows.outbox_table import (
     OutboxMessage,
     messages_from,
@@ -144,6 +146,8 @@ class Outbox:
                 await self._budget.room_for(RETRIED_CALL_S)
                 self._budget.spend(RETRIED_CALL_S)
                 self._paced_ms = self._clock.unix_ms()
+                command = unless_stopped(self._store, message.command, message.at_ms)
+                message = replace(message, command=command)
             appender = await self._appender(group, message.partition_key)
             batch = self._term.batch_of(self._envelope(number, message))
             if (value := large_value_in(self._store, batch.body)) is not None:
