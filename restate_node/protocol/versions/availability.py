@@ -31,6 +31,8 @@ PROBATION_S: Final = 10.0
 version."""
 CRASH_RETENTION_S: Final = 600.0
 """How long crashes are remembered: twice the longest restart backoff of Kubernetes."""
+SETTLE_S: Final = 900.0
+"""An absence that is shorter may be a restart."""
 
 Key: TypeAlias = tuple[str, str]
 """A version, and one of its services or `ANY`."""

@@ -31,11 +31,10 @@ from restate_node.protocol.versions.application import (
     Ownership,
     rollout_targets,
 )
-from restate_node.protocol.versions.availability import LINK, Key, WorkerCount
+from restate_node.protocol.versions.availability import LINK, SETTLE_S, Key, WorkerCount
 from restate_node.protocol.versions.rollout import Rollout
 from restate_node.types.messages.workers import WorkerState
 
-SETTLE_S: Final = 900.0
 STOPPED_S: Final = 5.0
 """How long the newer version must outlast an older worker. Otherwise they were stopped together."""
 

@@ -20,6 +20,7 @@ from restate_node.protocol.versions.application import Application, rollout_targ
 from restate_node.protocol.versions.availability import (
     ANY,
     LINK,
+    SETTLE_S,
     Availability,
     VersionStatus,
     choose,
@@ -127,7 +128,7 @@ class Rollout:
             if (
                 application.routes.get(service) == version
                 and application.would_read_newer_state(service, older)
-                and self.status(older, service).is_connected
+                and not self.is_absent(self.status(older, service), SETTLE_S)
             ):
                 return False  # The removal would give the state to older code.
         current, owners = application.current, application.ownership.owners

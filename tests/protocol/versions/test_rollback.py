@@ -208,7 +208,8 @@ WRITERS = {
         {"Account": "v2"},
     ),
     "a kept v1 gets no object that v3 has dropped": (
-        "start v1; wait 9; start v2; wait 1000; start v3:jobs; wait 9; stop v2; wait 99",
+        "start v1; wait 9; start v2; wait 1000; start v3:jobs; wait 9; stop v2; wait 99; "
+        "stop v1; wait 5; start v1; wait 60",
         {"Account": "v2"},
     ),
     "after a long outage of both, v1 is only the first": (
