@@ -149,6 +149,13 @@ async def approval(ctx):
     return await ctx.promise("decision").value()
 
 
+async def send_anew(ctx):
+    await step(ctx, "check")
+    old = ctx.service_send(process, "old", send_delay=HOUR, idempotency_key="reminder")
+    ctx.cancel_invocation(await old.invocation_id())
+    ctx.service_send(process, "new", send_delay=HOUR, idempotency_key="reminder")
+
+
 async def objects(ctx):
     await sdk.gather(*(found := [ctx.object_call(add, "firm", one) for one in "ab"]))
     return [await one for one in found]
@@ -447,6 +454,16 @@ async def test_a_stop_does_not_overtake_a_retry(restate: Cluster, monkeypatch, s
     monkeypatch.undo()
     await sent.retry()
     assert await sent.attach() == PIECES
+
+
+@pytest.mark.restate(app=APP, partitions=1)
+async def test_a_retried_run_sends_in_order(restate: Cluster) -> None:
+    """Goal: a call does not overtake the cancellation that frees its key."""
+    sent = await failed(restate, send_anew, "check")
+    await sent.retry()
+    await sent.attach()
+    await restate.time.advance(DAY)
+    assert (paid["old"], paid["new"]) == (0, 1)
 
 
 async def test_which_failures_stay(restate: Cluster) -> None:

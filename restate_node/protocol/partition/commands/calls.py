@@ -66,7 +66,7 @@ def call(
             return ready
         # With the former seed, a callee with a key would take this for a duplicate, and not answer.
         made = replace(made, random_seed=made.random_seed ^ record.retries)
-    context.send(partition_key_of_id(callee.invocation), Invoke(made))
+    sender(context, record)(partition_key_of_id(callee.invocation), Invoke(made))
     return [context.codec.id_completion(meaning.id_completion, callee.invocation)]
 
 

@@ -264,7 +264,8 @@ def unless_stopped(
     signal = None if index is None else read_row(rows, caller.invocation, index)
     # After a cancellation, its calls may undo work.
     is_stopped = record.outcome == KILLED or (signal is not None and signal.at_ms >= sent_ms)
-    return RetryCall(callee, caller, None) if is_stopped else message
+    is_retried_again = record.waiter_seed != caller.waiter_seed
+    return RetryCall(callee, caller, None) if is_stopped or is_retried_again else message
 
 
 def retry_call(context: ApplyContext, message: RetryCall) -> None:

@@ -55,7 +55,7 @@ def sender(
     """How an invocation sends its messages to this many calls.
 
     After a retry, a message must not overtake the `RetryCall` in the outbox: its callee would still
-    be completed, ignore it, and then continue.
+    be completed, ignore it, and then continue. All other messages must stay in order with these.
     """
     is_direct = calls <= SENT_AT_ONCE_MAX and not isinstance(caller, RetriedRecord)
     return context.send if is_direct else context.send_later
