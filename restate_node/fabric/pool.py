@@ -238,6 +238,9 @@ class LanePool:
             if link.connection is not None:
                 link.connection.close(reason)
                 link.connection = None
+        for (destination, lane), link in list(self._links.items()):
+            if link.connecting:  # It may have sent its greeting already.
+                self._renew(destination, lane)
 
     def close(self, reason: str) -> None:
         """Close all connections permanently."""

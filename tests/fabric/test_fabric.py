@@ -524,3 +524,29 @@ def test_a_request_that_cannot_be_read_is_answered(
         assert not stranger.lost.done()
 
     tell(story)
+
+
+def test_a_join_during_a_handshake_renews_that_connection() -> None:
+    """Goal: the callee knows the caller from then on. How: join once the greeting is sent."""
+
+    async def story(world: FabricWorld) -> None:
+        callers: list[Peer] = []
+
+        def join(*arguments: object) -> object:
+            world.loop.call_soon(world.one.cache.joined_as, node(1))
+            world.loop.call_soon(world.one.fabric.greet_again)
+            patch.undo()
+            return hello(*arguments)
+
+        def answer(peer: Peer, _: GetLogletInfo, reply: Reply) -> None:
+            callers.append(peer)
+            reply(INFO)
+
+        world.two.fabric.router.on(GetLogletInfo, answer)
+        world.one.cache.joined_as(None)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(outgoing, "hello", join)
+            await call(world.one)
+        assert [peer.node for peer in callers] == [node(1)]
+
+    tell(story)
