@@ -255,7 +255,7 @@ def cancel(
     # After an earlier cancellation, its calls may undo work.
     if may_have_calls and not has_cancel_signal(context.rows, invocation):
         postpone_calls(context, invocation, record, is_deep=is_deep)
-        # So the end of each other invocation needs no read to know that it has postponed nothing.
+        # With this mark, `progress` ends the postponements when the handler ends.
         record = ended_by(context, invocation, record, TerminationKind.CANCELLED)
     context.put(*write_retry_time(context.rows, invocation, record, None))
     record = notify(context, invocation, record, signal)
