@@ -258,8 +258,9 @@ def unchecked_services(deployment: Deployment) -> set[str]:
 
 def from_metadata(holder: Deployment | Handler, key: str, shape: type[_T]) -> _T | None:
     """Decode the JSON under a key. None if it is missing, or has another shape."""
-    with suppress(KeyError, *UNDECODABLE):
-        return msgspec.json.decode(holder.metadata[key], type=shape)
+    if key in holder.metadata:  # Callers ask for each handler, and an exception costs much more.
+        with suppress(*UNDECODABLE):
+            return msgspec.json.decode(holder.metadata[key], type=shape)
     return None
 
 
