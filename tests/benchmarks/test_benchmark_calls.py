@@ -137,7 +137,7 @@ def test_jobs() -> None:
     command += ["--rounds", "1", "--jobs", "20"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.count("| Tasks / Celery |") == 3
+    assert done.stdout.count("| Tasks / Celery |") == 4
 
 
 @pytest.mark.slow
