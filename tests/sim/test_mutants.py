@@ -202,7 +202,11 @@ OCCASIONS = {
     "latest-without-condition": (
         WorldOptions(partitions=5, scenario=EAGER_SNAPSHOTS),
         FaultBudget(seconds=14),
-        tuple(Pause(1 + 4.2 * n, host, 4.0) for n, host in enumerate(HOSTS)),
+        (
+            # So that a pause likely begins between the read and the write of latest.json.
+            ObjectStoreFailure(0.5, ObjectFault.SLOW, 1.0, 13),
+            *(Pause(1 + 4.2 * n, host, 4.0) for n, host in enumerate(HOSTS)),
+        ),
     ),
     "hasty-controller": (
         WorldOptions(("n1",), 1, 2, Scenario(durability=DurabilityMode.NONE)),
