@@ -47,6 +47,8 @@ FIRST_SEEDS: Final = {
     "release-out-of-order": 2,
     "restart-loses-promises": 4,
     "restart-loses-state": 4,
+    "retry-forgets-kept-calls": 38,
+    "retry-keeps-refunds": 39,
     "rot-unnoticed": 72,
     "schedule-continues-from-now": 14,
     "schedule-resumes-at-last-run": 14,
