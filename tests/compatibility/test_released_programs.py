@@ -35,6 +35,8 @@ LEFT_OUT = {
     "test_the_tables_are_complete": "the old manual cannot name what an internal enum has gained",
     "test_beside_the_last_release": "it unpacks another release, and this tree has no history",
     "test_a_deploy_and_its_rollback": "it unpacks another release, too",
+    "test_jobs_across_an_upgrade": "it unpacks another release, too",
+    "test_a_batch_resumes_a_waiting_job": "it patches the SQL engine before the node builds it",
     "test_it_waits_for_the_last_node": "it patches the format to that of 0.13.0",
 }
 """With the reason. It is never that a user's program has broken."""
