@@ -60,7 +60,7 @@ FIRST_SEEDS: Final = {
     "stop-frees-slot": 40,
     "successor-only-in-log": 44,
     "successor-repeats-ids": 9,
-    "timer-early": 12,
+    "timer-early": 19,
     "tokens-pile-up": 22,
     "trim-past-durable-point": 173,
 }
