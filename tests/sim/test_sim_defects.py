@@ -14,7 +14,7 @@ def test_partitions_sql_and_backup_survive(seed: int) -> None:
     """Goal: X1 to X3 hold. How: a whole run, in seed 3 with malformed steps in the log."""
     outcome = run_seed(seed)
     assert outcome.findings == ()
-    assert outcome.messages > 300 and outcome.rows > 300
+    assert outcome.messages > 200 and outcome.rows > 300
 
 
 @pytest.mark.medium

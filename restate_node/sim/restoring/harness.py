@@ -79,7 +79,8 @@ class HarnessRun(Harness, ABC):
         try:
             await self.play()
         except ConditionTimeout as failure:
-            self.findings.append(f"{self.progress_code} violated: {failure}")
+            # First, since repeated errors in the log could push it out of `first_findings`.
+            self.findings.insert(0, f"{self.progress_code} violated: {failure}")
 
     def patches(self) -> Sequence[Patch]:
         return PACE.patches()
