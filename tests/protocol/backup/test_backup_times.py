@@ -245,6 +245,8 @@ def test_one_core_replays_a_partition(partitions: int, seconds: int) -> None:
         (None, DAY, 599, False),
         (None, DAY, 600, True),
         (None, 0, DAY, False),
+        (None, 1001, 0, False),
+        (None, 1000, 0, True),
         (VerificationResult(YEAR * 1000 - 1), DAY, DAY, False),
         (VerificationResult((YEAR - DAY) * 1000), DAY, 0, True),
         (VerificationResult(2 * YEAR * 1000), DAY, 0, True),
@@ -255,14 +257,16 @@ def test_one_core_replays_a_partition(partitions: int, seconds: int) -> None:
 def test_when_a_verification_is_due(
     verified: VerificationResult | None, interval: int, uploading: int, is_due: bool
 ) -> None:
-    """Goal: soon after the start, at the interval, after a repair, and after a wrong clock."""
+    """Goal: soon after the start, at the interval, after a repair, and after a wrong clock. How:
+    the first full backup is 1,000 s old.
+    """
     arguments = (
         VerificationRecord(verified=verified),
         interval * 1000,
         YEAR * 1000,
         uploading * 1000,
     )
-    assert is_verification_due(catalog_of(busy(10)), *arguments) is is_due
+    assert is_verification_due(catalog_of(history((YEAR - 1000, YEAR))), *arguments) is is_due
 
 
 EMPTY = Catalog(OwnershipClaim("shop", 7))
