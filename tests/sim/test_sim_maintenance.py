@@ -43,6 +43,7 @@ def test_planned_moves_repeat_no_step() -> None:
 
 
 @pytest.mark.medium
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
     ("bug", "invariant"),
     [("start-before-reports", "K6"), ("missed-timer-defers", "K8"), ("loser-fails-call", "K8")],
