@@ -10,4 +10,4 @@ resources:
 images:
   - name: restate-node
     newName: registry.example.com/restate-node
-    newTag: "0.15.0"
+    newTag: "0.16.0"

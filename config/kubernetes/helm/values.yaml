@@ -2,7 +2,7 @@
 replicaCount: 3
 image:
   repository: registry.example.com/restate-node
-  tag: "0.15.0"
+  tag: "0.16.0"
 logging:
   env_filter: warn,restate=info
 env:

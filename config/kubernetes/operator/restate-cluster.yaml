@@ -9,7 +9,7 @@ spec:
     autoProvision: false
   compute:
     replicas: 3
-    image: registry.example.com/restate-node:0.15.0
+    image: registry.example.com/restate-node:0.16.0
     env:
       # DNS caches keep the address of a replaced pod.
       - name: RESTATE_ADVERTISED_IP
