@@ -1,6 +1,6 @@
 """Lists the public API of `docs/operating/upgrading.md`: for each owner, the names that it has.
 
-    python -m tests.compatibility.public_api > tests/compatibility/public_api_0.14.0.txt
+    python -m tests.compatibility.public_api > tests/compatibility/public_api_0.15.0.txt
 
 records it for a release. Run it on the code of that release.
 """

@@ -8,7 +8,7 @@ import pytest
 
 from tests.compatibility.public_api import public_api
 
-RECORDED = Path(__file__).with_name("public_api_0.14.0.txt")
+RECORDED = Path(__file__).with_name("public_api_0.15.0.txt")
 
 
 @pytest.mark.medium

@@ -33,6 +33,11 @@ jobs that were cancelled without a slot, and the rules that tasks have declared.
 
 `stored/format-11-killed.tar.gz` was written by d0393870. It holds invocations with caps on their
 attempts and retention, and conditional updates of schedules.
+
+`stored/format-12-killed.tar.gz` was written by e1d378a0. It holds failed jobs.
+
+`stored/format-13-killed.tar.gz` was written by 034b221d, and its cluster is on hold. It holds
+retries, reservations, postponed calls, and promises that expire.
 """
 
 from __future__ import annotations
@@ -364,6 +369,32 @@ def test_everything_of_format_12_is_there(tmp_path: Path, without: str) -> None:
         }
         assert rows[expected["ids"]["refused"]]["completion_result"] == "failure"
         assert rows[expected["ids"]["large"]]["completion_result"] == "success"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("without", ["", "data/one/db"])
+def test_everything_of_format_13_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.15.0. How: as above, with the journals of its retries."""
+    with started("format-13-killed", tmp_path, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        for invocation, outcome in expected["outcomes"].items():
+            for column in ("completion_result", "completion_failure"):
+                assert rows[invocation].get(column) == outcome.get(column), invocation
+        for invocation, postponed in expected["postponed"].items():
+            assert postponed.items() <= rows[invocation].items()
+        entries = query(node, "SELECT id, entry_type FROM sys_journal ORDER BY id, index")
+        for invocation, journal in expected["journals"].items():
+            kinds = [one["entry_type"] for one in entries if one["id"] == invocation]
+            assert [kind.replace(" ", "") for kind in kinds] == journal.split(), invocation
+        promises = {
+            f"{row['service_name']}/{row['service_key']} {row['key']} "
+            f"{row.get('completion_success_value_utf8')}"
+            for row in query(node, "SELECT * FROM sys_promise")
+        }
+        assert promises >= set(expected["promises"])
+        rules = {row["pattern"]: row for row in query(node, "SELECT * FROM sys_rules")}
+        assert all(rule.items() <= rules[rule["pattern"]].items() for rule in expected["rules"])
 
 
 @pytest.mark.slow

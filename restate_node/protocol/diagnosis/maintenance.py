@@ -238,6 +238,7 @@ def releases(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def side_doors(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    """No running node has this fact. A stored support bundle must keep its verdict, though."""
     if nodes := [n for n, answer in cluster.answers.items() if answer.security.has_side_door]:
         yield FindingCode.NODES_PORT_OPEN.finding(
             Severity.WARNING,
