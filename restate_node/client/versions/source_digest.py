@@ -15,8 +15,8 @@ import os
 import re
 import sys
 import sysconfig
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain, filterfalse, islice, product
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from itertools import chain, filterfalse, islice
 from pathlib import Path
 from types import ModuleType
 from typing import Final, NamedTuple, TypeAlias
@@ -34,6 +34,9 @@ _TESTS: Final = re.compile(r"test_.*|.*_test|tests|conftest")
 _IMPORT: Final = re.compile(
     rb"^[ \t]*(?:import|from(?= +\S+ +import)) +([^\n#(]*(?:\([^)]*)?)", re.MULTILINE
 )
+_AFTER_IMPORT: Final = re.compile(rb"\bimport\s(?=([^\n]*))")
+_WORD: Final = re.compile(rb"(?<![\w.\x80-\xff])[\w\x80-\xff]+")
+_FIRST_WORD: Final = re.compile(rb"""(?:\bfrom\s+|["'])(?=([\w\x80-\xff]+))""")
 
 _File: TypeAlias = tuple[str, Path, str]
 """A source file: a name that is the same in each copy of the tree, the path, and the digest of the
@@ -122,31 +125,62 @@ def _anchors(
 
 
 def _source_tree(anchors: Mapping[Path, Path], siblings: Iterable[Path] = ()) -> Iterator[_File]:
-    tops = {*anchors.values(), *siblings}
-    search_path = {Path(os.path.abspath(str(entry))) for entry in sys.path}
-    unnamed = set(_importable(search_path)) - tops
-    with_sources = set(filter(_has_sources, unnamed))
+    anchors_in: dict[Path, list[Path]] = {top: [] for top in siblings}
+    for path, top in anchors.items():
+        anchors_in.setdefault(top, []).append(path)
+    unnamed = _UnnamedModules(anchors_in.keys())
     imported: set[str] = set()
-    waiting = sorted(tops)  # A directory precedes its content, so a file gets its longest name.
+    waiting = sorted(anchors_in)  # A directory precedes its content: a file gets its longest name.
     seen: set[Path] = set()
     for top in waiting:
-        for path in (*_files_in(top), *(path for path in anchors if anchors[path] == top)):
+        for path in (*_files_in(top), *anchors_in.get(top, ())):
             if path in seen or (content := _content(path)) is None:
                 continue
             seen.add(path)
             yield str(path.relative_to(top.parent)), path, _digest(content)
             imports = _imports(content)
             imported.update(*imports)
-            packages = {words[0] for words in imports}
-            named = {one for one in unnamed if one.stem in packages}
-            named |= {one for one in unnamed & with_sources if _names(content, one.stem.encode())}
-            unnamed -= named
-            waiting.extend(sorted(named))
-    for name, top in product(filter(_TESTS.fullmatch, imported), waiting):  # Such as `ab_test`.
-        for path in top.rglob(f"{name}.py"):
+            waiting.extend(unnamed.take_named(content, {words[0] for words in imports}))
+    like_tests = {f"{name}.py" for name in imported if _TESTS.fullmatch(name)}  # Such as `ab_test`.
+    for top in waiting if like_tests else ():
+        for path in _files_named(like_tests, top):
             if path not in seen and (content := _content(path)) is not None:
                 seen.add(path)
                 yield str(path.relative_to(top.parent)), path, _digest(content)
+
+
+class _UnnamedModules:
+    """The modules and packages on `sys.path` that no source has named so far.
+
+    Under pytest there are thousands, so they are looked up by name.
+    """
+
+    def __init__(self, known: Set[Path]) -> None:
+        search_path = {Path(os.path.abspath(str(entry))) for entry in sys.path}
+        self._by_name: dict[str, set[Path]] = {}
+        for one in set(_importable(search_path)) - known:
+            self._by_name.setdefault(one.stem, set()).add(one)
+        self._with_sources = {
+            name: found
+            for name, paths in self._by_name.items()
+            if (found := set(filter(_has_sources, paths)))
+        }
+
+    def take_named(self, content: bytes, imported: Iterable[str]) -> list[Path]:
+        """Remove and return those that a source imports, or names in a string."""
+        named: set[Path] = set()
+        for name in imported:
+            named |= self._by_name.pop(name, set())
+            self._with_sources.pop(name, None)
+        for name in _names(content) & self._with_sources.keys():
+            named |= (found := self._with_sources.pop(name))
+            self._by_name[name] -= found
+        return sorted(named)
+
+
+def _files_named(names: Set[str], top: Path) -> Iterator[Path]:
+    for directory, _, files in os.walk(top):
+        yield from (Path(directory, name) for name in files if name in names)
 
 
 def _imports(content: bytes) -> list[list[str]]:
@@ -224,7 +258,7 @@ def _files_in(top: Path) -> Iterator[Path]:
             yield from _files_in(entry)
 
 
-def _names(content: bytes, module: bytes) -> bool:
-    """Whether the source names the module in an import, or at the start of a string."""
-    pattern = rb"""(?:\bimport\s[^\n]*?|\bfrom\s+|["'])(?<![\w.])%b\b""" % re.escape(module)
-    return module in content and re.search(pattern, content) is not None
+def _names(content: bytes) -> set[str]:
+    """The words that may name a module: those in an import, or at the start of a string."""
+    words = _FIRST_WORD.findall(content) + _WORD.findall(b" ".join(_AFTER_IMPORT.findall(content)))
+    return {word.decode(errors="replace") for word in set(words)}
