@@ -18,7 +18,8 @@ SEEDS ?= 50
 MINUTES ?= 5
 N ?= 1
 # More workers than cores, because tests of real processes often wait. Most of those are medium.
-EXTRA_WORKERS = $(if $(filter test-medium,$@),2,1)
+QUICK_EXTRA_WORKERS := 1
+EXTRA_WORKERS = $(if $(filter test-medium,$@),2,$(QUICK_EXTRA_WORKERS))
 WORKERS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + $(EXTRA_WORKERS))
 ARGS ?=
 COVERED ?= restate_node
@@ -26,7 +27,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-quick test-sources test-medium test-slow test-mutation test-long coverage sim chaos bench protos config docs screenshots dist audit clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-quick test-sources test-medium test-ci test-slow test-mutation test-long coverage sim chaos bench protos config docs screenshots dist audit clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -66,6 +67,10 @@ test-sources:
 
 test-medium: $(VENV)/installed-dev ## seeds, faults and browser tests above a second; .ci/run runs these, too
 	$(PYTEST) $(ON_ALL_CORES) -m 'medium and not slow' $(ARGS)
+
+# The medium tests often wait, so the other two run beside them, one after the other.
+test-ci: style
+	@$(MAKE) --no-print-directory --keep-going -j2 test-medium test-sources test-quick QUICK_EXTRA_WORKERS=0
 
 check: $(VENV)/installed-dev ## in under a minute: style, layers, types of changed files, tests of types, bytes and decisions
 	@$(MAKE) --no-print-directory -j2 check-decisions check-rules
