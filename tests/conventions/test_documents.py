@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -82,16 +83,16 @@ def test_commands_can_be_pasted(document: str) -> None:
     assert [found for block in blocks for found in NO_COMMAND.findall(block)] == []
 
 
+@cache
+def has_help(command: str) -> bool:
+    return CliRunner().invoke(build_app(), [*command.split(), "--help"]).exit_code == 0
+
+
 @pytest.mark.parametrize("document", DOCUMENTS)
 def test_restatectl_knows_its_commands(document: str) -> None:
     """Goal: every documented restatectl command exists. How: ask each one for its help."""
     lines = re.findall(r"restatectl ((?:[a-z][a-z-]* ?)+)", commands(document))
-    unknown = [
-        line
-        for line in sorted(set(lines))
-        if CliRunner().invoke(build_app(), [*line.split(), "--help"]).exit_code != 0
-    ]
-    assert unknown == []
+    assert [line for line in sorted(set(lines)) if not has_help(line.strip())] == []
 
 
 @pytest.mark.parametrize("document", DOCUMENTS)

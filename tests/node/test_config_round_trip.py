@@ -106,6 +106,7 @@ def some_options(rng: Random) -> NodeOptions:
 
 
 @pytest.mark.medium
+@pytest.mark.slow_after(8)
 @pytest.mark.parametrize("seed", range(40))
 def test_any_options_survive_their_text(seed: int) -> None:
     """Goal: a dump that is used as a file changes nothing. How: all options drawn at random."""

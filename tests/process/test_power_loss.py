@@ -77,7 +77,9 @@ def start(nodes: list[NodeProcess]) -> None:
 
 @pytest.mark.slow_after(1)
 @pytest.mark.parametrize(
-    "cuts", [[(0,)] * 5, [(0, 1, 2), (1,), (0, 1, 2), (0, 2), (0, 1, 2)]], ids=["one", "three"]
+    "cuts",
+    [[(0,)] * 2, [(0,)] * 5, [(0, 1, 2), (1,), (0, 1, 2), (0, 2), (0, 1, 2)]],
+    ids=["one, twice", "one", "three"],
 )
 def test_a_power_loss_loses_no_confirmed_call(tmp_path: Path, cuts: list[tuple[int, ...]]) -> None:
     """Goal: nodes confirm only what is on the disk, and start without an operator. How: clients

@@ -35,15 +35,14 @@ def test_restarts_keep_to_the_budget_and_change_no_other_fault() -> None:
     assert max(counts) == len(HOSTS)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_planned_moves_repeat_no_step() -> None:
     """Goal: K6, K8 and all other invariants. How: a rolling restart and pins, without a fault."""
     report = run_seed(RunOptions(1, None, WORLD, NO_FAULTS))
     assert report.is_green, failure_text(report)
 
 
-@pytest.mark.medium
-@pytest.mark.slow_after(1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "invariant"),
     [("start-before-reports", "K6"), ("missed-timer-defers", "K8"), ("loser-fails-call", "K8")],

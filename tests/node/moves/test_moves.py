@@ -229,9 +229,14 @@ async def read(call: testing.Invocation) -> list[tuple[str, object]]:
     return [(event.kind, event.data) async for event in call.stream()]
 
 
-@pytest.mark.parametrize("event", ["move", "stop"])
-@pytest.mark.parametrize("when", ["early", "late"])
-@pytest.mark.parametrize("after_s", [0, 3.5])
+@pytest.mark.slow_after(4)
+@pytest.mark.parametrize(
+    ("event", "when", "after_s"),
+    [
+        *[("move", "early", 0), ("stop", "late", 0), ("stop", "early", 3.5), ("move", "late", 3.5)],
+        *[("stop", "early", 0), ("move", "late", 0), ("move", "early", 3.5), ("stop", "late", 3.5)],
+    ],
+)
 def test_a_step_that_writes_to_its_stream_finishes(event: str, when: str, after_s: float) -> None:
     """Goal: readers get what they get without the move. How: before and among the writes."""
 
@@ -405,7 +410,7 @@ def test_reports_behind_a_refused_one_do_not_count(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.medium
-@pytest.mark.slow_after(2)
+@pytest.mark.slow_after(1)
 @pytest.mark.parametrize("seed", range(1, 21))
 def test_a_storm_of_moves(seed: int) -> None:
     """Goal: each command counts once, and no slot or memory is left. How: under short steps, a node

@@ -26,6 +26,7 @@ async def stop(moving: MovingCluster, *names: str) -> float:
     return now_s() - began_s
 
 
+@pytest.mark.slow_after(3)
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(("step_s", "starts"), [(8, 1), (55, 2)])
 def test_a_stop_waits_for_a_step_within_its_timeout(nodes: int, step_s: int, starts: int) -> None:
