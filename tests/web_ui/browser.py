@@ -8,7 +8,9 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Browser, ViewportSize, sync_playwright
 
-PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
+PROGRAMS = ("chromium-headless-shell", "chromium", "chromium-browser")
+"""The first has the same engine without the browser's own windows, and needs half the CPU time."""
+PROGRAM = next(filter(None, map(shutil.which, PROGRAMS)), None)
 DESKTOP = ViewportSize(width=1280, height=800)
 PHONE = ViewportSize(width=390, height=844)
 DISABLED_FEATURES = (
@@ -38,8 +40,9 @@ def chromium() -> Iterator[Browser]:
     assert PROGRAM is not None, "there is no chromium on PATH: install it"
     rules = "--host-resolver-rules=MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
     features = f"--disable-features={','.join(DISABLED_FEATURES)}"
+    flags = [rules, features, "--disable-gpu"]  # An emulated GPU is slower than none.
     with (
         sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=PROGRAM, args=[rules, features]) as browser,
+        playwright.chromium.launch(executable_path=PROGRAM, args=flags) as browser,
     ):
         yield browser
