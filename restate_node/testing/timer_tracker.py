@@ -9,17 +9,24 @@ These tasks sleep by the monotonic clock until a time of the wall clock. A jump 
 monotonic clock, so they would sleep too long. That concerns not only tasks that are due at the end
 of the jump, but also those due a millisecond later. So each task is woken at its own time.
 
+A handler that waits in a scope also reaches its inactivity timeout by the wall clock. It frees its
+slot then, so a limit lets as many calls begin as on a real node.
+
 Nodes are not aware of this. While a cluster is under test, these functions are replaced by
 equivalent ones. Killed processes are left out, because they wait for nothing.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from functools import wraps
+from math import isclose
 from typing import Any, Final, TypeAlias
+from weakref import WeakKeyDictionary
 
 from restate_node.protocol.limits.start_window import StartWindow
+from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.roles.worker.invoker.job_pacer import POLL_MS
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.invoker.throttles import Throttle
@@ -49,6 +56,8 @@ class TimerTracker:
         self._throttles: dict[Throttle, Incarnation | None] = {}
         self._starts_ms: dict[StartWindow, int] = {}
         """When each task's rate lets its next job start. That job asks again within `POLL_MS`."""
+        self._silences: WeakKeyDictionary[Attempt, tuple[float, int]] = WeakKeyDictionary()
+        """Since when each waiting handler is silent, by the monotonic and by the wall clock."""
         self.given_up: set[InvocationRun] = set()
         """Runs that have interrupted their test once."""
 
@@ -69,7 +78,8 @@ class TimerTracker:
 
     def earliest_ms(self, after_ms: int) -> int | None:
         """The earliest due time of a timer or retry after `after_ms`, or None."""
-        moments = *map(_due_ms, self._alive()), *self._starts_ms.values()
+        timeouts_ms = self._inactivity_timeouts(after_ms).values()
+        moments = *map(_due_ms, self._alive()), *self._starts_ms.values(), *timeouts_ms
         return min((at for at in moments if at is not None and at > after_ms), default=None)
 
     def are_late(self, now_ms: int) -> bool:
@@ -85,6 +95,9 @@ class TimerTracker:
 
     def wakeup(self, now_ms: int) -> None:
         """Wake the tasks that are due now, although their monotonic timers have not expired."""
+        for attempt, timeout_ms in self._inactivity_timeouts(now_ms).items():
+            if timeout_ms <= now_ms:
+                attempt.suspend()
         for watched in self._alive():
             due = _due_ms(watched)
             if due is None or due > now_ms:
@@ -94,6 +107,21 @@ class TimerTracker:
                     watched.set(0)
                 case InvocationRun():
                     watched.go_on()
+
+    def _inactivity_timeouts(self, now_ms: int) -> dict[Attempt, int]:
+        """When each handler that waits in a scope must suspend. Each jump asks for this first."""
+        timeouts_ms: dict[Attempt, int] = {}
+        now_s = asyncio.get_running_loop().time()
+        for run in (run for run in self._alive() if isinstance(run, InvocationRun)):
+            attempt, target = run.attempt, run.reporter.target
+            if attempt is None or target is None or not (target.scope and attempt.is_blocked()):
+                continue
+            since = now_s - attempt.silent_s, now_ms - round(1000 * attempt.silent_s)
+            known = self._silences.get(attempt)
+            if known is None or not isclose(known[0], since[0], rel_tol=0, abs_tol=1e-6):
+                known = self._silences[attempt] = since
+            timeouts_ms[attempt] = known[1] + attempt.inactivity_timeout_ms
+        return timeouts_ms
 
     def _alive(self) -> list[Watched]:
         return [watched for watched, life in self._watched.items() if life is None or life.alive]

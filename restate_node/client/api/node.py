@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 JSON: Final = "application/json"
 APPLY_BATCH: Final = "/internal/batches/apply"
 BATCH_BITS: Final = 52
-"""The size of a random batch id below `batches.BULK_CANCELLATIONS`. A batch acts once, however
+"""The size of a random batch id below `batches.BULK_STOPS`. A batch acts once, however
 often it is sent."""
 NOT_READY: Final = 470
 RESOLVES: Final = re.compile("/?restate/(a|awakeables)/[^/]+/resolve")

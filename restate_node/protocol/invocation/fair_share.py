@@ -20,6 +20,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from restate_node.protocol.invocation.run_queue import Line
+
 PER_FREE_SLOT_OF_SERVICE: Final = 7
 PER_FREE_SLOT_OF_DEPLOYMENT: Final = 15
 FREE_SLOTS_PER_EXTRA_RUN: Final = 16
@@ -37,8 +39,8 @@ class SlotOwner(msgspec.Struct, frozen=True, gc=False):
 
     service: str
     deployment: str
-    handler: str | None = None
-    """The handler of the run. None asks for the share of the whole service."""
+    line: Line | None = None
+    """The line of the run's handler. None asks for the share of the whole service."""
 
 
 class FairShareLimiter:
@@ -49,7 +51,7 @@ class FairShareLimiter:
         self.taken = 0
         self._services: dict[str, int] = {}
         self._deployments: dict[str, int] = {}
-        self._handlers: dict[tuple[str, str | None], int] = {}
+        self._lines: dict[Line | None, int] = {}
 
     def held_by(self, service: str) -> int:
         return self._services.get(service, 0)
@@ -65,8 +67,7 @@ class FairShareLimiter:
         held = self.held_by(holder.service)
         if not held or (is_only_service and self.limit < ALWAYS_SHARED_FROM):
             return free > 0
-        own = self._handlers.get((holder.service, holder.handler), 0)
-        if holder.handler and own < free // FREE_SLOTS_PER_EXTRA_RUN:
+        if holder.line and self._lines.get(holder.line, 0) < free // FREE_SLOTS_PER_EXTRA_RUN:
             return True
         return (
             free > 1
@@ -76,14 +77,13 @@ class FairShareLimiter:
 
     def take(self, holder: SlotOwner) -> None:
         self.taken += 1
-        handler = holder.service, holder.handler
-        self._handlers[handler] = self._handlers.get(handler, 0) + 1
+        self._lines[holder.line] = self._lines.get(holder.line, 0) + 1
         self._services[holder.service] = self._services.get(holder.service, 0) + 1
         self._deployments[holder.deployment] = self._deployments.get(holder.deployment, 0) + 1
 
     def release(self, holder: SlotOwner) -> None:
         self.taken -= 1
-        _count_down(self._handlers, (holder.service, holder.handler))
+        _count_down(self._lines, holder.line)
         _count_down(self._services, holder.service)
         _count_down(self._deployments, holder.deployment)
 

@@ -18,8 +18,9 @@ import struct
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import count
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -32,56 +33,34 @@ NAMED_LINES_MAX: Final = 1024
 """The most lines for named jobs, since callers choose the names. Beyond that, new names share the
 line of their handler."""
 NAME_CHARACTERS_MAX: Final = 256
-_PACED: Final = "/paced"
 _BY_POSITION: Final = RUN_QUEUE + b"\x00"
 _BY_INVOCATION: Final = RUN_QUEUE + b"\x01"
 _POSITION: Final = struct.Struct(">QQ")
 
-HandlerName: TypeAlias = tuple[str, str]
-"""Service and handler."""
 
-
-def resumed_line(name: HandlerName) -> HandlerName:
-    """The name of the handler's separate queue for invocations that resume.
-
-    The queues take turns, so a resumed invocation does not wait behind the handler's whole backlog.
+class LineKind(Enum):
+    """Which runs of a handler a line has. The lines take turns, so that no kind waits behind the
+    backlog of another.
     """
-    service, handler = name
-    return service, f"{handler}/resumed"
+
+    NEW = auto()
+    RESUMED = auto()
+    """Invocations that have begun, as after a timer."""
+    PACED = auto()
+    """Jobs that wait for a turn under the limits of their task."""
+    CANCELLED = auto()
+    """Cancelled invocations, which pass the throttle."""
 
 
-def paced_line(name: HandlerName) -> HandlerName:
-    """The name of a task's separate queue for jobs that wait for a turn under its limits."""
-    service, handler = name
-    return service, f"{handler}{_PACED}"
+class Line(NamedTuple):
+    """The name of one line."""
 
-
-def task_of_paced(name: HandlerName) -> HandlerName | None:
-    """The task of a `paced_line`. None for other lines."""
-    service, handler = name
-    task = handler.removesuffix(_PACED)
-    return None if task == handler or ":" in task else (service, task)
-
-
-def cancelled_line(name: HandlerName) -> HandlerName:
-    """The name of the handler's separate queue for cancelled invocations that pass the throttle."""
-    service, handler = name
-    return service, f"/{handler}"
-
-
-def is_cancelled_line(handler: str | None) -> bool:
-    """Whether this is the second part of a `cancelled_line`. No handler's name has a slash."""
-    return handler is not None and handler.startswith("/")
-
-
-def named_line(name: HandlerName, job_name: str) -> HandlerName:
-    """The name of the handler's separate queue for the jobs called `job_name`.
-
-    It is used if one handler runs several functions, as a queue of Django does. Jobs that wait for
-    other code keep their slots, and so block only their own queue.
-    """
-    service, handler = name
-    return service, f"{handler}:{job_name[:NAME_CHARACTERS_MAX]}"
+    service: str
+    handler: str
+    kind: LineKind = LineKind.NEW
+    job_name: str = ""
+    """Set if one handler runs several functions, as a queue of Django does. Jobs that wait for
+    other code keep their slots, and so block only the line of their own function."""
 
 
 class QueuedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -112,8 +91,8 @@ class _StoredRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 @dataclass(slots=True)
-class _Line:
-    """Invariant: the front is not empty."""
+class _Runs:
+    """The runs of one line. Invariant: the front is not empty."""
 
     number: int
     front: OrderedDict[RawInvocationId, QueuedRun] = field(
@@ -141,8 +120,8 @@ class RunQueue:
     def __init__(self, rows: QueueRows) -> None:
         """`rows` MUST have none of an earlier queue."""
         self._rows = rows
-        self._lines: dict[HandlerName, _Line] = {}
-        self._names: dict[int, HandlerName] = {}
+        self._lines: dict[Line, _Runs] = {}
+        self._names: dict[int, Line] = {}
         """The lines that have rows, by their numbers."""
         self._numbers = count()
         self.size = 0
@@ -153,14 +132,14 @@ class RunQueue:
 
     def size_of(self, service: str) -> int:
         """How many runs of this service wait."""
-        return sum(len(line) for name, line in self._lines.items() if name[0] == service)
+        return sum(len(line) for name, line in self._lines.items() if name.service == service)
 
-    def has(self, name: HandlerName) -> bool:
+    def has(self, name: Line) -> bool:
         """Whether a run of this handler waits."""
         return name in self._lines
 
-    def has_room_for(self, name: HandlerName) -> bool:
-        """Whether this `named_line` exists already, or the limit of lines allows one more."""
+    def has_room_for(self, name: Line) -> bool:
+        """Whether this line exists already, or the limit of lines allows one more."""
         return name in self._lines or len(self._lines) < NAMED_LINES_MAX
 
     def find(self, invocation: RawInvocationId) -> QueuedRun | None:
@@ -170,7 +149,7 @@ class RunQueue:
         stored = self._read(invocation)
         return stored and stored.run
 
-    def line_of(self, invocation: RawInvocationId) -> HandlerName | None:
+    def line_of(self, invocation: RawInvocationId) -> Line | None:
         """The line in which the invocation waits."""
         if (name := self._front_with(invocation)) is not None:
             return name
@@ -183,13 +162,13 @@ class RunQueue:
         That time is the oldest of the front. A new leader queues runs by their random ids, so it
         is a good estimate then, too.
         """
-        for (service, _), line in self._lines.items():
-            yield service, len(line), min(run.since_ms for run in line.front.values())
+        for name, line in self._lines.items():
+            yield name.service, len(line), min(run.since_ms for run in line.front.values())
 
-    def add(self, name: HandlerName, invocation: RawInvocationId, run: QueuedRun) -> None:
+    def add(self, name: Line, invocation: RawInvocationId, run: QueuedRun) -> None:
         """Append a run to the line of its handler."""
         if (line := self._lines.get(name)) is None:
-            line = self._lines[name] = _Line(next(self._numbers))
+            line = self._lines[name] = _Runs(next(self._numbers))
         assert invocation not in line.front, "an invocation waits only once"
         self.size += 1
         if not line.stored and len(line.front) < IN_MEMORY_MAX:
@@ -201,7 +180,7 @@ class RunQueue:
         self._names[line.number] = name
         line.stored += 1
 
-    def pop(self, name: HandlerName) -> tuple[RawInvocationId, QueuedRun]:
+    def pop(self, name: Line) -> tuple[RawInvocationId, QueuedRun]:
         """Take the next run of a handler, which MUST have one."""
         invocation = next(iter(self._lines[name].front))
         return invocation, self._take(name, invocation)
@@ -216,10 +195,10 @@ class RunQueue:
             self.size -= 1
         return stored is not None
 
-    def _front_with(self, invocation: RawInvocationId) -> HandlerName | None:
+    def _front_with(self, invocation: RawInvocationId) -> Line | None:
         return next((name for name, line in self._lines.items() if invocation in line.front), None)
 
-    def _take(self, name: HandlerName, invocation: RawInvocationId) -> QueuedRun:
+    def _take(self, name: Line, invocation: RawInvocationId) -> QueuedRun:
         line = self._lines[name]
         if line.stored and len(line.front) == 1:  # First, so that a failed read loses no run.
             self._fill(line)
@@ -229,7 +208,7 @@ class RunQueue:
         self.size -= 1
         return run
 
-    def _fill(self, line: _Line) -> None:
+    def _fill(self, line: _Runs) -> None:
         start = _BY_POSITION + _POSITION.pack(line.number, line.read_to)
         end = successor(_BY_POSITION + line.number.to_bytes(8))
         for _, row in self._rows.scan(start, end, rows_max=min(line.stored, IN_MEMORY_MAX)):

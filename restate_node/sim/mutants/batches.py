@@ -30,7 +30,7 @@ def stop_frees_key(*_: object) -> None:
     """The key of a stopped call goes to the next call of the same stop (O3)."""
 
 
-@mutant(Scheduler, "reserve")
+@mutant(Scheduler, "is_awaited")
 def stop_frees_slot(*_: object) -> None:
     """The slot of a stopped call goes to the next call of the same stop (O3)."""
 

@@ -31,6 +31,8 @@ RATE_LIMITED: Final = "rate limit `"
 CONCURRENCY_LIMITED: Final = "limit `"
 HELD_BY_LIMIT: Final = (THROTTLED, RATE_LIMITED, CONCURRENCY_LIMITED)
 """How that column begins while a limit holds an invocation back, even if its attempt is due."""
+POSTPONEMENT: Final = "the end of its postponement: "
+"""How that column begins while the stop of its caller keeps a call from beginning."""
 
 JOURNAL_MISMATCH: Final = 570
 """The SDK found that the journal does not match its code."""

@@ -81,7 +81,11 @@ class BackingOff(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """The number of consecutive failures without progress."""
 
 
-RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff
+class Postponed(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """No attempt of a postponed call has begun, so it frees its key and slots. Since format 14."""
+
+
+RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff | Postponed
 
 
 class JournalEvent(msgspec.Struct, frozen=True, array_like=True):

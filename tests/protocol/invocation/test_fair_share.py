@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
+from restate_node.protocol.invocation.run_queue import Line
 
 
 def filled(shares: FairShareLimiter, holder: SlotOwner, *, is_only_service: bool = False) -> int:
@@ -53,7 +54,7 @@ def test_a_backlog_leaves_slots_to_the_other_handlers() -> None:
     """
     shares, taken = FairShareLimiter(24_000), []
     for handler in ("mail", "reset", "export"):
-        before, holder = shares.taken, SlotOwner("Jobs", "dp_1", handler)
+        before, holder = shares.taken, SlotOwner("Jobs", "dp_1", Line("Jobs", handler))
         while shares.may_take(holder, is_only_service=False):
             shares.take(holder)
         taken.append(shares.taken - before)

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from restate_node.protocol.invocation import run_queue
-from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
+from restate_node.protocol.invocation.run_queue import Line, QueuedRun, RunQueue
 from restate_node.types.execution.invocations import raw_id
 
 
@@ -33,12 +33,12 @@ def queue_of(services: str, rows: Rows | None = None) -> RunQueue:
     """Run n is of the service with the nth letter, and waits since the time n."""
     queue = RunQueue(rows or Rows())
     for number, service in enumerate(services):
-        queue.add((service, "h"), raw_id(1, number), QueuedRun(1, number))
+        queue.add(Line(service, "h"), raw_id(1, number), QueuedRun(1, number))
     return queue
 
 
 def drained(queue: RunQueue, service: str = "a") -> list[int]:
-    return [queue.pop((service, "h"))[1].since_ms for _ in range(queue.size_of(service))]
+    return [queue.pop(Line(service, "h"))[1].since_ms for _ in range(queue.size_of(service))]
 
 
 def test_each_service_has_a_line() -> None:
@@ -61,7 +61,7 @@ def test_the_age_does_not_depend_on_the_order() -> None:
     """Goal: a new leader reports the age of a backlog, too. How: the oldest run comes last."""
     queue = queue_of("")
     for since_ms in (7, 9, 2):
-        queue.add(("a", "h"), raw_id(1, since_ms), QueuedRun(1, since_ms))
+        queue.add(Line("a", "h"), raw_id(1, since_ms), QueuedRun(1, since_ms))
     assert list(queue.services()) == [("a", 3, 2)]
 
 
@@ -70,7 +70,7 @@ def test_the_rows_continue_the_front(monkeypatch, seed: int) -> None:
     """Goal: lines with rows behave like lists, and leave no row. How: random operations."""
     monkeypatch.setattr(run_queue, "IN_MEMORY_MAX", 3)
     rng, rows = Random(seed), Rows()
-    queue, lines = RunQueue(rows), {("a", "h"): list[int](), ("b", "h"): list[int]()}
+    queue, lines = RunQueue(rows), {Line("a", "h"): list[int](), Line("b", "h"): list[int]()}
     for number in range(400):
         name, line = rng.choice(list(lines.items()))
         if not line or rng.random() < 0.55:
@@ -87,7 +87,7 @@ def test_the_rows_continue_the_front(monkeypatch, seed: int) -> None:
             )
             assert [queue.remove(invocation), queue.remove(invocation)] == [True, False]
         assert queue.size == sum(map(len, lines.values()))
-    assert [drained(queue, service) for service, _ in lines] == list(lines.values())
+    assert [drained(queue, name.service) for name in lines] == list(lines.values())
     assert (rows.rows, queue.has_rows) == ({}, False)
 
 

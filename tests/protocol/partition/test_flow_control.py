@@ -13,7 +13,9 @@ from restate_node.protocol.partition.effects import RunInvocation
 from restate_node.protocol.partition.flow.scheduler import STEPS_MAX, queue_of
 from restate_node.protocol.partition.flow.wait_reasons import waits_for
 from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
 from restate_node.types import wal
+from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text, raw_id
 from restate_node.types.execution.progress import BackingOff, Completed, Paused
 from restate_node.types.execution.rules import Limits, Rate
@@ -94,6 +96,28 @@ def test_calls_that_have_begun_continue_first() -> None:
     scope.order(ControlAction.RESUME, c)
     for call in (running, a, b, c, new, failed):
         assert scope.started[-1] == call
+        scope.finish(call)
+
+
+def test_further_attempts_and_new_calls_take_turns() -> None:
+    """Goal: a failed attempt does not wait behind the backlog, and failing calls starve nobody."""
+    scope = Scope()
+    scope.rows.write([tables.write_format(scope.partition.id, Format.FOURTEENTH)])
+    scope.rule("s", 1)
+    a, b, c, running, *new = (scope.add() for _ in range(8))
+    for call in (a, b, c):
+        scope.report(call, end=BackingOff(scope.now_ms + 5000, 1, 1))
+    scope.wait(5000)
+    scope.finish(running)
+    for place, call in enumerate((new[0], b, c, *new[1:])):
+        assert scope.why(call) == f"limit `s`: 1 of 1 run, {place} before it"
+    for call in (a, new[0], b, new[1]):
+        assert scope.started[-1] == call
+        scope.finish(call)
+    for call in new[2:]:  # Even a call that fails at once leaves each second start to the others.
+        scope.report(c, end=BackingOff(scope.now_ms, 1, 1))
+        scope.wait()
+        assert scope.started[-2:] == [c, call]
         scope.finish(call)
 
 

@@ -10,19 +10,24 @@ from typing import Final
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.lifecycle import pass_key_on
 from restate_node.protocol.partition.invocations.reservations import SINGLE_REQUESTS
+from restate_node.protocol.partition.rows.queue_table import read_lock
 from restate_node.protocol.partition.rows.reservation_table import (
+    CountedSlots,
+    HeldQueue,
     Reservation,
-    ReservedSlots,
     read_reservation,
     reserved,
     write_reservation,
 )
 from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.timers import TimerKind
 
 PERIOD_MS: Final = 1000
 SINGLE_RENEWALS_MAX: Final = 10
-"""The most periods for `SINGLE_REQUESTS`. Any other stop has a last call, but these may go on."""
+RENEWALS_MAX: Final = 60
+"""The most periods for `SINGLE_REQUESTS`, and for other stops. Stops share their reservations, so a
+steady stream of them could otherwise block a queue."""
 RELEASED_MAX: Final = 32
 """The most keys and counters that one record releases. All replicas MUST use the same value."""
 
@@ -32,22 +37,29 @@ def renew_or_release(context: ApplyContext, timer: Timer) -> None:
     identity = timer.invocation
     found = read_reservation(context.rows, identity)
     assert found is not None, "a reservation has one timer, and ends with it"
-    is_overdue = found.stop == SINGLE_REQUESTS and found.renewals >= SINGLE_RENEWALS_MAX
-    if found.has_progressed and not is_overdue:
+    if found.has_progressed and not _is_overdue(context, found):
         context.put(write_reservation(identity, Reservation(found.stop, False, found.renewals + 1)))
         _set_next(context, timer, PERIOD_MS)
         return
     portion = reserved(context.rows, identity, RELEASED_MAX)
     for removal, what in portion:
         context.put(removal)
-        if isinstance(what, ReservedSlots):
+        if isinstance(what, CountedSlots):
             context.flow.release(what.counter, what.count)
-        else:
+        elif isinstance(what, HeldQueue):
+            context.flow.reconsider(what.key)
+        elif what is not None and read_lock(context.rows, what) == identity:
             pass_key_on(context, what)
     if len(portion) == RELEASED_MAX:
         _set_next(context, timer, 0)
     else:
         context.put(write_reservation(identity, None))
+
+
+def _is_overdue(context: ApplyContext, reservation: Reservation) -> bool:
+    if reservation.stop == SINGLE_REQUESTS:
+        return reservation.renewals >= SINGLE_RENEWALS_MAX
+    return reservation.renewals >= RENEWALS_MAX and context.has(Feature.OWN_CALLS)
 
 
 def _set_next(context: ApplyContext, fired: Timer, after_ms: int) -> None:

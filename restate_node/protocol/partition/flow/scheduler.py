@@ -1,7 +1,8 @@
 """Decides which waiting invocation of a scope starts next: round robin on each level of a `tree`.
 
     a ticket   is in its queue's wait list     while it waits for slots
-    a queue    is in its counter's wait list   while its own list is not empty, unless it is paused
+    a queue    is in its counter's wait list   while its own list is not empty, unless it is paused,
+                                               or a reservation holds its first ticket back
     a counter  is in its parent's wait list    while its own list is not empty, and it has room
 
 So the first rows of the lists lead from the root to an invocation that may start. Each row on that
@@ -18,8 +19,9 @@ in an outbox or for the log. Many of them then arrive at once, with times that a
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 from restate_node.protocol.partition.effects import Effect, RulesApplied, SlotAwaited, TimerSet
 from restate_node.protocol.partition.flow.rule_table import find_rule
@@ -61,6 +63,9 @@ TICK_MS: Final = SLACK_MS // 2
 ROOT_ID: Final = RawInvocationId(bytes(RAW_ID_BYTES))
 _TIMER_NUMBERS: Final = 1 << 32
 
+IsHeld: TypeAlias = Callable[[RawInvocationId, bytes, int], bool]
+"""Whether an invocation must leave the free slots to others: see `reservations.holds_queue`."""
+
 
 def queue_of(invocation: RawInvocationId, target: Target, limit_key: str | None) -> Queue:
     """Build the empty flow control queue to which an invocation with a scope belongs."""
@@ -78,7 +83,10 @@ class Scheduler:
     Call `admit` last: it writes the rows.
     """
 
-    def __init__(self, rows: Transaction, now_ms: int, effects: list[Effect]) -> None:
+    def __init__(
+        self, rows: Transaction, now_ms: int, effects: list[Effect], *, has_retry_turns: bool
+    ) -> None:
+        self._has_retry_turns = has_retry_turns
         self._rows = rows
         self._now_ms = now_ms
         self._effects = effects
@@ -110,28 +118,35 @@ class Scheduler:
         """Change the phase of an invocation. None removes its ticket."""
         ticket = self.ticket(invocation)
         former = ticket.phase
-        if phase is former:
-            return
         queue = self._tree.get(Queue, ticket.queue)
+        if phase is former:
+            self._update_queue(queue)  # A cancellation exempts the ticket from a reservation.
+            return
         _tally(queue, ticket, phase, self._now_ms)
         self._set_due(ticket, due_ms)
         ticket.phase = phase
         if phase not in (Phase.IN_LINE, Phase.RUNNING):
             ticket.backoff = None
         if phase is Phase.IN_LINE:
-            self._join(queue, ticket, has_returned=former in (Phase.SUSPENDED, Phase.PAUSED))
+            is_retry = former is Phase.BACKING_OFF and self._has_retry_turns
+            has_returned = is_retry or former in (Phase.SUSPENDED, Phase.PAUSED)
+            self._join(queue, ticket, has_returned=has_returned)
         else:
             self._leave(queue, ticket)
         self._update_queue(queue, slots=(phase is Phase.RUNNING) - (former is Phase.RUNNING))
 
+    def is_awaited(self, invocation: RawInvocationId) -> bool:
+        """Whether any call waits for a slot in the scope of this invocation."""
+        return self._counters_of(invocation)[0].waiting_queues > 0
+
     def reserve(self, invocation: RawInvocationId) -> bytes | None:
-        """Count the slots of a running invocation once more, so that they stay taken after it.
+        """Count the slots of a running invocation once more, as a reservation of format 13 does.
 
         Returns the counter to `release`. If nothing waits in the scope, returns None instead.
         """
-        counters = self._tree.counters(self._tree.get(Queue, self.ticket(invocation).queue))
-        if not counters[0].waiting_queues:
+        if not self.is_awaited(invocation):
             return None
+        counters = self._counters_of(invocation)
         for counter in counters:
             counter.running += 1
         return counters[-1].key
@@ -142,6 +157,11 @@ class Scheduler:
         for counter in counters:
             counter.running -= slots
         self._update(counters)
+
+    def reconsider(self, queue_key: bytes) -> None:
+        """Let a queue that was held back wait for slots again, if it still exists."""
+        if (queue := self._tree.find(Queue, queue_key)) is not None:
+            self._update_queue(queue)
 
     def pause(self, queue_id: bytes, is_paused: bool) -> None:
         """Pause or resume a queue, if it exists."""
@@ -169,7 +189,7 @@ class Scheduler:
         if self._root.review_from is not None:
             self._review(self._root.review_from)
 
-    def admit(self) -> list[RawInvocationId]:
+    def admit(self, is_held: IsHeld | None = None) -> list[RawInvocationId]:
         """Give free concurrency slots to waiting invocations, and write the changed rows.
 
         Returns the invocations that got slots. The caller MUST start them.
@@ -182,7 +202,12 @@ class Scheduler:
             if not self._is_timer and any(self._limits(counter).rate for counter in counters):
                 break
             self._update(counters)  # A limit may be lower than when they joined their lists.
-            if all(counter.is_in_line for counter in counters):
+            if not all(counter.is_in_line for counter in counters):
+                continue
+            free_slots = self._free_slots(counters)
+            if is_held and free_slots and is_held(ticket.id, queue.key, free_slots):
+                self._update_queue(queue, is_held=True)
+            else:
                 self._start(counters, queue, ticket)
                 admitted.append(ticket.id)
         if not root.has_timer and (root.first or root.review_from):
@@ -200,7 +225,8 @@ class Scheduler:
         """Put an invocation's ticket in the wait list of its queue.
 
         An invocation that has run before is older than those that have not begun, so it goes ahead
-        of them. Otherwise all calls of a long queue would begin before the first one ends.
+        of them. Otherwise all calls of a long queue would begin before the first one ends, and one
+        failed attempt would cost the time of the whole queue.
         """
         self._tree.insert(queue, ticket, after=queue.last_returned if has_returned else queue.last)
         ticket.has_returned = has_returned
@@ -216,6 +242,22 @@ class Scheduler:
         queue.returned.left += ticket.has_returned
         ticket.has_returned = False
         self._tree.set_in_line(queue, ticket, False)
+
+    def _give_turn_to_new_call(self, queue: Queue, number: int) -> None:
+        """Move the first call that has not begun to the place that a further attempt has just left.
+        So both kinds take turns, and calls that keep failing starve nobody.
+        """
+        if (key := self._tree.following(queue, queue.last_returned)) is None:
+            return
+        ticket = self._tree.get(QueueEntry, key)
+        self._tree.set_in_line(queue, ticket, False)
+        self._tree.insert(queue, ticket, after=None)
+        ticket.has_returned, ticket.number = True, number
+        queue.returned.left -= 1
+        queue.last_returned = queue.last_returned or key
+
+    def _counters_of(self, invocation: RawInvocationId) -> list[Counter]:
+        return self._tree.counters(self._tree.get(Queue, self.ticket(invocation).queue))
 
     def _first_in_line(self) -> tuple[list[Counter], Queue, QueueEntry]:
         counters: list[Counter] = []
@@ -236,18 +278,22 @@ class Scheduler:
         for counter in counters:
             if (rate := self._limits(counter).rate) is not None:
                 counter.bucket = (counter.bucket or TokenBucket(rate)).take(self._now_ms)
+        is_retry = ticket.has_returned and ticket.backoff is not None
         self.move(ticket.id, Phase.RUNNING)
+        if is_retry:
+            self._give_turn_to_new_call(queue, ticket.number)
         for parent, row in zip((self._root, *counters), (*counters, queue), strict=True):
             if row.behind is not None:
                 self._tree.set_in_line(parent, row, False)
                 self._tree.set_in_line(parent, row, True)
 
-    def _update_queue(self, queue: Queue, slots: int = 0) -> None:
+    def _update_queue(self, queue: Queue, slots: int = 0, *, is_held: bool = False) -> None:
         """Add a queue to its counter's wait list or remove it, and update the counters.
 
         `slots` is the number of concurrency slots that the queue has taken, or negative if freed.
+        A queue that `is_held` stays out of the list until its next update.
         """
-        is_waiting = queue.first is not None and not queue.is_paused
+        is_waiting = queue.first is not None and not (queue.is_paused or is_held)
         if is_waiting == queue.is_in_line and not slots:
             return
         counters = self._tree.counters(queue)
@@ -284,6 +330,11 @@ class Scheduler:
         if counter.key not in self._rules:
             self._rules[counter.key] = find_rule(self._rows, counter.path).limits
         return self._rules[counter.key]
+
+    def _free_slots(self, counters: list[Counter]) -> int | None:
+        """The fewest free slots of these counters. None if none has a concurrency limit."""
+        limits = ((self._limits(counter).concurrency, counter.running) for counter in counters)
+        return min((most - taken for most, taken in limits if most is not None), default=None)
 
     def _has_room(self, counter: Counter) -> bool:
         return not counter.is_throttled and not counter.is_full(self._limits(counter))

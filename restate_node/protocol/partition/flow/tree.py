@@ -143,7 +143,8 @@ class Queue(TreeNode):
     end_to_end_ms: int = 0
     """The total duration of the invocations that have finished."""
     returned: PhaseStatistics = msgspec.field(default_factory=PhaseStatistics)
-    """The front of its wait list: tickets that have returned from a suspension or a pause."""
+    """The front of its wait list: tickets that have returned from a suspension, a pause or a
+    back-off."""
     last_returned: bytes | None = None
 
     @property
@@ -167,8 +168,7 @@ class QueueEntry(TreeNode):
     commands: int = 0
     """Commands in the journal at the back-off. More mean that the invocation has made progress."""
     has_returned: bool = False
-    """Whether the ticket has returned from a suspension or a pause, and so is in the front of the
-    wait list."""
+    """Whether the ticket is in the front of the wait list, as after a suspension."""
 
     @property
     def is_needed(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from typing import Final
 
 import msgspec
 
@@ -16,16 +17,19 @@ from restate_node.protocol.partition.flow.tree import (
     QueueTree,
     row_id,
 )
+from restate_node.protocol.partition.invocations.inboxes import line_before
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.queue_table import read_lock
 from restate_node.protocol.partition.rows.reservation_table import is_reservation
-from restate_node.protocol.partition.rows.tables import TableReader
-from restate_node.types.execution.attempts import CONCURRENCY_LIMITED, RATE_LIMITED
+from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
+from restate_node.types.execution.attempts import CONCURRENCY_LIMITED, POSTPONEMENT, RATE_LIMITED
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import Limits, queue_id_text
 from restate_node.types.partition_keys import partition_key_of_scope
+
+_RESERVED: Final = "it is reserved until a cancellation or kill has reached all its calls"
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
@@ -81,21 +85,36 @@ def waits_for(
     """
     match record.stage:
         case Stage.SCHEDULED:
-            return "its start time"
+            return "its start time" if record.outermost_caller is None else postponement(record)
         case Stage.SUSPENDED:
             return "a timer, a call or a signal"
         case Stage.PAUSED:
             return "an operator to resume it"
         case Stage.INBOXED if record.inbox_number is not None:
             owner = owner_of(invocation, record)
-            holder = read_lock(tables, owner)
-            assert holder is not None, "an inbox is empty while its key is free"
-            name = "a kill or cancellation" if is_reservation(holder) else id_text(holder)
-            return f"object `{owner.service}/{owner.key}`: {name} holds it"
+            cause = _at_object(tables, invocation, record, owner)
+            return f"object `{owner.service}/{owner.key}`: {cause}"
         case Stage.INBOXED | Stage.READY:
             return _in_queue(tables, invocation)
         case Stage.INVOKED | Stage.COMPLETED:
             return None
+
+
+def postponement(record: InvocationRecord) -> str:
+    """Describe the wait of a postponed call, as the words after "waits for"."""
+    assert record.caller is not None, "only the call of a handler is postponed"
+    caller = id_text(record.caller.invocation)
+    return f"{POSTPONEMENT}its caller {caller} is being cancelled or killed"
+
+
+def _at_object(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
+) -> str:
+    if (earlier := line_before(tables, invocation, record, owner)) is not None:
+        return f"its caller's earlier call {id_text(earlier)} was postponed, and goes first"
+    holder = read_lock(tables, owner)
+    assert holder is not None, "an inbox is empty while its key is free"
+    return _RESERVED if is_reservation(holder) else f"{id_text(holder)} holds it"
 
 
 def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
@@ -107,7 +126,8 @@ def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
     if queue.is_paused:
         cause = f"paused queue {queue_id_text(queue.id)}"
     else:
-        cause = bottleneck_of(tables, queue) or "its turn"
+        otherwise = "its turn" if queue.is_in_line else f"a slot: {_RESERVED}"
+        cause = bottleneck_of(tables, queue) or otherwise
     return f"{cause}, {_ahead(tree, queue, ticket)} before it"
 
 

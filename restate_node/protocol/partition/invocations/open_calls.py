@@ -5,7 +5,8 @@
     its handler ends  ─▶ the calls that it has not cancelled go on
 
 An SDK may need minutes to cancel its calls, or the handler may have no worker. The calls are not
-ended in its place, because a handler may choose to let them run.
+ended in its place, because a handler may choose to let them run. Meanwhile they hold no key and no
+slot, so other callers do not wait for them.
 
 The messages for different partitions can overtake each other. `reservations` bridges that time.
 """
@@ -16,21 +17,33 @@ from collections.abc import Callable
 from typing import Final
 
 from restate_node.protocol.partition.apply_context import ApplyContext
-from restate_node.protocol.partition.effects import PostponeRun
-from restate_node.protocol.partition.invocations.lifecycle import move
-from restate_node.protocol.partition.invocations.stages import Phase, Stage
+from restate_node.protocol.partition.effects import PostponeRun, StopRun
+from restate_node.protocol.partition.invocations.lifecycle import (
+    delay,
+    enqueue,
+    offer_key,
+    owner_of,
+)
+from restate_node.protocol.partition.invocations.reservations import (
+    OF_CALLER,
+    note_postponement,
+    reserve_key,
+    reserve_slot,
+)
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     RetriedRecord,
     read_invocation,
     write_invocation,
+    write_running,
 )
 from restate_node.protocol.partition.rows.journal_table import (
     has_cancel_signal,
     journal_of,
     read_notification,
 )
-from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
@@ -39,7 +52,6 @@ from restate_node.types.execution.journal import (
     SignalIndex,
 )
 from restate_node.types.execution.journal_commands import Call, SendSignal
-from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Command, PostponeCall
 
 SENT_AT_ONCE_MAX: Final = 32
@@ -78,7 +90,7 @@ def postpone_calls(
 
 
 def end_postponements(context: ApplyContext, caller: RawInvocationId) -> None:
-    """Release the calls that a cancelled handler has left, since they may hold an object's key."""
+    """Release the calls that a cancelled handler has left, since later calls wait for them."""
     entries = (row.entry for row in journal_of(context.rows, caller))
     signals = (one for one in entries if one.kind == MessageType.SEND_SIGNAL_COMMAND)
     cancelled = {
@@ -94,45 +106,63 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
     """Let a call begin later, if it has stored nothing yet, and only this caller waits for it."""
     invocation = command.invocation
     record = read_invocation(context.rows, invocation)
-    if record is None or record.stage in (Stage.SCHEDULED, Stage.COMPLETED):
+    if record is None or record.stage is Stage.COMPLETED:
         return
     if record.caller is None or record.caller.invocation != command.caller:
         return
     if not command.after_ms:
         _end_postponement(context, invocation, record)
         return
-    if record.waiters:
+    if record.waiters or record.stage is Stage.SCHEDULED:
         return
     if record.entries > 1:
         # After a cancellation, its calls may undo work.
         if command.is_deep and not has_cancel_signal(context.rows, invocation):
             postpone_calls(context, invocation, record, is_deep=True, after_ms=command.after_ms)
         return
-    at_ms = context.now_ms + command.after_ms
-    if record.stage is Stage.INBOXED and not record.target.kind.is_exclusive:
-        times = {"start_at_ms": at_ms, "scheduled_at_ms": context.now_ms}
-        move(context, invocation, record, Stage.SCHEDULED, Phase.DELAYED, at_ms, **times)
-        context.set_timer(Timer(at_ms, TimerKind.START, invocation))
+    record = record.with_(start_at_ms=context.now_ms + command.after_ms)
+    is_exclusive, frees_key = record.target.kind.is_exclusive, context.has(Feature.OWN_CALLS)
+    if frees_key:
+        note_postponement(context, invocation, record)
+    waits_for_slot = record.stage is Stage.INBOXED and record.inbox_number is None
+    if waits_for_slot and (frees_key or not is_exclusive):
+        give_way(context, invocation, record)
         return
-    # The calls of an object keep their order, and only the leader knows whether an invoked call has
-    # begun. So these keep their stage, and each leader looks at `postponed_until`.
-    context.put(write_invocation(invocation, record.with_(start_at_ms=at_ms)))
+    # A call in an inbox stays there until its turn (`inboxes`). Only the leader knows whether an
+    # invoked call has begun. If it has not, the leader reports `Postponed`.
+    context.put(write_invocation(invocation, record))
     context.effects.append(PostponeRun(invocation))
+    if record.inbox_number is not None:
+        offer_key(context, invocation, owner_of(invocation, record))
+
+
+def give_way(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    """Let a postponed call that has not begun wait for its time, without its key and its slots."""
+    if record.stage is Stage.INVOKED:
+        context.put(write_running(invocation, False))
+        context.effects.append(StopRun(invocation))
+        record = record.with_(run=record.run + 1)
+        if record.target.scope:
+            reserve_slot(context, invocation, record, OF_CALLER)
+    delay(context, invocation, record)
+    if record.target.kind.is_exclusive:
+        owner = owner_of(invocation, record)
+        reserve_key(context, invocation, record, owner, OF_CALLER)
+        offer_key(context, invocation, owner)
 
 
 def _end_postponement(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
-    if postponed_until(record) > context.now_ms:
+    if record.stage is Stage.SCHEDULED:
+        # The later calls of its caller wait for the call of an object. Others block nobody.
+        if record.target.kind.is_exclusive and record.outermost_caller is not None:
+            enqueue(context, invocation, record)
+    elif record.is_postponed(context.now_ms):
         context.put(write_invocation(invocation, record.with_(start_at_ms=context.now_ms)))
         context.effects.append(PostponeRun(invocation))
     elif record.commands > 1 and not has_cancel_signal(context.rows, invocation):
         end_postponements(context, invocation)
-
-
-def postponed_until(record: InvocationRecord) -> int:
-    """The time before which no attempt of an invoked call may begin. A cancellation lifts it."""
-    return record.start_at_ms or 0 if record.entries == 1 and not record.events else 0
 
 
 def open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:

@@ -6,12 +6,21 @@ SDKs cancel their oldest call first, and Restate's CLI sends one request for eac
 
     a stopped call frees its key or slot ─▶ others wait? ─▶ reserved
                                                             │ a whole period passes in which the
-                                                            ▼ stop reaches no call of that key
-                                                          released                   or scope
+                                                            ▼ stop reaches no further call
+                                                          released
 
-Each stop has a number, which its messages carry down a chain of calls. So other stops do not
-prolong a reservation, and a steady stream of cancellations cannot block a queue. Requests for
-single invocations cannot be told apart, and share the number `SINGLE_REQUESTS`.
+A reservation holds back only the calls that may belong to the stop. Any other call takes the key or
+the slot at once:
+
+    the stop                             holds back the calls with the stopped call's
+    of a caller                          outermost caller
+    a batch of several invocations       sender: its limit key, and the handler that has made it
+    a request for a single invocation    outermost caller, or if there is none, its sender
+    a batch of one invocation            (nothing, but the stop of that caller follows)
+
+Each stop has a number, which its messages carry down a chain of calls. Requests for single
+invocations cannot be told apart, and share the number `SINGLE_REQUESTS`. Format 13 has one
+reservation for each number instead, which holds back all calls.
 
 A handler that cancels a call without being cancelled itself makes no stop: the next call may be the
 one that it has made room for.
@@ -22,67 +31,45 @@ slots of nodes and workers are no rows: the leader reserves those (`ReserveSlot`
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
-from restate_node.protocol.partition.rows.journal_table import read_stop
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.journal_table import has_cancel_signal, read_stop
 from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock, write_lock
 from restate_node.protocol.partition.rows.reservation_table import (
     Reservation,
+    has_key,
+    read_freed_slots,
     read_reservation,
     reservation_id,
+    with_counted_slot,
+    with_freed_slot,
     with_key,
-    with_slot,
+    with_queue,
     write_reservation,
 )
 from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.batches import BULK_STOPS
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.timers import TimerKind
+from restate_node.types.texts.textual_ids import digest_of
 
 SINGLE_REQUESTS: Final = 0
-_OF_CALLER: Final = 1 << 63
+OF_CALLER: Final = 1 << 63
 """Sets the stops of callers apart from those of batches, whose numbers are shorter."""
 
 
-def stop_of_callees(stop: int, caller: InvocationRecord) -> int:
+def stop_of_callees(context: ApplyContext, stop: int, caller: InvocationRecord) -> int:
     """The stop that a stopped invocation passes on to its calls."""
-    return caller.random_seed | _OF_CALLER if stop == SINGLE_REQUESTS else stop
-
-
-def note_progress(
-    context: ApplyContext, invocation: RawInvocationId, stop: int, *, has_begun: bool = True
-) -> None:
-    """Prolong the stop's reservation, if it has one for the key or the scope of this invocation.
-
-    Single requests for calls that have begun are everyday events, as from a stop button. They must
-    not keep each other's slots idle.
-    """
-    if stop == SINGLE_REQUESTS and has_begun:
-        return
-    identity = reservation_id(invocation, stop)
-    found = read_reservation(context.rows, identity)
-    if found is not None and not found.has_progressed:
-        context.put(write_reservation(identity, replace(found, has_progressed=True)))
-
-
-def reserve_key(
-    context: ApplyContext, invocation: RawInvocationId, owner: StateOwner, stop: int
-) -> None:
-    """Take the key of an invocation that is about to end, if it holds one for which others wait."""
-    if read_lock(context.rows, owner) == invocation and first_waiting(context.rows, owner):
-        identity = _open(context, invocation, stop)
-        context.put(write_lock(owner, identity), with_key(identity, owner))
-
-
-def reserve_slot(context: ApplyContext, invocation: RawInvocationId, stop: int) -> None:
-    """Take the slots of a running invocation that is about to free them, if others wait."""
-    if (counter := context.flow.reserve(invocation)) is not None:
-        context.put(with_slot(context.rows, _open(context, invocation, stop), counter))
+    is_of_one = stop < BULK_STOPS.start and context.has(Feature.OWN_CALLS)
+    return caller.random_seed | OF_CALLER if stop == SINGLE_REQUESTS or is_of_one else stop
 
 
 def stop_of_run(
@@ -99,13 +86,145 @@ def stop_of_run(
     return cancelled.stop if cancelled is not None and cancelled.run == record.run else None
 
 
-def _open(context: ApplyContext, invocation: RawInvocationId, stop: int) -> RawInvocationId:
-    identity = reservation_id(invocation, stop)
-    if read_reservation(context.rows, identity) is not None:
-        note_progress(context, invocation, stop)
-        return identity
-    context.put(write_reservation(identity, Reservation(stop)))
-    # A message has the time at which another partition has sent it, maybe long ago. So the first
-    # timer is due at once, and the period begins with the time of its record.
-    context.set_timer(Timer(0, TimerKind.RELEASE, identity))
-    return identity
+# ---------------------------------------------------------------- whose calls
+
+
+def reservation_of(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
+) -> RawInvocationId | None:
+    """The id under which a stop reserves what this call frees. None if it reserves nothing."""
+    if not context.has(Feature.OWN_CALLS):
+        return reservation_id(invocation, stop)
+    if stop in BULK_STOPS:
+        return _of_sender(invocation, record)
+    if stop == SINGLE_REQUESTS:
+        return next(_applying_to(invocation, record))
+    return next(_applying_to(invocation, record)) if stop & OF_CALLER else None
+
+
+def _applying_to(
+    invocation: RawInvocationId, record: InvocationRecord
+) -> Iterator[RawInvocationId]:
+    """The ids of the reservations that would hold this call back, the narrower one first."""
+    if (outermost := record.outermost_caller) is not None:
+        yield _named(invocation, outermost)
+    yield _of_sender(invocation, record)
+
+
+def _of_sender(invocation: RawInvocationId, record: InvocationRecord) -> RawInvocationId:
+    sender = record.caller and record.caller.target
+    names = record.limit_key or "", *((sender.service, sender.handler) if sender else ())
+    return _named(invocation, *(name.encode() for name in names))
+
+
+def _named(invocation: RawInvocationId, *names: bytes) -> RawInvocationId:
+    return reservation_id(invocation, digest_of(*names) >> 64)
+
+
+def holding_key(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
+) -> RawInvocationId | None:
+    """The reservation that keeps the free key of its object from this call, if any."""
+    applying = _applying_to(invocation, record)
+    return next((one for one in applying if has_key(context.rows, one, owner)), None)
+
+
+def holds_queue(
+    context: ApplyContext, invocation: RawInvocationId, queue_key: bytes, free_slots: int
+) -> bool:
+    """Whether all free slots are kept from the first call of a queue. If so, the reservation notes
+    the queue, and its release lets the queue go on.
+    """
+    record = read_invocation(context.rows, invocation)
+    assert record is not None, "an invocation that waits in a queue exists"
+    for identity in _applying_to(invocation, record):
+        # The stop has reached a cancelled call, which needs the slot to undo its work.
+        is_short = read_freed_slots(context.rows, identity) >= free_slots
+        if is_short and not has_cancel_signal(context.rows, invocation):
+            context.put(with_queue(identity, queue_key))
+            return True
+    return False
+
+
+# ---------------------------------------------------------------- reserving
+
+
+def reserve_key(
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    owner: StateOwner,
+    stop: int,
+) -> None:
+    """Take the key of an invocation that is about to free it, if others wait for that key."""
+    is_awaited = read_lock(context.rows, owner) == invocation and first_waiting(context.rows, owner)
+    if is_awaited and (identity := reservation_of(context, invocation, record, stop)):
+        _open(context, identity, stop)
+        context.put(write_lock(owner, identity), with_key(identity, owner))
+
+
+def reserve_slot(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
+) -> None:
+    """Reserve the slots of a running invocation that is about to free them, if others wait."""
+    if (identity := reservation_of(context, invocation, record, stop)) is None:
+        return
+    if not context.has(Feature.OWN_CALLS):
+        if (counter := context.flow.reserve(invocation)) is not None:
+            _open(context, identity, stop)
+            context.put(with_counted_slot(context.rows, identity, counter))
+    # The queues that the reservation holds back already do not count as waiting.
+    elif context.flow.is_awaited(invocation) or read_reservation(context.rows, identity):
+        _open(context, identity, stop)
+        context.put(with_freed_slot(context.rows, identity))
+
+
+def defer_key(context: ApplyContext, holder: RawInvocationId, owner: StateOwner) -> None:
+    """Keep an object's key under this new reservation, until a timer that is due at once."""
+    reservation = Reservation(SINGLE_REQUESTS, has_progressed=False)
+    context.put(write_reservation(holder, reservation))
+    context.put(write_lock(owner, holder), with_key(holder, owner))
+    context.set_timer(Timer(0, TimerKind.RELEASE, holder))
+
+
+def _open(context: ApplyContext, identity: RawInvocationId, stop: int) -> None:
+    if read_reservation(context.rows, identity) is None:
+        context.put(write_reservation(identity, Reservation(stop)))
+        # A message has the time at which another partition has sent it, maybe long ago. So the
+        # first timer is due at once, and the period begins with the time of its record.
+        context.set_timer(Timer(0, TimerKind.RELEASE, identity))
+    elif stop != SINGLE_REQUESTS:
+        _prolong(context, identity)
+
+
+# ---------------------------------------------------------------- prolonging
+
+
+def note_progress(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
+) -> None:
+    """Prolong the stop's reservation, because the stop has reached this call.
+
+    Single requests for calls that have begun are everyday events, as from a stop button. They must
+    not keep each other's slots idle. And a postponed call was reached by its postponement.
+    """
+    if stop == SINGLE_REQUESTS and record.has_begun:
+        return
+    if record.is_postponed(context.now_ms) and context.has(Feature.OWN_CALLS):
+        return
+    if (identity := reservation_of(context, invocation, record, stop)) is not None:
+        _prolong(context, identity)
+
+
+def note_postponement(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+) -> None:
+    """Prolong the reservations that apply to this call. Its postponement names no stop."""
+    for identity in _applying_to(invocation, record):
+        _prolong(context, identity)
+
+
+def _prolong(context: ApplyContext, identity: RawInvocationId) -> None:
+    found = read_reservation(context.rows, identity)
+    if found is not None and not found.has_progressed:
+        context.put(write_reservation(identity, replace(found, has_progressed=True)))

@@ -89,7 +89,7 @@ STAGES: Final = {
         ("ready", "running", "backing-off"),
         "running",
         (Phase.RUNNING,),
-        (_INVOKED, _SUSPENDED, _PAUSED, _READY, _COMPLETED),
+        (_SCHEDULED, _INVOKED, _SUSPENDED, _PAUSED, _READY, _COMPLETED),
     ),
     _SUSPENDED: StageSpec(
         "suspended",

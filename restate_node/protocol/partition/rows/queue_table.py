@@ -9,6 +9,12 @@
 A state patch has a row of its own because it may be large, and inboxes are read often. A release
 that does not know such patches finds no invocation at that position, and stops instead of dropping
 the patch.
+
+A caller with a postponed call has a line of its own at that key (`invocations.inboxes`). Since
+format 14:
+
+    il  Counter/k  caller    ─▶ inv D          the first of its calls, wherever that is now
+    il  Counter/k  caller 6  ─▶ inv E          a follower, under its number in the inbox
 """
 
 from __future__ import annotations
@@ -33,6 +39,7 @@ from restate_node.types.texts.decoding import UNDECODABLE
 LOCK: Final = b"lk"
 INBOX: Final = b"ib"
 STATE_PATCH: Final = b"sp"
+LINE: Final = b"il"
 
 _NUMBER: Final = struct.Struct(">Q")
 _NO_INVOCATION: Final = b""
@@ -106,6 +113,38 @@ def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> In
     end = successor(owner_prefix(INBOX, owner))
     for key, value in tables.scan(_key(INBOX, owner, after + 1), end, rows_max=1):
         return decode_waiting(key, value)
+    return None
+
+
+def read_line(
+    tables: TableReader, owner: StateOwner, caller: RawInvocationId
+) -> RawInvocationId | None:
+    """The first call in the caller's line at this key. None if the caller has no line."""
+    raw = tables.get(owner_prefix(LINE, owner) + caller)
+    return None if raw is None else RawInvocationId(raw)
+
+
+def write_line(
+    owner: StateOwner, caller: RawInvocationId, first: RawInvocationId | None
+) -> Mutation:
+    """Name the first call of the caller's line, or end the line with None."""
+    return Mutation(owner_prefix(LINE, owner) + caller, first)
+
+
+def write_follower(
+    owner: StateOwner, caller: RawInvocationId, number: int, invocation: RawInvocationId | None
+) -> Mutation:
+    """Add a call to the caller's line, or clear the position with None."""
+    return Mutation(owner_prefix(LINE, owner) + caller + _NUMBER.pack(number), invocation)
+
+
+def first_follower(
+    tables: TableReader, owner: StateOwner, caller: RawInvocationId
+) -> tuple[int, RawInvocationId] | None:
+    """The second call in the caller's line, with its number."""
+    prefix = owner_prefix(LINE, owner) + caller
+    for key, value in tables.scan(prefix + _NUMBER.pack(0), successor(prefix), rows_max=1):
+        return _NUMBER.unpack_from(key, len(prefix))[0], RawInvocationId(value)
     return None
 
 

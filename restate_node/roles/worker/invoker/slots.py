@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
-from restate_node.protocol.invocation.run_queue import HandlerName, is_cancelled_line
+from restate_node.protocol.invocation.run_queue import Line, LineKind
 from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
@@ -35,8 +35,8 @@ IDLE_JOBS_MAX: Final = 1024
 """The most jobs of a line that wait for a worker with a task and a slot. A job overflows to the
 previous version only after a second of that wait, so fewer would slow a deploy down."""
 
-OnFree: TypeAlias = Callable[[HandlerName], None]
-"""Starts a waiting run of that handler, if there still is one."""
+OnFree: TypeAlias = Callable[[Line], None]
+"""Starts a waiting run of that line, if there still is one."""
 
 
 class SlotPool:
@@ -60,9 +60,9 @@ class SlotPool:
         self.is_held = is_held or Watch(False)
         self.shares = FairShareLimiter(running_max)
         self.queued_count = 0
-        self._idle: dict[tuple[str, str | None], set[object]] = {}
+        self._idle: dict[Line | None, set[object]] = {}
         self._schema = schema
-        self._turns: dict[HandlerName, dict[OnFree, None]] = {}
+        self._turns: dict[Line, dict[OnFree, None]] = {}
         self._paced_starts = 0
         self.throttle = throttle
         self._has_token = False
@@ -75,20 +75,19 @@ class SlotPool:
         """Whether a queued invocation has a free slot, but waits for a throttle token."""
         return self.throttle is not None and self.throttle.has(self)
 
-    def is_backed_up(self, service: str, handler: str | None) -> bool:
+    def is_backed_up(self, line: Line | None) -> bool:
         """Whether so many jobs of this line wait for a worker that the next ones stay queued."""
-        return len(self._idle.get((service, handler), ())) >= IDLE_JOBS_MAX
+        return len(self._idle.get(line, ())) >= IDLE_JOBS_MAX
 
     def note_idle(self, holder: SlotOwner, run: object) -> None:
         """Count a job that has a slot, but no worker yet. Idempotent. See `is_backed_up`."""
-        self._idle.setdefault((holder.service, holder.handler), set()).add(run)
+        self._idle.setdefault(holder.line, set()).add(run)
 
     def forget_idle(self, holder: SlotOwner, run: object) -> None:
         """Undo `note_idle`."""
-        line = holder.service, holder.handler
-        (runs := self._idle[line]).remove(run)
+        (runs := self._idle[holder.line]).remove(run)
         if not runs:
-            del self._idle[line]
+            del self._idle[holder.line]
         if len(runs) == IDLE_JOBS_MAX - 1:
             self.release(())
 
@@ -97,13 +96,13 @@ class SlotPool:
         self.shares.limit = running_max
         self.release(())
 
-    def holder(self, service: str, handler: str | None = None) -> SlotOwner:
+    def holder(self, service: str, line: Line | None = None) -> SlotOwner:
         deployment = self._schema.value.latest_deployment(service)
-        return SlotOwner(service, "" if deployment is None else deployment.id, handler)
+        return SlotOwner(service, "" if deployment is None else deployment.id, line)
 
     def is_free_for(self, holder: SlotOwner) -> bool:
         """Whether a concurrency slot is free, and no run of the same handler waits for one."""
-        return (holder.service, holder.handler) not in self._turns and self._may_take(holder)
+        return holder.line not in self._turns and self._may_take(holder)
 
     def admits(self, holder: SlotOwner) -> bool:
         """Whether `is_free_for` holds, and the new run has a throttle token if it needs one.
@@ -135,37 +134,38 @@ class SlotPool:
         if self._deferred.get(holder) is run:
             del self._deferred[holder]
 
-    def wait(self, handler: HandlerName, on_free: OnFree) -> None:
-        """Call `on_free` once, when a concurrency slot is free for the handler.
+    def wait(self, line: Line, on_free: OnFree) -> None:
+        """Call `on_free` once, when a concurrency slot is free for the line.
 
         A callback that is already waiting keeps its place in the queue.
         """
-        self._turns.setdefault(handler, {})[on_free] = None
+        self._turns.setdefault(line, {})[on_free] = None
 
     def leave(self, on_free: OnFree) -> None:
         """Remove a waiting invoker from the lines of all handlers."""
-        for handler, waiting in list(self._turns.items()):
+        for line, waiting in list(self._turns.items()):
             waiting.pop(on_free, None)
             if not waiting:
-                del self._turns[handler]
+                del self._turns[line]
 
     def release(self, holders: Iterable[SlotOwner]) -> None:
         """Free the holders' concurrency slots, and offer free slots to the waiting invokers."""
         for holder in holders:
             self.shares.release(holder)
-        while self._turns and (handler := self._next_handler()) is not None:
-            waiting = self._turns.pop(handler)
+        while self._turns and (line := self._next_line()) is not None:
+            waiting = self._turns.pop(line)
             on_free = next(iter(waiting))
             del waiting[on_free]
             if waiting:
-                self._turns[handler] = waiting
-            on_free(handler)
+                self._turns[line] = waiting
+            on_free(line)
         if self._has_token and self.throttle is not None:  # No waiting run needs it any more.
             self._has_token = False
             self.throttle.give_back()
 
     def _needs_token(self, holder: SlotOwner) -> bool:
-        return not is_cancelled_line(holder.handler) and holder not in self._deferred
+        is_cancelled = holder.line is not None and holder.line.kind is LineKind.CANCELLED
+        return not is_cancelled and holder not in self._deferred
 
     def _gets_token(self, holder: SlotOwner) -> bool:
         """Whether the holder's run has a throttle token, or needs none. If not, queue for one."""
@@ -184,15 +184,16 @@ class SlotPool:
         self._paced_starts = 0
         self.release(())
 
-    def _next_handler(self) -> HandlerName | None:
-        for name in self._turns:
-            if self._may_take(holder := self.holder(*name)) and self._gets_token(holder):
-                return name
+    def _next_line(self) -> Line | None:
+        for line in self._turns:
+            holder = self.holder(line.service, line)
+            if self._may_take(holder) and self._gets_token(holder):
+                return line
         return None
 
     def _may_take(self, holder: SlotOwner) -> bool:
         if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:
             return False
-        if self._idle and self.is_backed_up(holder.service, holder.handler):
+        if self._idle and self.is_backed_up(holder.line):
             return False
         return self.shares.may_take(holder, is_only_service=self._schema.value.service_count <= 1)

@@ -9,6 +9,7 @@ from typing import Final
 from restate_node.runtime.terminal import visible
 from restate_node.tools.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.tools.ctl.output.times import TimeStyle
+from restate_node.types.execution.attempts import POSTPONEMENT
 from restate_node.types.execution.failure_messages import headline
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing, Wait
@@ -75,7 +76,10 @@ def _clause(standing: Standing, times: TimeStyle) -> str:
         error = _error(standing) if status == "failed" else ""
         return f"has ended: {status}{by} {times.moment(standing.ended_at_ms)}{error}"
     if status == "scheduled":
-        return f"waits for its start time, {times.moment(standing.starts_at_ms, is_planned=True)}"
+        start = times.moment(standing.starts_at_ms, is_planned=True)
+        if standing.waits_for.startswith(POSTPONEMENT):
+            return f"waits for {standing.waits_for}. If it is not stopped, too, it begins {start}"
+        return f"waits for its start time, {start}"
     if status == "paused":
         cause = f" after a failure{_error(standing)}" if standing.failure else by
         return f"waits for an operator to resume it. It was paused{cause}"
