@@ -100,6 +100,18 @@ async def test_each_tenant_has_its_limit(restate) -> None:
     await asyncio.sleep(1)
     statuses = [(await restate.invocation(id).status()).status for id in ids]
     assert statuses == ["running", "pending", "running"]
+    await restate.time.advance(5)
+    assert (await restate.invocation(ids[1]).status()).status == "pending"
+
+
+async def test_a_tenant_has_one_long_export_at_a_time(restate) -> None:
+    """Goal: also beyond the inactivity timeout. How: as above, after half an hour."""
+    recipe = page_module("recipes", "long_exports.py")
+    await restate.register(recipe["app"])
+    ids = [await recipe["order_export"](restate, tenant, "x") for tenant in "aab"]
+    await restate.time.advance(1800)
+    statuses = [(await restate.invocation(id).status()).status for id in ids]
+    assert [status == "pending" for status in statuses] == [False, True, False]
 
 
 async def test_a_key_has_one_pending_job(restate, capsys) -> None:

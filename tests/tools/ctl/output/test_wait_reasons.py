@@ -6,6 +6,7 @@ import pytest
 
 from restate_node.tools.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.tools.ctl.output.wait_reasons import explanation
+from restate_node.types.execution.attempts import POSTPONEMENT
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing
 
@@ -34,3 +35,11 @@ def test_the_advice_for_a_retry_names_resume(status: str) -> None:
     waiting = Standing(id="inv_1", status=status, failure="boom", next_attempt_at_ms=1)
     lines = explanation(ExplainInvocationResponse(chain=[waiting]), TimeStyle(TimeFormat.HUMAN, 0))
     assert "`restatectl invocations resume inv_1` starts that attempt now" in lines[-1]
+
+
+@pytest.mark.parametrize("status", ["scheduled", "ready"])
+def test_a_postponed_call_is_neither_running_nor_delayed(status: str) -> None:
+    """Goal: the answer names the cause, wherever the call waits."""
+    waiting = Standing(id="inv_1", status=status, waits_for=POSTPONEMENT, starts_at_ms=1)
+    lines = explanation(ExplainInvocationResponse(chain=[waiting]), TimeStyle(TimeFormat.HUMAN, 0))
+    assert lines[0].startswith(f"inv_1 waits for {POSTPONEMENT}")
