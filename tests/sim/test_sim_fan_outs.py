@@ -30,3 +30,9 @@ def test_the_checker_finds_its_mutants(mutant: str) -> None:
     """Goal: the load reaches both kinds of reservation. How: a few seeds with a planted bug."""
     findings = (finding for seed in range(1, 10) for finding in run(seed, mutant).findings)
     assert any(finding.startswith("O3 violated") for finding in findings)
+
+
+def test_a_bystander_finds_a_stop_that_holds_all_back() -> None:
+    """Goal: the other client's calls meet the reservations. How: as above."""
+    findings = (one for seed in range(1, 10) for one in run(seed, "stop-holds-all-back").findings)
+    assert any(finding.startswith("F5 violated") for finding in findings)

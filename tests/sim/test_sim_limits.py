@@ -31,7 +31,12 @@ def test_limits_survive_troubles() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "checker"),
-    [("one-slot-too-many", "F1"), ("tokens-pile-up", "F2"), ("last-come-first-served", "F3")],
+    [
+        ("one-slot-too-many", "F1"),
+        ("tokens-pile-up", "F2"),
+        ("last-come-first-served", "F3"),
+        ("waiting-frees-slot", "F4"),
+    ],
 )
 def test_each_checker_finds_its_mutant(mutant: str, checker: str) -> None:
     """Goal: the load reaches the limits. How: a few seeds with a planted bug."""

@@ -7,6 +7,7 @@ from typing import Final
 from restate_node.sim.checkers import (
     applied_once,
     batch_idempotency,
+    bystanders,
     chains_contiguous,
     completion_finality,
     control_consistency,
@@ -117,6 +118,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     migration_safety.CHECKER,
     *batch_idempotency.CHECKERS,
     stop_order.CHECKER,
+    bystanders.CHECKER,
     *retry_ledger.CHECKERS,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong

@@ -1,4 +1,4 @@
-"""F1 to F3: an invocation starts only within its limits, and not before one that waited longer."""
+"""F1 to F4: an invocation starts only within its limits, and not before one that waited longer."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from restate_node.sim.history.events import History
 from restate_node.sim.history.flow import QueueStateChanged, RuleApplied, Standing
 
 Path = tuple[str, ...]
+INACTIVITY_S = 0.3
+"""The shortest inactivity timeout of a simulated service."""
 
 
 def find_too_many(history: History) -> Iterator[str]:
@@ -22,6 +24,24 @@ def find_too_many(history: History) -> Iterator[str]:
         running[level].add(event.invocation)
         if rule and rule.concurrency and len(running[level]) > rule.concurrency:
             yield f"{_start(event, level)}: {len(running[level])} run, {rule.concurrency} may"
+
+
+def find_too_many_open(history: History) -> Iterator[str]:
+    """Count the handlers that are open at their service: one that only waits is open, too, until
+    its inactivity timeout. No simulated handler calls into its own scope.
+    """
+    since: dict[Path, dict[str, float]] = defaultdict(dict)
+    waiting_until: dict[Path, dict[str, float]] = defaultdict(dict)
+    for event, level, rule in _by_level(history):
+        began = since[level].pop(event.invocation, None)
+        waiting_until[level].pop(event.invocation, None)
+        if event.standing == "is suspended" and began is not None:
+            waiting_until[level][event.invocation] = began + INACTIVITY_S
+        elif event.standing == "runs":
+            since[level][event.invocation] = event.at
+            count = len(since[level]) + sum(at > event.at for at in waiting_until[level].values())
+            if rule and rule.concurrency and len(since[level]) <= rule.concurrency < count:
+                yield f"{_start(event, level)}: {count} are open, {rule.concurrency} may be"
 
 
 def find_too_fast(history: History) -> Iterator[str]:
@@ -48,11 +68,19 @@ def find_overtaking(history: History) -> Iterator[str]:
     """Find calls that started before an earlier one.
 
     All calls in scopes go to one service, so each path has one queue. Calls that return from a
-    suspension or a pause come first.
+    suspension or a pause come first. But after a further attempt, it is the turn of a new call.
     """
     lines: dict[Path, dict[str, Standing]] = defaultdict(dict)
+    backing_off = set[str]()
     for event in history.of(QueueStateChanged):
         line = lines[event.path]
+        is_retry = event.standing == "runs" and event.invocation in backing_off
+        if is_retry and (new := next((call for call in line if line[call] == "waits"), None)):
+            line[new] = "returns"
+            line = lines[event.path] = {new: line[new], **line}
+        (backing_off.add if event.standing == "backs off" else backing_off.discard)(
+            event.invocation
+        )
         if event.standing == "runs" and event.invocation in line:
             first = next((call for call in line if line[call] == "returns"), next(iter(line)))
             if first != event.invocation:
@@ -90,4 +118,5 @@ CHECKERS = (
     Checker(
         "F3", "the invocations of a queue start in the order of their arrival", find_overtaking
     ),
+    Checker("F4", "a handler that waits stays within its concurrency limit", find_too_many_open),
 )

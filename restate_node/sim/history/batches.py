@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.sim.history.events import Event, Line
+from restate_node.sim.history.events import Event, Line, PartitionEvent
 
 
 class TripCharged(Event, frozen=True):
@@ -24,6 +24,27 @@ class FanOutStarted(Event, frozen=True):
 
     def line(self) -> Line:
         return "client", "fan-out", f"{self.caller} calls under {self.rule or 'one key'}"
+
+
+class BystanderSent(Event, frozen=True):
+    """A client submits a call that needs the key or the slot of a fan-out, which is stopped."""
+
+    invocation: str
+    beside: str
+    """The caller of that fan-out."""
+
+    def line(self) -> Line:
+        return "client", "fan-out", f"{self.invocation} competes with the calls of {self.beside}"
+
+
+class CallPostponed(PartitionEvent, frozen=True):
+    """The stop of its caller has reached a call that has not begun."""
+
+    invocation: str
+    caller: str
+
+    def line(self) -> Line:
+        return self._line("stage", f"{self.invocation} is postponed")
 
 
 class CompensationStarted(Event, frozen=True):

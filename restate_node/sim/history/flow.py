@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
-from restate_node.sim.history.events import Event, Line
+from restate_node.sim.history.events import Event, Line, PartitionEvent
 
-Standing: TypeAlias = Literal["waits", "returns", "runs", "is away"]
+Standing: TypeAlias = Literal["waits", "returns", "runs", "backs off", "is suspended", "is away"]
 
 
 class RuleApplied(Event, frozen=True):
@@ -41,3 +41,12 @@ class QueueStateChanged(Event, frozen=True):
     def line(self) -> Line:
         what = f"{self.invocation} in {'/'.join(self.path)} {self.standing}"
         return f"partition {self.partition}", "queue", what
+
+
+class StartsDeferred(PartitionEvent, frozen=True):
+    """The scheduler leaves its next starts to a timer that is due at once, or that timer fires."""
+
+    is_deferred: bool
+
+    def line(self) -> Line:
+        return self._line("queue", "starts follow" if self.is_deferred else "starts go on")

@@ -35,6 +35,12 @@ def stop_frees_slot(*_: object) -> None:
     """The slot of a stopped call goes to the next call of the same stop (O3)."""
 
 
+@mutant(reservations, "digest_of")
+def stop_holds_all_back(*_: object) -> int:
+    """A reservation keeps its keys and slots from the calls of other callers, too (F5)."""
+    return 0
+
+
 @mutant(calls, "find_later_call")
 def retry_forgets_kept_calls(*_: object) -> None:
     """A retried handler makes the calls again that the operator has kept (O4)."""

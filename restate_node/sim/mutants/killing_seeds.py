@@ -93,6 +93,8 @@ TELLING: Final = {
     "retry-keeps-refunds": "O5",
     "stop-frees-key": "O3",
     "stop-frees-slot": "O3",
+    "stop-holds-all-back": "F5",
+    "waiting-frees-slot": "F4",
 }
 """The invariant that must find each of these mutants. Findings of other checkers do not count."""
 RARE: Final = (

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from restate_node.protocol.partition.flow.scheduler import Scheduler
 from restate_node.protocol.partition.flow.token_bucket import TokenBucket
 from restate_node.protocol.partition.flow.tree import Counter, TreeNode
+from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
+from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.rules import Limits
 
 
@@ -14,6 +18,13 @@ from restate_node.types.execution.rules import Limits
 def one_slot_too_many(_: Original, counter: Counter, limits: Limits) -> bool:
     """A counter is full only when it is above its limit (F1)."""
     return limits.concurrency is not None and counter.running > limits.concurrency
+
+
+@mutant(Attempt, "_note_replayed_calls")
+def waiting_frees_slot(_: Original, attempt: Any, __: object) -> None:
+    """Each handler that waits gives its slot up, as if it had called into its own scope (F4)."""
+    scope, *levels = attempt._level
+    attempt._note_call(Call("", "", "", b"", (), None, 0, 0, None, scope, "/".join(levels) or None))
 
 
 @mutant(TokenBucket, "take")

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import RULE
+from restate_node.protocol.partition.flow.scheduler import ROOT_ID
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, decode_invocation
 from restate_node.protocol.partition.rows.tables import KIND_BYTES
-from restate_node.sim.history.flow import QueueStateChanged, RuleApplied, Standing
+from restate_node.protocol.partition.rows.timer_table import TIMER
+from restate_node.sim.history.flow import QueueStateChanged, RuleApplied, Standing, StartsDeferred
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.cluster import AppliedRecord
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.scopes import levels_of
+from restate_node.types.execution.timers import TimerKind
+
+_ADMIT_ALL: Final = bytes([TimerKind.ADMIT]) + ROOT_ID
+"""A part of the key of the scheduler's own timer."""
 
 
 class FlowProbe:
@@ -33,6 +41,8 @@ class FlowProbe:
             key, raw = row.key, row.value
             if key.startswith(RULE):
                 self._tell_rule(partition, key[KIND_BYTES:].decode(), raw)
+            elif key.startswith(TIMER) and _ADMIT_ALL in key:
+                self._recorder.add(StartsDeferred(*record.where, raw is not None))
             elif key.startswith(INVOCATION) and raw is not None:
                 self._tell_stage(partition, record_ms, RawInvocationId(key[KIND_BYTES:]), raw)
 
@@ -60,5 +70,8 @@ def _standing(former: Stage | None, stage: Stage) -> Standing:
         return "runs"
     if stage is Stage.READY and former in (Stage.SUSPENDED, Stage.PAUSED):
         return "returns"
-    backs_off = former is Stage.INVOKED
-    return "waits" if stage in (Stage.INBOXED, Stage.READY) and not backs_off else "is away"
+    if stage is Stage.READY and former is Stage.INVOKED:
+        return "backs off"
+    if stage is Stage.SUSPENDED:
+        return "is suspended"
+    return "waits" if stage in (Stage.INBOXED, Stage.READY) else "is away"

@@ -18,6 +18,7 @@ from restate_node.protocol.partition.rows.queue_table import STATE_PATCH
 from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation, owner_in
 from restate_node.protocol.partition.rows.value_table import whole
 from restate_node.runtime.simulated.hosts import START_UNIX_MS
+from restate_node.sim.history.batches import CallPostponed
 from restate_node.sim.history.invocations import (
     EntryDeleted,
     EntryWritten,
@@ -82,6 +83,8 @@ class JournalProbe:
             self._recorder.add(StageReached(*where, name, FORGOTTEN, 0))
             return
         record = decode_invocation(invocation, row.value)
+        if record.caller is not None and record.is_postponed(applied.envelope.at_ms):
+            self._recorder.add(CallPostponed(*where, name, id_text(record.caller.invocation)))
         stage = record.stage.name, record.run
         if self._stages.get(located) == stage:
             return

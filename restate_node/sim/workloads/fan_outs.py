@@ -4,6 +4,7 @@
                 ─▶ Piece/NAME/limited    all wait for the one slot of the scope `fan`
 
 An operator cancels or kills the caller, or the calls: in a batch, or one by one in any order.
+Another client calls the same object or scope just before the stop, and again just after it.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Final
 from restate_node.cluster.metadata.errors import MetadataError
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.protocol.limits.rule_book import LimitsUpdate, PutRule
 from restate_node.roles.admin.call_chains import for_each
 from restate_node.roles.admin.flow_control import FlowControl
@@ -25,7 +27,7 @@ from restate_node.roles.admin.rest.batches import BatchExecutor
 from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.sim.history.batches import FanOutStarted
+from restate_node.sim.history.batches import BystanderSent, FanOutStarted
 from restate_node.sim.history.invocations import ControlRequested, HandlerReturned, ReplayDiverged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.attempt_errors import Cancelled
@@ -46,6 +48,7 @@ CALLS: Final = 40
 SCOPE: Final = "fan"
 STEP_SECONDS: Final = 0.1
 STOP_AFTER_SECONDS: Final = 0.5
+SLOW_CANCELLATION_SECONDS: Final = 0.5
 PAUSE_SECONDS: Final = 3.0
 FAN_OUTS_MAX: Final = 5
 """The most in a run: those that a fault keeps from being stopped must still end in time."""
@@ -75,6 +78,8 @@ class FanService:
         try:
             await ctx.results(*(outcome for _, outcome in calls))
         except Cancelled:
+            if ctx.seed % 2:  # Meanwhile its calls are only postponed.
+                await asyncio.sleep(SLOW_CANCELLATION_SECONDS)
             for identity, _ in calls:  # Real SDKs begin with the oldest, too.
                 ctx.cancel(await ctx.callee(identity))
             raise
@@ -114,22 +119,36 @@ class _FanClient:
         await self._client.submit(call, wait=False)
         await pause(rng, STOP_AFTER_SECONDS)
         control = rng.choice((ControlAction.CANCEL, ControlAction.KILL))
-        await rng.choice((self._stop_caller, self._stop_batch, self._stop_each))(
-            control, call.id, name
-        )
+        stop = rng.choice((self._stop_caller, self._stop_batch, self._stop_each))
+        await self._send_bystander(call.id, name, handler)
+        await stop(control, call.id, name)
+        await self._send_bystander(call.id, name, handler)
+
+    async def _send_bystander(self, caller: RawInvocationId, name: str, handler: str) -> None:
+        life, scope = self._life, SCOPE if handler == "limited" else None
+        piece = life.node.cache.schema.value.handler("Piece", handler)
+        assert piece is not None, "the services are registered"
+        request = CallRequest(piece, name, b"", scope=scope, limit_key=scope and f"{name}other")
+        call = self._client.invocation(request)
+        life.recorder.add(BystanderSent(life.recorder.now(), id_text(call.id), id_text(caller)))
+        await self._client.submit(call, wait=False)
+
+    async def _open_calls(self, caller: RawInvocationId, name: str) -> list[ChainRow]:
+        rows = await read_rows(self._life, "Piece", name)
+        own = (row for row in rows if row.invoked_by_id == id_text(caller))
+        return [row for row in own if row.status != "completed"]
 
     async def _stop_caller(self, control: ControlAction, caller: RawInvocationId, _: str) -> None:
         await self._operator.order(control, caller)
 
-    async def _stop_each(self, control: ControlAction, _: RawInvocationId, name: str) -> None:
-        rows = await read_rows(self._life, "Piece", name)
-        ids = [parse_id_text(row.id) for row in rows if row.status != "completed"]
+    async def _stop_each(self, control: ControlAction, caller: RawInvocationId, name: str) -> None:
+        ids = [parse_id_text(row.id) for row in await self._open_calls(caller, name)]
         self._life.rng.shuffle(ids)
         await for_each(ids, partial(self._operator.order, control))
 
-    async def _stop_batch(self, control: ControlAction, _: RawInvocationId, name: str) -> None:
+    async def _stop_batch(self, control: ControlAction, caller: RawInvocationId, name: str) -> None:
         life, action = self._life, BatchAction[control.name]
-        rows = [row for row in await read_rows(life, "Piece", name) if row.status != "completed"]
+        rows = await self._open_calls(caller, name)
         plan = await self._batches.plan_for(BatchRequest(action, Selection(key=name)), rows, [])
         for subject in plan.subjects:
             life.record(ControlRequested, life.recorder.next_number(), subject.id, control.name)
