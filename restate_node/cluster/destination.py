@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from restate_node.protocol.invocation.handler_kinds import may_run_as
 from restate_node.protocol.invocation.retry import BUSY, wait_asked_for_ms
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.runtime.service_addresses import without_credentials
@@ -199,7 +200,7 @@ class DestinationResolver:
         if pinned is not None or deployment is None:
             return None
         found = self._look_up(target, PinnedDeployment(deployment.id, PROTOCOL_VERSION_MAX))
-        if isinstance(found, AttemptFailure):
+        if isinstance(found, AttemptFailure) or not may_run_as(target.kind, found.handler.kind):
             return None
         return Destination(deployment, found.handler, found.protocol_version, pins=True)
 
@@ -223,4 +224,12 @@ class DestinationResolver:
             uri = without_credentials(deployment.uri)
             text = f"{uri} and this server have no protocol version in common"
             return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
-        return Destination(deployment, handler, version, pins=pinned is None)
+        destination = Destination(deployment, handler, version, pins=pinned is None)
+        destination.may_overflow = destination.may_overflow and self._fits_all_versions(handler)
+        return destination
+
+    def _fits_all_versions(self, called: ResolvedHandler) -> bool:
+        """Whether a call of this kind could run in each version of its handler."""
+        schema, name = self._schema, (called.service, called.handler)
+        versions = (schema.handler(*name, self._defaults, one) for one in schema.deployments)
+        return all(may_run_as(called.kind, version.kind) for version in versions if version)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from restate_node.protocol.invocation.handler_kinds import change_text, may_run_as
 from restate_node.protocol.schema_registration import Route, deployment_at
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.execution.replays import (
@@ -81,6 +82,15 @@ class CheckScope:
                 MismatchCause.GONE, f"the code has this service as a {found.type.label}"
             )
         return None
+
+    def change_of_kind(self, journal: Journal) -> Mismatch | None:
+        """Why an invocation that has begun cannot go on in a handler of another kind, or None."""
+        target, has_begun = journal.target, len(journal.entries) > 1
+        code = self.code[target.service].services[target.service]
+        present = code.handlers[target.handler].kind
+        if not has_begun or may_run_as(target.kind, present):
+            return None
+        return Mismatch(MismatchCause.GONE, f"the handler {change_text(target.kind, present)}")
 
 
 def scope_of_check(

@@ -51,7 +51,7 @@ def _kept(*key: object) -> None:
 @mutant(invocation_control, "complete")
 def killed_keeps_key(inner: Original, *arguments: object) -> None:
     """A killed invocation never releases the key of its object (V3)."""
-    with patched([replaced(lifecycle, "_pass_on", _kept)]):
+    with patched([replaced(lifecycle, "leave_object", _kept)]):
         inner(*arguments)
 
 

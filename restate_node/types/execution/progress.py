@@ -85,7 +85,13 @@ class Postponed(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """No attempt of a postponed call has begun, so it frees its key and slots. Since format 14."""
 
 
-RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff | Postponed
+class KindChanged(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """A call of an object has not begun, and its handler has another kind now. Since format 14."""
+
+    kind: TargetKind
+
+
+RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff | Postponed | KindChanged
 
 
 class JournalEvent(msgspec.Struct, frozen=True, array_like=True):
