@@ -9,7 +9,10 @@ from msgspec.structs import replace
 
 from restate_node.protocol.partition.commands.reservations import PERIOD_MS, RENEWALS_MAX
 from restate_node.protocol.partition.invocations.inboxes import SKIPPED_MAX
-from restate_node.protocol.partition.invocations.open_calls import POSTPONED_MS_MIN
+from restate_node.protocol.partition.invocations.open_calls import (
+    POSTPONED_MS_MIN,
+    SENT_AT_ONCE_MAX,
+)
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import queue_table, tables
 from restate_node.protocol.partition.rows.reservation_table import RESERVATION
@@ -25,8 +28,9 @@ from restate_node.types.execution.invocations import (
     raw_id,
 )
 from restate_node.types.execution.journal import AwaitPoint
-from restate_node.types.execution.progress import Postponed, Suspended
+from restate_node.types.execution.progress import Postponed, ProposedEntry, Suspended
 from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.wire.pb import service_protocol_pb2 as pb
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.test_batched_operations import CANCELLATION
 from tests.protocol.partition.test_flow_control import KEY, Scope
@@ -35,6 +39,8 @@ from tests.protocol.partition.test_reservations import CANCEL, KILL, partition
 ANN, BOB = raw_id(1, 1), raw_id(1, 2)
 OF_ANN, BULK = 1 << 63 | 5, BULK_STOPS.start
 """The numbers of two stops: that of the caller ANN, and a batch of several invocations."""
+BELOW_BULK = 1 << 63 | BULK
+"""The number with which the callers of that batch stop their calls."""
 KINDS = ["key", "slot", "both"]
 RESERVED = "it is reserved until a cancellation or kill has reached all its calls"
 
@@ -178,6 +184,9 @@ def test_a_call_that_waits_for_a_worker_gives_way(kind: str, meanwhile: str) -> 
         (BULK, BOB, {"handler": "other"}, False),
         (BULK, BOB, {"limit_key": "bob"}, False),
         (BULK, None, {}, False),
+        (BELOW_BULK, BOB, {"limit_key": "bob"}, True),
+        (BELOW_BULK, BOB, {"handler": "other"}, False),
+        (BELOW_BULK, None, {}, False),
     ],
 )
 def test_whom_a_reservation_holds_back(kind: str, stop: int, caller, more, is_held: bool) -> None:
@@ -234,6 +243,25 @@ def test_a_batch_of_one_reserves_nothing(kind: str) -> None:
     holder, following = contest.call(None), contest.call(None)
     contest.scope.write(KEY, wal.ApplyBatchControl(wal.ApplyControlAs(b"", holder, KILL), 5))
     assert contest.runs(following)
+
+
+@pytest.mark.parametrize("stop", [None, 5, BULK])
+def test_the_slot_of_a_killed_caller_is_kept_from_its_calls(stop: int | None) -> None:
+    """Goal: none begins while its postponement is in the outbox. How: each kind of request."""
+    scope = Contest("slot").scope
+    caller = scope.add()
+    callees = [raw_id(KEY, 1000 + number) for number in range(SENT_AT_ONCE_MAX + 1)]
+    scope.report(caller, *(scoped_call(one, 2 * at + 1) for at, one in enumerate(callees)))
+    request = wal.ApplyControlAs(b"", caller, KILL)
+    scope.write(KEY, request if stop is None else wal.ApplyBatchControl(request, stop))
+    assert scope.started == [caller]
+    assert scope.stage(scope.add("other")) is Stage.INVOKED
+
+
+def scoped_call(callee: RawInvocationId, completion: int) -> ProposedEntry:
+    unscoped = sdk.call(sdk.service(), callee, completion, completion + 1)
+    scope = pb.CallCommandMessage(scope="s").SerializeToString()
+    return replace(unscoped, payload=unscoped.payload + scope)
 
 
 def test_a_cancelled_call_gets_a_reserved_slot() -> None:

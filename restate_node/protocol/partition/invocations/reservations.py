@@ -12,11 +12,14 @@ SDKs cancel their oldest call first, and Restate's CLI sends one request for eac
 A reservation holds back only the calls that may belong to the stop. Any other call takes the key or
 the slot at once:
 
-    the stop                             holds back the calls with the stopped call's
-    of a caller                          outermost caller
-    a batch of several invocations       sender: its limit key, and the handler that has made it
-    a request for a single invocation    outermost caller, or if there is none, its sender
-    a batch of one invocation            (nothing, but the stop of that caller follows)
+    the stopped call is                      the reservation holds back the calls with its
+    below a stopped caller                   outermost caller
+    below one of several callers of a batch  calling handler
+    one of several calls of a batch          sender: its calling handler and its limit key
+    named in a single request                outermost caller, or if there is none, its sender
+    the only call of a batch                 (nothing)
+
+The slot of a stopped caller is also kept from its own callees, by the first two rows.
 
 Each stop has a number, which its messages carry down a chain of calls. Requests for single
 invocations cannot be told apart, and share the number `SINGLE_REQUESTS`. Format 13 has one
@@ -39,7 +42,11 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.rows.journal_table import has_cancel_signal, read_stop
+from restate_node.protocol.partition.rows.journal_table import (
+    has_cancel_signal,
+    journal_of,
+    read_stop,
+)
 from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock, write_lock
 from restate_node.protocol.partition.rows.reservation_table import (
     Reservation,
@@ -58,6 +65,8 @@ from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import BULK_STOPS
 from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.targets import Target
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.texts.textual_ids import digest_of
 
@@ -68,8 +77,9 @@ OF_CALLER: Final = 1 << 63
 
 def stop_of_callees(context: ApplyContext, stop: int, caller: InvocationRecord) -> int:
     """The stop that a stopped invocation passes on to its calls."""
-    is_of_one = stop < BULK_STOPS.start and context.has(Feature.OWN_CALLS)
-    return caller.random_seed | OF_CALLER if stop == SINGLE_REQUESTS or is_of_one else stop
+    if stop != SINGLE_REQUESTS and not context.has(Feature.OWN_CALLS):
+        return stop
+    return (caller.random_seed if stop < BULK_STOPS.start else stop) | OF_CALLER
 
 
 def stop_of_run(
@@ -97,18 +107,46 @@ def reservation_of(
         return reservation_id(invocation, stop)
     if stop in BULK_STOPS:
         return _of_sender(invocation, record)
-    if stop == SINGLE_REQUESTS:
+    if _is_bulk(stop) and record.caller is not None:
+        return _of_handler(invocation, record.caller.target)
+    if stop == SINGLE_REQUESTS or stop & OF_CALLER:
         return next(_applying_to(invocation, record))
-    return next(_applying_to(invocation, record)) if stop & OF_CALLER else None
+    return None
+
+
+def slot_reservations(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
+) -> list[RawInvocationId]:
+    """The ids under which a stop reserves this call's slots, which its callees may await, too."""
+    own, of_callees = reservation_of(context, invocation, record, stop), None
+    if context.has(Feature.OWN_CALLS) and record.commands > 1 and _has_called(context, invocation):
+        of_callees = _named(invocation, record.outermost_caller or invocation)
+        if _is_bulk(stop):
+            of_callees = _of_handler(invocation, record.target)
+    return [one for one in dict.fromkeys((own, of_callees)) if one is not None]
+
+
+def _is_bulk(stop: int) -> bool:
+    return stop & ~OF_CALLER in BULK_STOPS
+
+
+def _has_called(context: ApplyContext, invocation: RawInvocationId) -> bool:
+    journal = journal_of(context.rows, invocation)
+    return any(row.entry.kind == MessageType.CALL_COMMAND for row in journal)
 
 
 def _applying_to(
     invocation: RawInvocationId, record: InvocationRecord
 ) -> Iterator[RawInvocationId]:
-    """The ids of the reservations that would hold this call back, the narrower one first."""
-    if (outermost := record.outermost_caller) is not None:
+    """The ids of the reservations that would hold this call back, the narrowest one first."""
+    if record.caller is not None and (outermost := record.outermost_caller) is not None:
         yield _named(invocation, outermost)
+        yield _of_handler(invocation, record.caller.target)
     yield _of_sender(invocation, record)
+
+
+def _of_handler(invocation: RawInvocationId, calling: Target) -> RawInvocationId:
+    return _named(invocation, calling.service.encode(), calling.handler.encode())
 
 
 def _of_sender(invocation: RawInvocationId, record: InvocationRecord) -> RawInvocationId:
@@ -167,16 +205,15 @@ def reserve_slot(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
 ) -> None:
     """Reserve the slots of a running invocation that is about to free them, if others wait."""
-    if (identity := reservation_of(context, invocation, record, stop)) is None:
-        return
-    if not context.has(Feature.OWN_CALLS):
-        if (counter := context.flow.reserve(invocation)) is not None:
+    for identity in slot_reservations(context, invocation, record, stop):
+        if not context.has(Feature.OWN_CALLS):
+            if (counter := context.flow.reserve(invocation)) is not None:
+                _open(context, identity, stop)
+                context.put(with_counted_slot(context.rows, identity, counter))
+        # The queues that the reservation holds back already do not count as waiting.
+        elif context.flow.is_awaited(invocation) or read_reservation(context.rows, identity):
             _open(context, identity, stop)
-            context.put(with_counted_slot(context.rows, identity, counter))
-    # The queues that the reservation holds back already do not count as waiting.
-    elif context.flow.is_awaited(invocation) or read_reservation(context.rows, identity):
-        _open(context, identity, stop)
-        context.put(with_freed_slot(context.rows, identity))
+            context.put(with_freed_slot(context.rows, identity))
 
 
 def defer_key(context: ApplyContext, holder: RawInvocationId, owner: StateOwner) -> None:
