@@ -68,6 +68,15 @@ async def nap(ctx: sdk.Context, number: int) -> int:
 
 
 @model.handler()
+async def album(ctx: sdk.Context, depth: int) -> None:
+    scope = ctx.scope("model")
+    if depth > 1:
+        await scope.service_call(album, depth - 1)
+    else:
+        await sdk.gather(*(scope.service_call(render, "sleep") for _ in range(5)))
+
+
+@model.handler()
 async def busy(ctx: sdk.Context, then: str) -> None:
     """Calls into its own scope, and then waits, or works."""
     await ctx.scope("model").service_call(echo, 1, limit_key="a")
@@ -154,6 +163,19 @@ async def test_only_a_waiting_caller_in_the_way_is_suspended(
     await restate.send("Model/echo", 1, scope="model", limit_key=other_key)
     await restate.time.advance(3)
     assert (await holder.status()).status == expected
+
+
+@pytest.mark.restate(app=APP)
+@pytest.mark.parametrize("depth", [1, 2])
+async def test_a_cancelled_caller_gets_its_slot_back(restate: Cluster, depth: int) -> None:
+    """Goal: the callees that hold all slots begin no further step."""
+    await restate.set_rule("model", concurrency=2)
+    caller = await restate.send("Model/album", depth, scope="model")
+    await restate.time.advance(3)
+    await caller.cancel()
+    await restate.time.advance(120)
+    assert opened == [1, 1]
+    assert {one.status for one in await restate.invocations()} == {"completed"}
 
 
 @pytest.mark.restate(app=APP)

@@ -10,7 +10,6 @@ from restate_node.protocol.partition.flow.tree import Counter, TreeNode
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.rules import Limits
 
 
@@ -23,8 +22,7 @@ def one_slot_too_many(_: Original, counter: Counter, limits: Limits) -> bool:
 @mutant(Attempt, "_note_replayed_calls")
 def waiting_frees_slot(_: Original, attempt: Any, __: object) -> None:
     """Each handler that waits gives its slot up, as if it had called into its own scope (F4)."""
-    scope, *levels = attempt._level
-    attempt._note_call(Call("", "", "", b"", (), None, 0, 0, None, scope, "/".join(levels) or None))
+    attempt.offer_slots(attempt._level)
 
 
 @mutant(TokenBucket, "take")

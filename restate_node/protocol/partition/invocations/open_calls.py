@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from restate_node.protocol.partition.apply_context import ApplyContext
-from restate_node.protocol.partition.effects import PostponeRun, StopRun
+from restate_node.protocol.partition.effects import PostponeRun, SlotNeededByCaller, StopRun
 from restate_node.protocol.partition.invocations.lifecycle import (
     delay,
     enqueue,
@@ -52,6 +52,7 @@ from restate_node.types.execution.journal import (
     SignalIndex,
 )
 from restate_node.types.execution.journal_commands import Call, SendSignal
+from restate_node.types.execution.scopes import levels_of
 from restate_node.types.wal import Command, PostponeCall
 
 SENT_AT_ONCE_MAX: Final = 32
@@ -115,6 +116,8 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
         return
     if record.waiters or record.stage is Stage.SCHEDULED:
         return
+    if record.stage is Stage.INVOKED and record.target.scope:
+        _ask_for_slot(context, invocation, record.target.scope, command.caller)
     if record.entries > 1:
         # After a cancellation, its calls may undo work.
         if command.is_deep and not has_cancel_signal(context.rows, invocation):
@@ -134,6 +137,17 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
     context.effects.append(PostponeRun(invocation))
     if record.inbox_number is not None:
         offer_key(context, invocation, owner_of(invocation, record))
+
+
+def _ask_for_slot(
+    context: ApplyContext, callee: RawInvocationId, scope: str, caller: RawInvocationId
+) -> None:
+    """A caller in the same scope may have given its slot to this callee. Without a slot, it cannot
+    cancel the callee, which would go on to its next steps.
+    """
+    record = read_invocation(context.rows, caller)
+    if record and record.target.scope == scope and record.stage in (Stage.SUSPENDED, Stage.READY):
+        context.effects.append(SlotNeededByCaller(callee, (scope, *levels_of(record.limit_key))))
 
 
 def give_way(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
