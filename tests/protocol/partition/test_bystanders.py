@@ -185,7 +185,8 @@ def test_a_call_that_waits_for_a_worker_gives_way(kind: str, meanwhile: str) -> 
         (BULK, BOB, {"limit_key": "bob"}, False),
         (BULK, None, {}, False),
         (BELOW_BULK, BOB, {"limit_key": "bob"}, True),
-        (BELOW_BULK, BOB, {"handler": "other"}, False),
+        (BELOW_BULK, BOB, {"handler": "other"}, True),
+        (BELOW_BULK, BOB, {"awaits": False}, False),
         (BELOW_BULK, None, {}, False),
     ],
 )

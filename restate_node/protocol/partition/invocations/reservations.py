@@ -12,12 +12,12 @@ SDKs cancel their oldest call first, and Restate's CLI sends one request for eac
 A reservation holds back only the calls that may belong to the stop. Any other call takes the key or
 the slot at once:
 
-    the stopped call is                      the reservation holds back the calls with its
-    below a stopped caller                   outermost caller
-    below one of several callers of a batch  calling handler
-    one of several calls of a batch          sender: its calling handler and its limit key
-    named in a single request                outermost caller, or if there is none, its sender
-    the only call of a batch                 (nothing)
+    the stopped call is                      the reservation holds back the calls
+    below a stopped caller                   with the same outermost caller
+    below one of several callers of a batch  that any caller awaits
+    one of several calls of a batch          with the same sender: calling handler and limit key
+    named in a single request                as in the first row, or without a caller, the third
+    the only call of a batch                 (none)
 
 The slot of a stopped caller is also kept from its own callees, by the first two rows.
 
@@ -66,7 +66,6 @@ from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import BULK_STOPS
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import MessageType
-from restate_node.types.execution.targets import Target
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.texts.textual_ids import digest_of
 
@@ -107,8 +106,8 @@ def reservation_of(
         return reservation_id(invocation, stop)
     if stop in BULK_STOPS:
         return _of_sender(invocation, record)
-    if _is_bulk(stop) and record.caller is not None:
-        return _of_handler(invocation, record.caller.target)
+    if _is_bulk(stop):
+        return _of_any_caller(invocation)
     if stop == SINGLE_REQUESTS or stop & OF_CALLER:
         return next(_applying_to(invocation, record))
     return None
@@ -122,7 +121,7 @@ def slot_reservations(
     if context.has(Feature.OWN_CALLS) and record.commands > 1 and _has_called(context, invocation):
         of_callees = _named(invocation, record.outermost_caller or invocation)
         if _is_bulk(stop):
-            of_callees = _of_handler(invocation, record.target)
+            of_callees = _of_any_caller(invocation)
     return [one for one in dict.fromkeys((own, of_callees)) if one is not None]
 
 
@@ -139,14 +138,14 @@ def _applying_to(
     invocation: RawInvocationId, record: InvocationRecord
 ) -> Iterator[RawInvocationId]:
     """The ids of the reservations that would hold this call back, the narrowest one first."""
-    if record.caller is not None and (outermost := record.outermost_caller) is not None:
+    if (outermost := record.outermost_caller) is not None:
         yield _named(invocation, outermost)
-        yield _of_handler(invocation, record.caller.target)
+        yield _of_any_caller(invocation)
     yield _of_sender(invocation, record)
 
 
-def _of_handler(invocation: RawInvocationId, calling: Target) -> RawInvocationId:
-    return _named(invocation, calling.service.encode(), calling.handler.encode())
+def _of_any_caller(invocation: RawInvocationId) -> RawInvocationId:
+    return _named(invocation, b"*")  # No limit key has this name.
 
 
 def _of_sender(invocation: RawInvocationId, record: InvocationRecord) -> RawInvocationId:
