@@ -9,7 +9,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from restate_node.protocol.limits import declarations
+from restate_node.protocol.settings import of_tasks
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock, current_incarnation
@@ -245,7 +245,7 @@ def _logs(parts: ClusterComponents) -> Generator[None]:
 def _without_cron() -> Patch:
     """A test runs only the schedules that it creates with `restate.schedules`."""
 
-    def none(*_: object) -> tuple[()]:
-        return ()
+    def none(*_: object) -> None:
+        return None
 
-    return replaced(declarations, "schedules_of", none)
+    return replaced(of_tasks, "cron_of", none)

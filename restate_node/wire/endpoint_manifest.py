@@ -19,6 +19,7 @@ registers the deployment.
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal, TypeVar
@@ -227,7 +228,7 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
         handler.name: _build_handler(kind, default_kind, shape.name, handler)
         for handler in shape.handlers
     }
-    return Service(
+    service = Service(
         name=shape.name,
         type=kind,
         revision=0,
@@ -238,6 +239,7 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
         metadata=shape.metadata or {},
         overrides=_overrides(shape),
     )
+    return dataclasses.replace(service, declared=service.setting_values())
 
 
 def _build_handler(

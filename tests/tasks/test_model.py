@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.limits import declarations
+from restate_node.protocol.settings import of_tasks
 from restate_node.roles.worker.invoker import job_pacer
 from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -22,8 +22,8 @@ UNDONE = {
     "due time": ("early retry", BackOff, "is_stored", False),
     "waking": ("slow cancel", Invoker, "_cancels", lambda *_: False),
     "end without a slot": ("slow cancel", Invoker, "_end_if_job", lambda *_: None),
-    "current version": ("schedules", declarations, "tag_of", lambda *_: ""),
-    "fallback": ("pause undone", declarations, "is_fallback", lambda *_, **__: False),
+    "current version": ("schedules", of_tasks, "schedule_changes", lambda *_: []),
+    "fallback": ("pause undone", of_tasks, "is_fallback", lambda *_, **__: False),
     "declared limits": ("rate", job_pacer, "declared_limits", lambda _: {}),
     "new turns": ("own limits", Invoker, "follow_limits", lambda _: None),
 }

@@ -32,6 +32,7 @@ from restate_node.node.worker_gateway.direct_transport import discover_worker
 from restate_node.node.worker_gateway.session import AdmissionError
 from restate_node.protocol.limits.declarations import redeclare, without_declarations
 from restate_node.protocol.schema_registration import deployment_at, register
+from restate_node.protocol.settings.changes import with_declared
 from restate_node.protocol.versions.application import VERSION_KEY
 from restate_node.protocol.versions.availability import (
     ANY,
@@ -407,6 +408,9 @@ class VersionManager:
         If several processes serve a service, the process that has joined last wins.
         """
         found = {name: one for process in processes for name, one in process.found.services.items()}
+        learn = partial(with_declared, uri=APPLICATION_URI, found=found)
+        if learn(self._registry.schema) is not self._registry.schema:
+            await self._registry.edit(learn)
         decide = partial(redeclare, uri=APPLICATION_URI, found=found)
         if found and not self._registry.has(decide):
             await self._registry.change(decide)

@@ -165,6 +165,7 @@ def _pages(sources: AdminContext) -> list[AdminRoute]:
     services = ServiceHandlers(
         sources.registry, sources.patcher, sources.defaults, sources.about.ingress_endpoint
     )
+    schedules = sources.schedules and ScheduleRoutes(sources.schedules, sources.registry)
     invocations = InvocationRoutes(sources.controls, sources.registry.watch)
     return [
         *paths_of(cluster),
@@ -176,9 +177,9 @@ def _pages(sources: AdminContext) -> list[AdminRoute]:
         *invocations.paths(),
         *(paths_of(sources.signals) if sources.signals else ()),
         *(sources.batches.paths() if sources.batches else ()),
-        *(ScheduleRoutes(sources.schedules).paths() if sources.schedules else ()),
+        *(schedules.paths() if schedules else ()),
         *(paths_of(sources.workers) if sources.workers else ()),
-        *paths_of(LimitHandlers(sources.flow)),
+        *paths_of(LimitHandlers(sources.flow, sources.registry)),
         *PreviewRoutes(sources.registry.watch, sources.services).paths(),
         AdminRoute(
             "POST",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 import msgspec
@@ -11,9 +11,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.partition_client import LeaderTimeout
+from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.authorization import audit
 from restate_node.roles.admin.rest.json_bodies import ApiError, converted, json_response, read
 from restate_node.roles.admin.rest.routes import AdminRoute, Parameter, paths_of, serves
+from restate_node.roles.admin.rest.task_settings import changing_schedule
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.schedule_models import (
@@ -41,8 +43,9 @@ class _Revision(msgspec.Struct):
 class ScheduleRoutes:
     """The handlers of `/schedules`."""
 
-    def __init__(self, control: ScheduleControl) -> None:
+    def __init__(self, control: ScheduleControl, registry: SchemaRegistry) -> None:
         self._control = control
+        self._registry = registry
 
     def paths(self) -> list[AdminRoute]:
         """The public routes, and the one with which the web UI saves its form."""
@@ -62,7 +65,7 @@ class ScheduleRoutes:
         """Create a schedule."""
         wanted = converted(_fields(await read(request, msgspec.Raw)), NewSchedule)
         audit(request, wanted.name)
-        view, is_new = await _answer(self._control.create(wanted))
+        view, is_new = await self._change(wanted.name, lambda: self._control.create(wanted))
         return json_response(201 if is_new else 200, view)
 
     @serves("GET /schedules", {200: SchedulePage}, _FROM, role=AccessRole.READ)
@@ -82,28 +85,33 @@ class ScheduleRoutes:
     async def update_schedule(self, request: Request) -> Response:
         """Replace the definition of a schedule."""
         wanted = _definition(request, await read(request, msgspec.Raw))
-        return json_response(200, await _answer(self._control.update(wanted)))
+        view = await self._change(wanted.name, lambda: self._control.update(wanted))
+        return json_response(200, view)
 
     async def _update_if_unchanged(self, request: Request) -> Response:
         change = await read(request, _Revision)
         wanted, expected = (_definition(request, one) for one in (change.wanted, change.expected))
-        return json_response(200, await _answer(self._control.update(wanted, expected)))
+        view = await self._change(wanted.name, lambda: self._control.update(wanted, expected))
+        return json_response(200, view)
 
     @serves("DELETE /schedules/{schedule}", {204: None}, role=AccessRole.OPERATE)
     async def delete_schedule(self, request: Request) -> Response:
         """Delete a schedule."""
-        await _answer(self._control.delete(_name(request)))
+        name = _name(request)
+        await self._change(name, lambda: self._control.delete(name))
         return Response(status_code=204)
 
     @serves("POST /schedules/{schedule}/pause", {200: ScheduleView}, role=AccessRole.OPERATE)
     async def pause_schedule(self, request: Request) -> Response:
         """Start no more runs."""
-        return json_response(200, await _answer(self._control.pause(_name(request))))
+        name = _name(request)
+        return json_response(200, await self._change(name, lambda: self._control.pause(name)))
 
     @serves("POST /schedules/{schedule}/resume", {200: ScheduleView}, role=AccessRole.OPERATE)
     async def resume_schedule(self, request: Request) -> Response:
         """Continue with the next moment."""
-        return json_response(200, await _answer(self._control.resume(_name(request))))
+        name = _name(request)
+        return json_response(200, await self._change(name, lambda: self._control.resume(name)))
 
     @serves(
         "POST /schedules/{schedule}/run-now", {202: ScheduleRun}, _ONCE, role=AccessRole.OPERATE
@@ -113,6 +121,13 @@ class ScheduleRoutes:
         key = request.headers.get("idempotency-key")
         ticket = xxhash.xxh3_64_intdigest(key.encode()) if key else None
         return json_response(202, await _answer(self._control.run_now(_name(request), ticket)))
+
+    async def _change(self, name: str, change: Callable[[], Awaitable[Answer]]) -> Answer:
+        async def noted() -> Answer:
+            async with changing_schedule(self._registry, self._control, name):
+                return await change()
+
+        return await _answer(noted())
 
 
 def _name(request: Request) -> str:

@@ -75,6 +75,13 @@ class HandlerView(_View, kw_only=True):
     info: list[Note] | None = None
 
 
+class SetByHand(_View):
+    """An operator's value, and the one that the code declares. Null: it has none."""
+
+    value: str | None
+    declared: str | None
+
+
 @with_durations(DurationText, COMMON_NAMES, are_required=True)
 class ServiceView(_View, kw_only=True):
     """A service with its handlers, and all options that apply to it."""
@@ -91,6 +98,7 @@ class ServiceView(_View, kw_only=True):
     enable_lazy_state: bool
     state_preload_policy: PreloadPolicy
     retry_policy: ServiceRetryPolicy
+    set_by_hand: dict[str, SetByHand] | None = None
     info: list[Note] | None = None
 
 

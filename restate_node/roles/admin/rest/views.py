@@ -11,6 +11,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from restate_node.protocol.settings.changes import by_hand
 from restate_node.roles.admin.rest.view_types import (
     DeploymentView,
     DetailedDeploymentView,
@@ -27,6 +28,7 @@ from restate_node.roles.admin.rest.view_types import (
     ServiceRetryPolicy,
     ServiceRevision,
     ServiceView,
+    SetByHand,
 )
 from restate_node.types.cooperative import Steps, mapped
 from restate_node.types.execution.handler_caps import HandlerCaps
@@ -42,6 +44,7 @@ from restate_node.types.execution.schema import (
     Overrides,
     ProtocolMode,
     RetryOverrides,
+    Schema,
     Service,
     applied_durations,
 )
@@ -83,12 +86,15 @@ def registration_view(deployment: Deployment, defaults: HandlerDefaults) -> Step
 
 
 def service_views(
-    services: Iterable[tuple[Deployment, Service]], defaults: HandlerDefaults
+    services: Iterable[tuple[Deployment, Service]],
+    defaults: HandlerDefaults,
+    schema: Schema | None = None,
 ) -> Steps[list[ServiceView]]:
     """Build the views of services, already encoded as JSON, so a response only copies them."""
 
     def encoded(known: tuple[Deployment, Service]) -> ServiceView:
-        return cast("ServiceView", msgspec.Raw(msgspec.json.encode(service_view(*known, defaults))))
+        view = service_view(*known, defaults, schema)
+        return cast("ServiceView", msgspec.Raw(msgspec.json.encode(view)))
 
     return mapped(encoded, services, lambda known, _: known[1].weight)
 
@@ -98,9 +104,13 @@ def _services_of(deployment: Deployment) -> list[tuple[Deployment, Service]]:
 
 
 def service_view(
-    deployment: Deployment, service: Service, defaults: HandlerDefaults
+    deployment: Deployment,
+    service: Service,
+    defaults: HandlerDefaults,
+    schema: Schema | None = None,
 ) -> ServiceView:
-    """One service with its handlers."""
+    """One service with its handlers. With `schema`, also with what an operator has set."""
+    decided = by_hand(schema, service.name) if schema else {}
     own, caps = service.overrides, defaults.caps
     asked = applied_durations(deployment, own, defaults)
     asked[_WORKFLOW_RETENTION] = _workflow_retention(service, asked[_WORKFLOW_RETENTION])
@@ -120,6 +130,7 @@ def service_view(
         enable_lazy_state=bool(own.enable_lazy_state),
         state_preload_policy=_preload(own),
         retry_policy=_retry(caps.capped_policy(own.retry.apply(defaults.retry))),
+        set_by_hand={name: SetByHand(*one) for name, one in decided.items()} or None,
         info=notes or None,
     )
 

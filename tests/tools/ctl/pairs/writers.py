@@ -144,6 +144,8 @@ ROUTES = (
           '/deployments/bulk-delete {"deployment_ids": ["<old>"], "force": true}'),
     route("PATCH /services/{service}", SWAP, "registry", '/services/Shop {"public": false}',
           '/services/Shop {"journal_retention": "2d"}'),
+    route("DELETE /services/{service}/settings/{setting}", SWAP, "registry",
+          "/services/Shop/settings/public"),
     Writer("POST /deployments/{deployment}/move", "the code of `deployments move`"),
     route("POST /deployments/{deployment}/pause-misfits", "as `deployments move`", "<open>",
           "/deployments/<old>/pause-misfits"),
