@@ -12,6 +12,7 @@ import pytest
 import restate
 from playwright.sync_api import Page, Route, expect
 
+from restate_node import Tasks
 from tests.process.node_processes import NodeProcess, http
 from tests.process.sdk_services import serve_here
 from tests.web_ui.shop import PEAR, call, faults, limit, register, schedule
@@ -65,6 +66,46 @@ def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
     expect(queue.locator("[data-title=Running]")).to_have_text("4")
     queue.get_by_role("link").click()
     see(page, "4 invocations")
+
+
+def test_values_set_by_hand_are_shown_and_reset(page: Page, node: NodeProcess) -> None:
+    """Goal: the views show both values, and reset one in a step. How: a limit and a schedule."""
+
+    def tasks(concurrency: int) -> str:
+        async def sweep() -> None: ...
+
+        chores = Tasks("Chores")
+        chores.task(concurrency=concurrency, cron="0 3 * * *")(sweep)
+        return serve_here(chores.service)
+
+    register(node, tasks(8))
+    auth(page, node, "flow?name=Chores.sweep")
+    press(page, "Edit…")
+    see(page, "The task Chores/sweep declares this.")
+    page.get_by_label("At a time").fill("1")
+    confirm(page, "Save")
+    listed = card(page, "Set by hand")
+    expect(listed.locator("[data-title='By hand']")).to_have_text("1")
+    expect(listed.locator("[data-title='In the code']")).to_have_text("8")
+
+    page.goto(page.url.partition("#")[0] + "#/schedules/tasks.Chores.sweep")
+    press(page, "Delete…")
+    see(page, "The task Chores/sweep declares this.")
+    confirm(page, "Delete")
+    press(listed.get_by_role("row", name="sweep.cron"), "Reset…")
+    see(page, "It changes from none to 0 3 * * *.")
+    confirm(page, "Reset")
+    expect(listed).to_have_count(0)
+    assert stored(node, "tasks.Chores.sweep")["cron"] == "0 3 * * *"
+
+    body = json.dumps({"uri": tasks(4), "dry_run": True}).encode()
+    changed = json.loads(http(f"{node.admin}/deployments", body)[1])["changed_settings"]
+    assert changed == ["Chores: sweep.concurrency changes from 1 to 4"]
+    page.goto(page.url.partition("#")[0] + "#/services/Chores")
+    press(listed, "Reset…")
+    see(page, "It changes from 1 to 8.")
+    confirm(page, "Reset")
+    expect(listed).to_have_count(0)
 
 
 @pytest.mark.slow

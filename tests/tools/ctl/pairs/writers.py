@@ -208,6 +208,7 @@ PAGE_ACTIONS = {
     "views/schedule_form.js": "it sends the definition that it has shown",
     "views/schedules.js": "the routes of schedules",
     "views/services.js": "before a removal, it reads again what uses the deployment",
+    "views/set_by_hand.js": "a reset does not depend on the value that it has shown",
     "views/state_editor.js": "it sends the version of the state that it has shown",
 }
 """The files of the web UI that write, with what protects their actions."""

@@ -22,6 +22,7 @@ import {
   toast,
 } from "../widgets.js";
 import { confirmDeletion, editRule, rateOf } from "./rule_form.js";
+import { setByHand } from "./set_by_hand.js";
 import { withAdvice } from "./sql.js";
 
 const ROWS_MAX = 50;
@@ -81,6 +82,7 @@ export function flowView(parameters) {
       may("operate") && button("New rule…", () => editRule(), { class: "primary" }),
     ),
     shown ? content(shown) : loading(),
+    setByHand((one) => one.isLimit),
   ];
   return { title: "Flow control", load, render };
 }

@@ -5,6 +5,7 @@ import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { number } from "../format.js";
 import { checkbox, input, select, toast } from "../widgets.js";
+import { ruleNote } from "./set_by_hand.js";
 
 const PERIODS = ["second", "minute", "hour", "day"].map((period) => [period, period]);
 
@@ -44,6 +45,7 @@ export function editRule(rule) {
       input("Description", form, "description"),
       checkbox("Disabled", form, "disabled"),
       h("p.muted", effectOf(form)),
+      rule && ruleNote(rule.pattern),
     ],
     async act() {
       const isWanted = (stored) => stored && textOf(formOf(stored)) === textOf(form);
@@ -106,8 +108,10 @@ export const confirmDeletion = ({ pattern, version }) =>
     title: `Delete the rule ${pattern}`,
     verb: "Delete",
     isDangerous: true,
-    render: () =>
+    render: () => [
       h("p", "The next most specific rule applies instead. Without one, all waiting calls start."),
+      ruleNote(pattern),
+    ],
     async act() {
       const body = [{ pattern, expected_version: version }];
       await request("POST", "limits/rules/bulk-delete", body)

@@ -32,6 +32,7 @@ import {
   unknownSchedule,
   whenOf,
 } from "./schedules.js";
+import { setByHand } from "./set_by_hand.js";
 
 const RUNS_MAX = 10;
 const SEARCHED = [100, 5000];
@@ -89,6 +90,7 @@ export function scheduleView(name) {
           card("Definition", null, h(".body.stack", definition(schedule))),
         ),
       ),
+      setByHand((one) => !one.isLimit && name === `tasks.${one.service}.${one.task}`),
     ];
   }
 

@@ -24,6 +24,7 @@ import {
 } from "../widgets.js";
 import { nextRunsCard, readNextRuns, targetOf, TIMING } from "./schedule.js";
 import { CATCH_UPS, OVERLAPS, pathOf, readSchedule, unknownSchedule } from "./schedules.js";
+import { scheduleNote } from "./set_by_hand.js";
 
 const FIELDS = [...TIMING, "overlap", "catch_up", "scope", "limit_key"];
 const KINDS = Object.entries({ cron: "Cron expression", every: "Interval" });
@@ -105,7 +106,8 @@ export function scheduleForm({ name }) {
   const title = name ? `Change ${name}` : "New schedule";
   const about = name ? "No run is lost or repeated" : "Each run is an ordinary invocation";
   const hasDraft = () => !!form && JSON.stringify(form) !== before;
-  return { title, load, render: () => [heading(title, about), content()], hasDraft };
+  const render = () => [heading(title, about), scheduleNote(name), content()];
+  return { title, load, render, hasDraft };
 }
 
 /** The JSON of a schedule, whose `body` is JSON text already. */

@@ -22,6 +22,7 @@ import {
   table,
   toast,
 } from "../widgets.js";
+import { scheduleNote, setByHand } from "./set_by_hand.js";
 
 export const OVERLAPS = {
   skip: "Skip the new run",
@@ -120,6 +121,7 @@ export function schedulesView({ from }) {
       may("operate") && h("a.button.primary", { href: to("schedule-form") }, "New schedule"),
     ),
     page ? list(page) : loading(),
+    setByHand((one) => one.task && !one.isLimit),
   ];
   return { title: "Schedules", load, render };
 }
@@ -174,8 +176,10 @@ export const confirmDeletion = ({ name }) =>
     title: `Delete ${name}`,
     verb: "Delete",
     isDangerous: true,
-    render: () =>
+    render: () => [
       h("p", "The schedule and its queued runs are gone. Runs that have started continue."),
+      scheduleNote(name),
+    ],
     async act() {
       await request("DELETE", pathOf(name));
       toast("Deleted.");

@@ -6,6 +6,7 @@ import { deploymentName, deploymentOf, serviceNamed, session } from "../session.
 import { card, empty, facts, heading, link, tag } from "../widgets.js";
 import { callForm } from "./call_form.js";
 import { hasWorkers, kindOf } from "./services.js";
+import { setByHand } from "./set_by_hand.js";
 
 const ON_FAILURE = "on-failure";
 
@@ -47,6 +48,7 @@ export function serviceView(name, parameters) {
             ? form.render(service, chosen)
             : h(".card", empty(`${name} has no handler ${wanted ?? ""}`)),
           card("Options of the service", null, h(".body", options(service))),
+          setByHand((one) => one.service === name),
         ),
       ),
     ];
