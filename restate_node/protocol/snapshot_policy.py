@@ -20,11 +20,13 @@ import msgspec
 
 from restate_node.protocol.log.durability import is_worth_proposing
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
+from restate_node.types.options.snapshots import SnapshotOptions
 
 JITTER_RATIO_MAX: Final = 0.1
 """The largest jitter of the interval, so that partitions that were created together are not always
 exported together."""
 URGENT_INTERVAL_MS: Final = 10_000
+DEFAULT_INTERVAL_MS: Final = 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,13 @@ class SnapshotPolicy:
 
     interval_ms: int | None
     records: int | None
+
+    @staticmethod
+    def of(options: SnapshotOptions) -> SnapshotPolicy:
+        """The configured policy. Without any condition, the logs would never be trimmed."""
+        interval_ms, records = options.snapshot_interval_ms, options.snapshot_interval_num_records
+        is_unset = options.destination and interval_ms is None and records is None
+        return SnapshotPolicy(DEFAULT_INTERVAL_MS if is_unset else interval_ms, records)
 
     @property
     def is_manual(self) -> bool:

@@ -177,6 +177,15 @@ def test_networks_without_ipv6(networks: list[str], more: str, warns: bool) -> N
     assert ["by IPv6 get no role" in warning for warning in warnings] == [True] * warns
 
 
+@pytest.mark.parametrize(("interval", "warns"), [("0s", True), ("1m", False)])
+def test_an_interval_that_overrules_the_record_count(interval: str, warns: bool) -> None:
+    """Goal: snapshots do not end unannounced. How: both conditions, as 0.14.0 has read them."""
+    text = (
+        f'[worker.snapshots]\nsnapshot-interval = "{interval}"\nsnapshot-interval-num-records = 9'
+    )
+    assert ["remove it" in warning for warning in load(text).warnings] == [True] * warns
+
+
 def test_keys_that_only_restate_uses_are_mentioned_once() -> None:
     """Goal: Restate's files load quietly. How: keys of Restate that change nothing here."""
     text = (

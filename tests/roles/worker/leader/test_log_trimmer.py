@@ -20,6 +20,7 @@ from restate_node.types.options.worker import WorkerOptions
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import encode_epoch_metadata
 from tests.roles.worker.worker_world import P0, MemoryLogs, Worker, World, run
+from tests.waiting import until
 
 DELAY_MS = 60_000
 
@@ -330,8 +331,8 @@ def test_a_trim_waits_for_the_target_of_a_move() -> None:
     run(main, options=options(DurabilityMode.REPLICA_SET_ONLY))
 
 
-@pytest.mark.parametrize(("interval_ms", "warnings"), [(None, 1), (3_600_000, 0)])
-def test_a_destination_without_an_interval_is_logged(
+@pytest.mark.parametrize(("interval_ms", "warnings"), [(0, 1), (None, 0), (3_600_000, 0)])
+def test_a_destination_with_only_manual_snapshots_is_logged(
     interval_ms: int | None, warnings: int
 ) -> None:
     """Goal: once, because no trim will come. How: two replicas, a repository, several rounds."""
@@ -344,7 +345,22 @@ def test_a_destination_without_an_interval_is_logged(
             await asyncio.sleep(120)
         assert [line.get("reason") for line in lines].count(NO_SNAPSHOT_INTERVAL) == warnings
 
-    snapshots = SnapshotOptions(snapshot_interval_ms=interval_ms)
+    snapshots = SnapshotOptions(destination="s3://snapshots/shop", snapshot_interval_ms=interval_ms)
+    run(main, options=replace(options(None), snapshots=snapshots))
+
+
+def test_a_destination_alone_gives_trims() -> None:
+    """Goal: the default interval takes snapshots. How: two replicas, and only a destination."""
+
+    async def main(world: World) -> None:
+        world.add_bucket()
+        one, _ = await world.add_workers(2)
+        await world.elect(one)
+        for number in range(20):
+            await one.patch("k", value=str(number))
+        await until(lambda: world.log.trimmed > 0, 1800)
+
+    snapshots = SnapshotOptions(destination="s3://snapshots/shop")
     run(main, options=replace(options(None), snapshots=snapshots))
 
 
