@@ -381,6 +381,7 @@ def test_what_takes_anything_expects_nothing_in_particular() -> None:
         ("POST", "/Greeter/nope", b"1", {}, 404, 'register that with "force": true'),
         ("POST", "/Counter/add", b"1", {}, 400, "bad path"),
         ("POST", "/Secret/x", b"1", {}, 400, "not public"),
+        ("POST", "/Secret/x", b"1", {}, 400, "write ingress_private=False"),
         ("POST", "/Greeter/closed", b"1", {}, 400, "not public"),
         ("DELETE", "/Greeter/greet", b"", {}, 405, "method not allowed"),
         ("POST", "/restate/health", b"", {}, 405, "method not allowed"),
