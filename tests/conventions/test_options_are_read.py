@@ -54,6 +54,7 @@ LIVE_READERS = {
         "worker.replica-replacement-delay",
     ),
     "protocol/controller/absences.py": ("worker.replica-replacement-delay",),
+    "protocol/snapshot_policy.py": ("worker.snapshots.",),
     "roles/worker/snapshots/snapshotter.py": ("worker.snapshots.",),
     "testing/machines.py": ("worker.replica-replacement-delay",),  # It only sets a default.
     # Each reload runs them, or builds them again.

@@ -123,8 +123,10 @@ class Code:
         known = setting or _NO_SETTING
         if not known.is_written:
             return known
-        if known.is_by_hand and found is not None and known.value != found == self.wanted.get(name):
-            return replace(known, is_written=False)  # A controller of 0.15.0 has reset it.
+        # A controller of 0.15.0 resets values, but resumes no schedule, and keeps foreign rules.
+        may_be_reset = found is not None or name.rpartition(".")[2] not in (PAUSED, *OF_RULE)
+        if known.is_by_hand and may_be_reset and known.value != found == self.wanted.get(name):
+            return replace(known, is_written=False)
         return self.after_change(name, known, found)
 
 

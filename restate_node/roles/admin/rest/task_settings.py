@@ -69,7 +69,7 @@ async def _noting(registry: SchemaRegistry, read: _Read) -> AsyncGenerator[None]
         for service, values in changes.items():
             await registry.edit(partial(changed_by_hand, service=service, values=values))
     except (RegistryError, MetadataError, CodecError) as error:
-        text = f"the change is made, but the registry does not show it as set by hand yet: {error}"
+        text = f"the change is made, but not yet noted as set by hand: {error}"
         raise ApiError(503, text) from None
 
 

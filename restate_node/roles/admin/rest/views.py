@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from restate_node.protocol.settings.changes import by_hand
+from restate_node.protocol.settings.changes import ByHand, by_hand
 from restate_node.roles.admin.rest.view_types import (
     DeploymentView,
     DetailedDeploymentView,
@@ -32,7 +32,7 @@ from restate_node.roles.admin.rest.view_types import (
 )
 from restate_node.types.cooperative import Steps, mapped
 from restate_node.types.execution.handler_caps import HandlerCaps
-from restate_node.types.execution.handler_durations import COMMON_NAMES, first_durations
+from restate_node.types.execution.handler_durations import COMMON_NAMES, NAMES, first_durations
 from restate_node.types.execution.schema import (
     Body,
     ContentPattern,
@@ -50,7 +50,7 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.retry import InvocationRetryOptions
-from restate_node.types.texts.durations import shown_duration_text
+from restate_node.types.texts.durations import parse_duration_ms, shown_duration_text
 from restate_node.types.texts.timestamps import moment_text
 
 _HANDLER_TYPES = {
@@ -130,7 +130,7 @@ def service_view(
         enable_lazy_state=bool(own.enable_lazy_state),
         state_preload_policy=_preload(own),
         retry_policy=_retry(caps.capped_policy(own.retry.apply(defaults.retry))),
-        set_by_hand={name: SetByHand(*one) for name, one in decided.items()} or None,
+        set_by_hand={name: _set_by_hand(name, one) for name, one in decided.items()} or None,
         info=notes or None,
     )
 
@@ -166,6 +166,12 @@ def handler_view(
         retry_policy=_retry_overrides(own.retry, caps),
         info=notes or None,
     )
+
+
+def _set_by_hand(name: str, values: ByHand) -> SetByHand:
+    if name not in NAMES:
+        return SetByHand(*values)
+    return SetByHand(*(text and _text(parse_duration_ms(text)) for text in values))
 
 
 def _discovered(deployment: Deployment) -> dict[str, Any]:
