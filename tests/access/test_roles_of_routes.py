@@ -66,6 +66,7 @@ ROLES = {
     "POST /deployments/{deployment}/pause-misfits": "operate",
     "GET /invocations/{invocation}/journal": "read",
     "PATCH /services/{service}": "admin",
+    "DELETE /services/{service}/settings/{setting}": "operate",
     "POST /services/{service}/state": "operate",
     "PATCH /invocations/{invocation}/kill": "operate",
     "POST /internal/batches/apply": "operate",
@@ -160,6 +161,8 @@ async def test_the_admin_port(node: NodeProcess, client: Client) -> None:
         filled = re.sub(r"\{[\w:]+\}", "x", request)
         await check(client, node.admin, filled, path.role)
     await check(client, node.admin, "PATCH /v3/invocations/x/kill", "operate")
+    answer = await client.ask(node.admin, "DELETE /services/x/settings/public", "operate")
+    assert answer.status == 403 and "the role admin" in answer.json["message"]
     for unknown in ("GET /nothing", "PUT /version", "GET /v9/health", "POST /ui/", "POST /health"):
         await check(client, node.admin, unknown, "read")
     assert (await client.ask(node.admin, "GET /ui/")).status == 200

@@ -80,6 +80,7 @@ async def visit_services(tour: Tour, restate: Cluster) -> None:
     await tour("GET /services/Missing", fails=True)
     validate(await tour("GET /services/Counter/openapi"))
     await tour("PATCH /services/Greeter", {"journal_retention": "1h"})
+    await tour("DELETE /services/Greeter/settings/journal_retention")
     patch = {"object_key": "ann", "scope": "s", "new_state": {"total": [55]}}
     await tour("POST /services/Counter/state", patch)
     assert await restate.call("Counter/ann/total", scope="s") == 7
