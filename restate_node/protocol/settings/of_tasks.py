@@ -105,7 +105,10 @@ class Code:
     def of(schema: Schema, service: str) -> Code:
         declared, latest = _declared_by_owner(schema, service), schema.service(service)
         wanted = _in_fallback(schema, service, declared) if is_fallback(schema, service) else None
-        tasks = frozenset({*declarations_of(latest), *map(task_of, declared)})
+        owner = None if wanted is None else _owner(schema, service)
+        tasks = frozenset(
+            {*declarations_of(latest), *declarations_of(owner), *map(task_of, declared)}
+        )
         return Code(declared, declared if wanted is None else wanted, tasks)
 
     def after_change(self, name: str, setting: Setting | None, value: str | None) -> Setting:
