@@ -159,7 +159,7 @@ class Services(Scene):
             "schedules create nightly Shop/order --cron '0 3 * * *' --overlap allow",
             'PUT /limits/rules [{"pattern": "a", "limits": {"concurrency": 1}}]',
         )
-        await _registry(self.node)._edit(_with_versions)
+        await _registry(self.node).edit(_with_versions)
         self.names["nightly"] = msgspec.json.encode((await self._schedules())[0]).decode()
         await asyncio.sleep(1)
 
