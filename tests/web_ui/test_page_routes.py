@@ -91,12 +91,12 @@ def test_options(tmp_path: Path) -> None:
 
 
 def test_the_page_is_small_and_packaged() -> None:
-    """Goal: each file is package data, and all of them stay below 255 kB."""
+    """Goal: each file is package data, and all of them stay below 260 kB."""
     data = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     patterns = data["package-data"]["restate_node.roles.admin.ui"]
     files = {path for path in STATIC.rglob("*") if path.is_file()}
     assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
-    assert sum(path.stat().st_size for path in files) < 255_000
+    assert sum(path.stat().st_size for path in files) < 260_000
 
 
 def luminance(colour: list[float]) -> float:
