@@ -8,6 +8,7 @@ from restate_node.protocol.settings import of_tasks
 from restate_node.roles.worker.invoker import job_pacer
 from restate_node.roles.worker.invoker.back_off import BackOff
 from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.types.execution.service_settings import Setting
 from tests.tasks.model import lived
 
 SLOW = [pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(9, 101), 178, 263, 367, 402)]
@@ -23,7 +24,7 @@ UNDONE = {
     "waking": ("slow cancel", Invoker, "_cancels", lambda *_: False),
     "end without a slot": ("slow cancel", Invoker, "_end_if_job", lambda *_: None),
     "current version": ("schedules", of_tasks, "schedule_changes", lambda *_: []),
-    "fallback": ("pause undone", of_tasks, "is_fallback", lambda *_, **__: False),
+    "by hand": ("pause undone", of_tasks, "after_declaration", lambda _, one: Setting(one)),
     "declared limits": ("rate", job_pacer, "declared_limits", lambda _: {}),
     "new turns": ("own limits", Invoker, "follow_limits", lambda _: None),
 }
