@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import timedelta
 
 import pytest
 import restate
@@ -85,8 +86,13 @@ def test_a_registration_shows_the_settings_that_it_resets(page: Page, node: Node
     register(node, serve_here(service("Vault", "read")))
     change = {"public": False, "idempotency_retention": "30d"}
     assert page.request.patch(f"{node.admin}/services/Vault", data=change).ok
-    check(page, node, serve_here(service("Vault", "read")))
-    see(page, "Vault: idempotency_retention changes from 30d to the default")
+    declaring = restate.Service("Vault", idempotency_retention=timedelta(days=2))
+
+    @declaring.handler()
+    async def read(ctx: restate.Context) -> None: ...
+
+    check(page, node, serve_here(declaring))
+    see(page, "Vault: idempotency_retention changes from 30d to 2d")
     press(page, "Register")
     see(page, "Registered Vault")
     assert json.loads(http(f"{node.admin}/services/Vault")[1])["public"] is False
