@@ -16,7 +16,7 @@ from typing import Any, Final
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.sim.workloads.registration import deployment_of
 from restate_node.types.execution.hook_names import ON_FAILURE
-from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.invocations import RawInvocationId, id_text, split_tag
 from restate_node.types.execution.journal import FIRST_CUSTOM, MessageType, is_command
 from restate_node.types.execution.schema import Deployment
 from restate_node.wire.awakeable_ids import awakeable_id
@@ -72,6 +72,7 @@ class DefectiveService:
         self.sent = 0
         """The number of random messages."""
         self.invocations: list[RawInvocationId] = []
+        self._tags: dict[RawInvocationId, bytes] = {}
         self.workflows: set[RawInvocationId] = set()
         self._rng = rng
         self._unix_ms = unix_ms
@@ -111,9 +112,11 @@ class DefectiveService:
 
     async def _answer(self, call: ServiceCall, start: pb.StartMessage) -> None:
         rng, path = self._rng, call.head.path
-        self.invocations.append(RawInvocationId(start.id))
+        invocation, tag = split_tag(RawInvocationId(start.id))
+        self._tags[invocation] = tag
+        self.invocations.append(invocation)
         if path.endswith("/run"):
-            self.workflows.add(RawInvocationId(start.id))
+            self.workflows.add(invocation)
         call.start(200, tuple(one for one in call.head.headers if one[0] == "content-type"))
         if self.defects_left <= 0:
             return call.send(_RESULT)
@@ -203,7 +206,9 @@ class DefectiveService:
             case "invocation_id" | "target_invocation_id":
                 return id_text(pick(self.invocations))
             case "awakeable_id":
-                return awakeable_id(pick(self.invocations), pick(_SMALL_NUMBERS))
+                invocation = pick(self.invocations)
+                tagged = RawInvocationId(invocation + self._tags.get(invocation, b""))
+                return awakeable_id(tagged, pick(_SMALL_NUMBERS))
             case "scope":
                 return pick(("", "a", "b"))
             case "limit_key":

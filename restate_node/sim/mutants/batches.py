@@ -20,9 +20,11 @@ def restart_takes_callees(inner: Original, row: object, action: BatchAction, *re
 
 
 @mutant(call_chains, "_had")
-def cancel_forgets_callers(inner: Original, row: object, action: BatchAction) -> bool:
+def cancel_forgets_callers(
+    inner: Original, row: object, action: BatchAction, callee: object
+) -> bool:
     """A repeated batch cancels the calls by which a cancelled caller undoes its work (O2)."""
-    return action is not BatchAction.CANCEL and inner(row, action)
+    return action is not BatchAction.CANCEL and inner(row, action, callee)
 
 
 @mutant(reservations, "first_waiting")

@@ -41,6 +41,7 @@ from restate_node.types.execution.invocations import (
     RawInvocationId,
     Success,
     id_text,
+    split_tag,
 )
 from restate_node.types.execution.journal import (
     CompletionId,
@@ -128,7 +129,7 @@ class SdkContext:
 
     @property
     def id(self) -> RawInvocationId:
-        return RawInvocationId(self._id)
+        return split_tag(RawInvocationId(self._id))[0]
 
     def command(self, kind: MessageType, message: Message, *, wants_ack: bool = False) -> bytes:
         """Send a command, or replay it if the journal has it. Returns the journal's payload."""

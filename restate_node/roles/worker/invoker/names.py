@@ -9,12 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.apply_context import JournalCodec
-from restate_node.protocol.partition.rows.promise_table import TimestampedPromise, read_promise
+from restate_node.protocol.partition.rows.promise_table import EarlyPromise, read_promise
 from restate_node.protocol.partition.rows.tables import StateOwner, TableReader, read_state
+from restate_node.roles.worker.invoker.commands import CommandRefused
+from restate_node.types.data_format import Feature
 from restate_node.types.execution import journal_commands as commands
-from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.execution.attempts import ErrorCode
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, split_tag
 from restate_node.types.execution.journal import (
     FIRST_COMMAND,
     FIRST_NOTIFICATION,
@@ -38,13 +42,21 @@ def check_names(entry: Entry, codec: JournalCodec, is_stored: Callable[[str], bo
             raise RecordTooLarge(f"the handler has sent {what} of {size_bytes} bytes: {limit}")
 
 
+def check_tag(meaning: commands.Meaning, cluster_format: ClusterFormat) -> None:
+    """Raise CommandRefused for the id of an awakeable that a replica of 0.15.0 cannot parse."""
+    has_tag = isinstance(meaning, commands.SendSignal) and split_tag(meaning.invocation)[1]
+    if has_tag and not cluster_format.may_write(Feature.OWN_RUNS):
+        text = "the handler completes an awakeable whose id this cluster has not given out"
+        raise CommandRefused(text, ErrorCode.UNSUPPORTED_COMMAND)
+
+
 def has_name(tables: TableReader, invocation: RawInvocationId, target: Target, name: str) -> bool:
     """Whether the name is the key of the invocation's object, or of its state or promises."""
     owner = StateOwner(partition_key_of_id(invocation), target.service, target.key, target.scope)
     return (
         name == target.key
         or read_state(tables, owner, name) is not None
-        or read_promise(tables, owner, name) != TimestampedPromise()
+        or read_promise(tables, owner, name) != EarlyPromise()
     )
 
 
