@@ -18,7 +18,11 @@ from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.roles.admin.grpc.invocation_waits import JOURNAL_COLUMNS, PendingSteps, Row
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.attempts import HELD_BY_LIMIT
-from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
+from restate_node.types.execution.invocations import (
+    RawInvocationId,
+    parse_id_text,
+    partition_key_of_id,
+)
 from restate_node.types.execution.schema import Schema
 from restate_node.types.introspection import (
     SYS_INVOCATION,
@@ -28,7 +32,9 @@ from restate_node.types.introspection import (
 )
 from restate_node.types.messages.grpc_status import StatusCode, as_status
 from restate_node.types.messages.invocations import ReadRows, Rows
+from restate_node.types.messages.journals import JournalPage, ReadJournal
 from restate_node.types.sql_table import SqlTable
+from restate_node.wire.awakeable_ids import run_tag
 from restate_node.wire.pb.operator_pb2 import (
     ExplainInvocationRequest,
     ExplainInvocationResponse,
@@ -173,6 +179,8 @@ class InvocationExplainer:
         if standing.status in ("running", "suspended"):
             future_json = next(filter(None, map(row.get, _FUTURES)), None)
             waits = steps.awaited(parse_id_text(standing.id), future_json)
+            if any(wait.kind == "awakeable" for wait in waits):
+                waits = steps.awaited(await self._with_tag(standing.id), future_json)
             standing.waits_total = len(waits)
             # The first calls of a fan-out end soonest, so the last ones are shown, too.
             del waits[WAITS_MAX // 2 : -WAITS_MAX // 2]
@@ -181,6 +189,13 @@ class InvocationExplainer:
     async def _row(self, table: SqlTable, invocation: str, columns: Sequence[str]) -> Row | None:
         async with aclosing(self._rows(table, invocation, columns)) as rows:
             return await anext(rows, None)
+
+    async def _with_tag(self, id: str) -> RawInvocationId:
+        """The id from which the SDK builds those of awakeables (`wire.awakeable_ids`)."""
+        raw = parse_id_text(id)
+        read = partial(ReadJournal, invocation=raw)
+        journal = (await self._calls.call(partition_key_of_id(raw), read, JournalPage)).journal
+        return RawInvocationId(raw + run_tag(journal.entries[0])) if journal else raw
 
     async def _rows(
         self, table: SqlTable, invocation: str, columns: Sequence[str], **filters: Any

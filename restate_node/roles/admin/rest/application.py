@@ -39,6 +39,7 @@ from starlette.routing import Match, Route
 
 from restate_node.access.auth_middleware import Authenticator
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.authorization import closed, forbidden, guarded
@@ -52,7 +53,7 @@ from restate_node.roles.admin.rest.cluster import (
 from restate_node.roles.admin.rest.csrf import OriginPolicy
 from restate_node.roles.admin.rest.deployments import DeploymentRoutes
 from restate_node.roles.admin.rest.invocation_listing import InvocationListRoute
-from restate_node.roles.admin.rest.invocations import InvocationController, InvocationRoutes
+from restate_node.roles.admin.rest.invocations import InvocationRoutes
 from restate_node.roles.admin.rest.json_bodies import (
     Handler,
     json_response,
@@ -90,7 +91,7 @@ class AdminContext:
     registry: SchemaRegistry
     services: ServiceTransport
     patcher: StatePatchSender
-    controls: InvocationController
+    controls: InvocationControl
     origin_policy: OriginPolicy
     flow: FlowControl
     query: Handler
