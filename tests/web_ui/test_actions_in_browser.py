@@ -139,22 +139,20 @@ def test_bulk_buttons_wait_for_their_list(page: Page, node: NodeProcess) -> None
 
 
 def test_pause_and_restart_warn_of_repeated_steps(page: Page, node: NodeProcess) -> None:
-    """Goal: a second restart is named, and a lost answer makes none."""
+    """Goal: a restarted run leads to its restart, and a lost answer makes no second one."""
     auth(page, node, f"invocations/{send(node, 'Greeter/linger')}")
     press(page, "Pause…")
     see(page, "It starts again when you resume")
     first = send(node, "Payment/charge", "twice")
     auth(page, node, f"invocations/{first}")
     press(page, "Restart…")
-    with lost_answers(page, "**/restart-as-new*"):
+    with lost_answers(page, "**/batches/apply"):
         press(page.get_by_role("dialog"), "Restart")
         see(page, "The change may have happened")
     press(page.get_by_role("dialog"), "Restart")
-    see(page, "It has been restarted since you opened this dialog")
-    press(page, "Close")
-    see(page, "Restarted as")
-    press(page, "Restart…")
-    see(page, "It was restarted already")
+    see(page, "Restart of")
+    auth(page, node, f"invocations/{first}")
+    expect(page.locator(".heading .actions > *")).to_have_text(["Open its restart", "Purge…"])
     wait_for_rows(node, f"restarted_from = '{first}'", 1)
 
 

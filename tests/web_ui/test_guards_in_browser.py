@@ -45,12 +45,12 @@ def test_a_lost_answer_makes_no_second_retry(page: Page, node: NodeProcess) -> N
     [failed] = wait_for_rows(node, f"id = '{sent}' and status = 'completed'")
     auth(page, node, f"invocations/{sent}")
     press(page, "Retry…")
-    with lost_answers(page, "**/retry"):
+    with lost_answers(page, "**/batches/apply"):
         press(page.get_by_role("dialog"), "Retry")
         see(page, "The change may have happened")
-    wait_for_rows(node, f"id = '{sent}' and completed_at > '{failed['completed_at']}'")
-    press(page.get_by_role("dialog"), "Retry")
-    see(page, "It has been retried since you opened this dialog")
+    [again] = wait_for_rows(node, f"id = '{sent}' and completed_at > '{failed['completed_at']}'")
+    confirm(page, "Retry")
+    wait_for_rows(node, f"id = '{sent}' and completed_at = '{again['completed_at']}'")
 
 
 def test_a_rule_does_not_conflict_with_its_own_change(page: Page, node: NodeProcess) -> None:

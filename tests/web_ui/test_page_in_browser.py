@@ -94,8 +94,7 @@ def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
     see(page, address)
     page.get_by_role("button", name="output").click()
     see(page, "receipt for anna")
-    faults["anna"] = "the step must not run again"
-    press(page, "Restart from this step…")
+    press(page, "Restart…")
     confirm(page, "Restart")
     see(page, "Restart of")
     see(page, "This invocation succeeded")
@@ -148,7 +147,7 @@ def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     page.get_by_role("button", name="call Payment/charge").click()
     expect(page.locator(".callee")).to_contain_text("card declined")
     press(page, "Kill…")
-    see(page, "also reaches 1 call")
+    see(page, "also reaches the calls that it waits for")
     confirm(page, "Kill")
     see(page, "was killed, and has undone nothing")
     auth(page, node, f"invocations/{send(node, 'Cart/ben/reenter')}")

@@ -16,32 +16,25 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.slow
-def test_a_workflow_continues_under_a_new_key(page: Page, node: NodeProcess) -> None:
-    """Goal: a taken key is refused, a free one keeps the first step, and both show the link."""
-    order, reserved = restate.Workflow("Order"), list[str]()
+def test_a_workflow_starts_over_under_a_new_key(page: Page, node: NodeProcess) -> None:
+    """Goal: the former workflow stays, and both show the link."""
+    order = restate.Workflow("Order")
 
     @order.main()
     async def run(ctx: restate.WorkflowContext) -> None:
-        async def charge() -> None:
-            if ctx.key() == "first":
-                raise restate.TerminalError(MARKUP)
-
-        await ctx.run_typed("reserve", lambda: reserved.append(ctx.key()))
-        await ctx.run_typed("charge", charge)
+        if ctx.key() == "first":
+            raise restate.TerminalError(MARKUP)
 
     register(node, serve_here(order))
     auth(page, node, f"invocations/{send(node, 'Order/first/run')}")
     see(page, "This invocation failed")
-    page.get_by_role("button", name="charge").click()
-    press(page, "Restart from this step…")
-    page.get_by_label("New key").fill("first")
-    press(page.get_by_role("dialog"), "Restart")
-    see(page, "a workflow with the new key exists")
+    press(page, "Restart…")
+    see(page, "A new run replaces each failed workflow")
     page.get_by_label("New key").fill(MARKUP)
     confirm(page, "Restart")
     see(page, f"Order/{MARKUP}/run")
     see(page, "This invocation succeeded")
-    assert set(reserved) == {"first"} and page.locator("main img").count() == 0
+    assert page.locator("main img").count() == 0
     page.locator("dt:text-is('Restart of') + dd a").click()
     page.locator("dt:text-is('Restarted as') + dd a").click()
     see(page, f"Order/{MARKUP}/run")
@@ -49,7 +42,7 @@ def test_a_workflow_continues_under_a_new_key(page: Page, node: NodeProcess) -> 
 
 @pytest.mark.slow
 def test_all_failures_of_a_filter_are_restarted(page: Page, node: NodeProcess) -> None:
-    """Goal: no success and no callee runs again, workflows get keys, and no failure stays."""
+    """Goal: no success and no callee runs again, and workflows get other keys."""
     invoice = restate.Workflow("Invoice", metadata={"on-failure": ""})
     outage, charged = [True], list[str]()
 
@@ -81,34 +74,13 @@ def test_all_failures_of_a_filter_are_restarted(page: Page, node: NodeProcess) -
     press(page, "Restart…")
     expect(page.get_by_role("button", name="Restart all")).to_be_disabled()
     press(page, "Close")
-    auth(page, node, "")
-    see(page, "Nothing fails.")
     auth(page, node, "services/Invoice")
     see(page, "Hook for failures")
 
 
 @pytest.mark.slow
-def test_a_refused_restart_is_not_offered(page: Page, node: NodeProcess) -> None:
-    """Goal: the step says why. How: an object whose state has changed since the step."""
-    meter = restate.VirtualObject("Meter")
-
-    @meter.handler()
-    async def count(ctx: restate.ObjectContext) -> None:
-        before = await ctx.get("count") or 0
-        await ctx.run_typed("report", lambda: None)
-        ctx.set("count", before + 1)
-
-    register(node, serve_here(meter))
-    auth(page, node, f"invocations/{send(node, 'Meter/a/count')}")
-    see(page, "This invocation succeeded")
-    page.get_by_role("button", name="report").click()
-    see(page, "No restart from this step: the state of its object has changed")
-    expect(page.get_by_role("button", name="Restart from this step…")).to_have_count(0)
-
-
-@pytest.mark.slow
 def test_a_retry_shows_its_plan_first(page: Page, node: NodeProcess) -> None:
-    """Goal: one run and all of a filter are retried, and a refusal has its command."""
+    """Goal: one run and all of a filter are retried, and a question has its commands."""
     pipeline = Pipeline(4)
     register(node, pipeline.uri)
     first, _ = (send(node, f"Document/{key}/run") for key in "ab")
@@ -118,6 +90,7 @@ def test_a_retry_shows_its_plan_first(page: Page, node: NodeProcess) -> None:
     third = send(node, "Document/c/run")
     auth(page, node, f"invocations/{third}")
     press(page, "Retry…")
+    page.get_by_text("As commands").click()
     see(page, f"restatectl invocations retry {third} --keep Model/process")
     expect(page.get_by_role("button", name="Retry", exact=True)).to_be_disabled()
     press(page, "Close")
@@ -128,8 +101,10 @@ def test_a_retry_shows_its_plan_first(page: Page, node: NodeProcess) -> None:
     see(page, "This invocation succeeded")
     auth(page, node, "invocations?service=Document")
     press(page, "Retry…")
-    see(page, "1 refused")
-    confirm(page, "Retry all")
+    see(page, "Did that undo earlier work?")
+    press(page, "Retry all")
     see(page, "Retried 1 of 2 invocations.")
+    expect(page.get_by_role("button", name="Retry all")).to_be_disabled()
+    press(page, "Close")
     expect(page.locator("tbody .badge.good")).to_have_count(2)
     assert (pipeline.paid[3], pipeline.paid[4]) == (3, 5)

@@ -198,7 +198,7 @@ READING_ROUTES = ("/deployments/check", "/subscriptions", "/kafka-clusters", "/i
 
 PAGE_ACTIONS = {
     "actions.js": "the routes of single invocations",
-    "bulk_actions.js": "batches",
+    "plan_dialog.js": "batches",
     "registration.js": "it sends only dry runs",
     "views/call_form.js": "it sends a call",
     "views/check.js": "the routes of `deployments check` and `deployments move`",

@@ -45,6 +45,7 @@ export function dialog() {
       h(
         ".stack",
         isReady ? render(data) : (failure(previewing.error) ?? loading()),
+        previewing.error && h(".actions", button("Check again", previewing.run)),
         failure(acting.error),
         acting.error instanceof Unreachable && h("p", "The change may have happened. Check first."),
       ),

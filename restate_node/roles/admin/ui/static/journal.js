@@ -95,9 +95,11 @@ function stepsOf(entries) {
 const TITLES = { input: "Input", output: "Output", call: "Input", send: "Input", set: "Value" };
 
 /** Its start, as `payloads.js` takes it. */
-function payloadOf({ id, index, hex, value_length: length }, { verb, entries, hasFailed }) {
+function payloadOf(entry, { verb, entries, hasFailed }) {
+  const { id, index, appended_at, hex, value_length: length } = entry;
   const title = hasFailed ? "Failure" : (!entries.length && TITLES[verb]) || "Result";
-  return { key: `${id} ${index}`, title, length, bytes: hex === undefined ? null : fromHex(hex) };
+  const key = `${id} ${index} ${appended_at}`;
+  return { key, title, length, bytes: hex === undefined ? null : fromHex(hex) };
 }
 
 /** The format of the input or output of an invocation, or of one that a step calls. */

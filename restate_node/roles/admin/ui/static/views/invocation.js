@@ -2,6 +2,7 @@
 
 import { actionButtons, FORGOTTEN } from "../actions.js";
 import { to, toInvocation, toService } from "../address.js";
+import { rerunButtons } from "../bulk_actions.js";
 import { h } from "../dom.js";
 import { shortId } from "../format.js";
 import { formatOf, objectOf } from "../journal.js";
@@ -34,6 +35,7 @@ export function invocationView(id) {
       heading(
         [invocation.target, " ", statusBadge(invocation)],
         h("code", id),
+        rerunButtons(invocation),
         actionButtons(invocation),
       ),
       reasons.chain.length > 0 && explanation(reasons),
@@ -102,7 +104,10 @@ function details(invocation) {
     "Called by": caller
       ? link(toInvocation(caller), invocation.invoked_by_target)
       : !former && invocation.invoked_by,
-    "Restart of": former && link(toInvocation(former), shortId(former)),
+    "Restart of":
+      former === invocation.id
+        ? "a failed run of this key, which it has replaced"
+        : former && link(toInvocation(former), shortId(former)),
     "Restarted as": successor && link(toInvocation(successor), shortId(successor)),
     "Idempotency key": invocation.idempotency_key,
     Deployment: deploymentName(deployment),
