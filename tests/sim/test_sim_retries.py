@@ -1,4 +1,4 @@
-"""Simulated clusters in which operators retry failed fan-outs and sagas."""
+"""Simulated clusters in which operators retry and restart failed fan-outs and sagas."""
 
 from __future__ import annotations
 
@@ -26,9 +26,15 @@ def test_retries_survive_troubles() -> None:
 
 
 @pytest.mark.parametrize(
-    ("mutant", "invariant"), [("retry-forgets-kept-calls", "O4"), ("retry-keeps-refunds", "O5")]
+    ("mutant", "invariant"),
+    [
+        ("retry-forgets-kept-calls", "O4"),
+        ("retry-keeps-refunds", "O5"),
+        ("restarts-share-a-seed", "O5"),
+        ("callee-keeps-its-seed", "O5"),
+    ],
 )
 def test_the_checkers_find_their_mutants(mutant: str, invariant: str) -> None:
-    """Goal: the load reaches both dangers. How: a few seeds with a planted bug."""
+    """Goal: the load reaches each danger. How: a few seeds with a planted bug."""
     findings = (finding for seed in range(1, 10) for finding in run(seed, mutant).findings)
     assert any(finding.startswith(f"{invariant} violated") for finding in findings)

@@ -76,10 +76,20 @@ class PaidStepFinished(Event, frozen=True):
         return "service", "paid", f"{self.step} has the receipt {self.receipt}"
 
 
+class PaymentBooked(Event, frozen=True):
+    """The bank has charged (1) or refunded (-1) a transfer, under a key that was new to it."""
+
+    key: str
+    amount: int
+
+    def line(self) -> Line:
+        return "service", "paid", f"{self.key} is {'charged' if self.amount > 0 else 'refunded'}"
+
+
 class TransferEnded(Event, frozen=True):
-    """A transfer has got the success of its deposit."""
+    """A transfer has got the success of its shipment."""
 
     key: str
 
     def line(self) -> Line:
-        return "service", "paid", f"{self.key} has deposited"
+        return "service", "paid", f"{self.key} has shipped"

@@ -1,15 +1,18 @@
-"""Deliberate bugs in batches over chains of calls, in stops, and in retries."""
+"""Deliberate bugs in batches over chains of calls, in stops, retries and restarts."""
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation import call_chains
-from restate_node.protocol.partition.commands import calls
+from restate_node.protocol.partition.commands import calls, workflow_restart
 from restate_node.protocol.partition.flow.scheduler import Scheduler
 from restate_node.protocol.partition.invocations import reservations
 from restate_node.roles.admin.replay import retry_planner
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.batches import BatchAction
+from restate_node.types.execution.invocations import RAW_ID_BYTES, Invocation
 from restate_node.types.execution.retries import RetryTerms
 
 
@@ -52,6 +55,20 @@ def retry_forgets_kept_calls(*_: object) -> None:
 def retry_keeps_refunds(
     inner: Original, journal: object, codec: object, terms: RetryTerms, now_ms: int
 ) -> object:
-    """A retry takes each later call for a sibling of the one that has failed (O5)."""
-    keep = ("Model/process",) if terms.step is None else ()
-    return inner(journal, codec, RetryTerms(terms.step, keep), now_ms)
+    """A retry does not ask about a refund, and goes on after it (O5)."""
+    return inner(journal, codec, replace(terms, repeat=(*terms.repeat, "refund")), now_ms)
+
+
+@mutant(workflow_restart, "begin_again")
+def restarts_share_a_seed(
+    inner: Original, context: object, call: Invocation, *rest: object
+) -> None:
+    """A workflow that starts over twice gives the bank the same key again (O5)."""
+    is_replaced = call.restarted_from == call.id
+    inner(context, replace(call, random_seed=1) if is_replaced else call, *rest)
+
+
+@mutant(calls, "seed_of")
+def callee_keeps_its_seed(inner: Original, callee: bytes, caller: bytes, number: int) -> int:
+    """A purged callee begins again with its former random values (O5)."""
+    return inner(callee, caller[:RAW_ID_BYTES], number)

@@ -103,6 +103,8 @@ class JournalProbe:
     def _name(self, applied: AppliedRecord, invocation: RawInvocationId) -> str:
         record = read_invocation(applied.transaction, invocation) if self._has_retries else None
         suffix = f"#{record.retries}" if isinstance(record, RetriedRecord) else ""
+        if record is not None and record.target.service == "Paper":  # Its key has several runs.
+            suffix += f"#{record.random_seed:x}"
         return id_text(invocation) + suffix
 
     def _tell_entry(self, applied: AppliedRecord, row: Mutation) -> None:

@@ -131,6 +131,10 @@ class SdkContext:
     def id(self) -> RawInvocationId:
         return split_tag(RawInvocationId(self._id))[0]
 
+    def random_key(self) -> str:
+        """As the first `ctx.uuid()`. Before protocol 6, SDKs take the id as their seed."""
+        return str(self.seed) if self.version >= 6 else self._id.hex()
+
     def command(self, kind: MessageType, message: Message, *, wants_ack: bool = False) -> bytes:
         """Send a command, or replay it if the journal has it. Returns the journal's payload."""
         payload = message.SerializeToString()

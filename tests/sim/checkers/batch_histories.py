@@ -6,6 +6,7 @@ from restate_node.sim.history.batches import (
     CompensationStarted,
     FanOutStarted,
     PaidStepFinished,
+    PaymentBooked,
     TransferEnded,
     TripCharged,
     TripReleased,
@@ -40,22 +41,29 @@ def receipts(*steps: str) -> list[Event]:
     return [PaidStepFinished(1.0, f"p1 {step} ask", number) for number, step in enumerate(steps)]
 
 
-DEPOSITED = TransferEnded(2.0, "p1")
+def booked(*amounts: int) -> list[Event]:
+    return [PaymentBooked(1.0, "p1", amount) for amount in amounts]
+
+
+SHIPPED = TransferEnded(2.0, "p1")
 GOOD: dict[str, list[list[Event]]] = {
     "O1": [[CHARGED, CHARGED, TripCharged(2.0, "other", "t2")]],
     "O2": [[UNDOING, TripReleased(2.0, "t1"), SETTLED], [UNDOING]],
     "O3": [fan_out("", 2.0), fan_out("409 killed", 3.0), fan_out("409 killed", 2.0, "fan")],
-    "O4": [2 * receipts("0", "1"), receipts("withdraw", "refund", "withdraw")],
+    "O4": [
+        2 * receipts("0", "1"),
+        [PaidStepFinished(1.0, "p1 ship prepare", number) for number in (1, 2)],
+    ],
     "O5": [
-        [*receipts("withdraw", "refund", "withdraw"), DEPOSITED],
-        receipts("withdraw", "refund"),
+        [*booked(1, -1, 1), SHIPPED],
+        booked(1, -1),
     ],
 }
 BAD: dict[str, list[list[Event]]] = {
     "O1": [[CHARGED, TripCharged(2.0, "other", "t1")]],
     "O2": [[UNDOING, TripReleased(2.0, "t2"), SETTLED]],
-    "O4": [receipts("0", "0"), receipts("deposit", "deposit")],
-    "O5": [[*receipts("withdraw", "refund"), DEPOSITED]],
+    "O4": [receipts("0", "0"), receipts("ship", "ship")],
+    "O5": [[*booked(1, -1), SHIPPED], [*booked(1, 1), SHIPPED]],
     "O3": [
         fan_out("409 killed", 2.0),
         [RuleApplied(0.5, 0, "fan", concurrency=1), *fan_out("409 cancelled", 2.5, "fan")],
