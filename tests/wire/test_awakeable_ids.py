@@ -7,8 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restate_node.types.execution.attempts import MalformedMessage
-from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.wire.awakeable_ids import awakeable_id, parse_awakeable_id
+from restate_node.types.execution.invocations import Header, RawInvocationId
+from restate_node.types.execution.journal import Entry
+from restate_node.wire import journal_codec, journal_files
+from restate_node.wire.awakeable_ids import awakeable_id, parse_awakeable_id, run_tag, tagged
+from restate_node.wire.journal_rendering import describe
 
 INVOCATION = RawInvocationId(bytes(range(24)))
 TEXT = "sign_1AAECAwQFBgcICQoLDA0ODxAREhMUFRYXAAAAEQ"
@@ -40,3 +43,15 @@ def test_other_text_is_refused_in_one_line(text: str) -> None:
     with pytest.raises(MalformedMessage, match="not the id of an awakeable") as caught:
         parse_awakeable_id(text)
     assert "\n" not in str(caught.value)
+
+
+def test_a_tag_is_part_of_the_id_and_of_an_export() -> None:
+    """Goal: a replay from a file hands out the run's ids, and SQL shows no name for the input."""
+    plain = journal_codec.input(b"1", (Header("authorization", "secret"),))
+    first = tagged(tagged(plain, 1), 0xAB)
+    assert (run_tag(plain), run_tag(first), describe(first).name) == (b"", b"000000ab", "")
+    assert journal_codec.argument(first) == journal_codec.argument(plain)
+    addressee = RawInvocationId(INVOCATION + run_tag(first))
+    assert parse_awakeable_id(awakeable_id(addressee, 17)) == (addressee, 17)
+    exported = journal_files._exported(first).message
+    assert run_tag(Entry(first.kind, exported)) == run_tag(first) and b"secret" not in exported

@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.effects import OperationApplied
+from restate_node.protocol.partition.invocations.journal_prefix import preview
 from restate_node.protocol.partition.invocations.operations import operations_of, restarted_as
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import tables
@@ -18,14 +19,15 @@ from restate_node.protocol.partition.rows.workflow_transfer_table import CARRIED
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, Success, raw_id
-from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.journal import Entry, MessageType, SignalIndex
 from restate_node.types.execution.journal_commands import WorkflowTarget
 from restate_node.types.execution.progress import Completed, PinnedDeployment
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.invocations import ControlAction, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus, PreviewRestart
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.types.producers import PartitionProducer
+from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -194,3 +196,48 @@ def test_other_calls_take_no_key_and_get_the_link() -> None:
     assert statuses == [ControlStatus.UNSUPPORTED, ControlStatus.DONE, ControlStatus.DONE]
     assert restarted_as(book.record(call)) == raw_id(7, 102)
     assert len(operations_of(book.record(call))) == 2
+
+
+@pytest.mark.parametrize(
+    ("written", "last", "status"),
+    [
+        (Format.FOURTEENTH, 0, ControlStatus.DONE),
+        (Format.FOURTEENTH, 2, ControlStatus.KEY_TAKEN),
+        (Format.THIRTEENTH, 0, ControlStatus.KEY_TAKEN),
+    ],
+)
+def test_a_failed_run_is_replaced_once(written: Format, last: int, status: ControlStatus) -> None:
+    """Goal: only from its input, and not in an old log. How: each request arrives twice."""
+    two = Two(ledger_of("k", written))
+    former = entries(two.old, OLD)
+    for _ in range(2):
+        two.ask(last, raw_id(1, 1 << 40), key="k")
+    assert two.deliver() == [status, status]
+    if status is ControlStatus.DONE:
+        [first], record = entries(two.old, OLD), two.old.record(OLD)
+        assert journal_codec.argument(first) == journal_codec.argument(former[0])
+        assert journal_codec.run_tag(first) not in (b"", journal_codec.run_tag(former[0]))
+        assert (record.run, len(operations_of(record)), two.old.state("Flow", "k")) == (1, 1, {})
+    else:
+        assert entries(two.old, OLD) == former
+        assert bool(journal_codec.run_tag(former[0])) == (written is Format.FOURTEENTH)
+
+
+def test_the_step_of_an_old_admin_node_is_refused() -> None:
+    """Goal: it does not restart from the input instead."""
+    request = PreviewRestart(PartitionId(0), OLD, step="2")
+    assert preview(Two().old.rows, journal_codec, request).status is ControlStatus.NO_SUCH_STEP
+
+
+@pytest.mark.parametrize(
+    ("tag", "number", "arrives"),
+    [(None, 17, True), (b"", 17, False), (b"another1", 17, False), (None, 1, False)],
+)
+def test_an_awakeable_needs_the_tag_of_its_run(tag: bytes | None, number: int, arrives) -> None:
+    """Goal: and no id with a tag cancels it. How: None stands for the right tag."""
+    book = ledger_of("k", Format.FOURTEENTH)
+    book.call(sdk.workflow(), invocation=OLD)
+    tag = journal_codec.run_tag(entries(book, OLD)[0]) if tag is None else tag
+    signal = journal_codec.signal(SignalIndex(number), Success(b""))
+    book.write(partition_key_of_key("k"), wal.Notify(RawInvocationId(OLD + tag), signal))
+    assert entries(book, OLD)[1:] == [signal] * arrives

@@ -25,7 +25,7 @@ async def check_replaceable(controls: InvocationControl, id: str) -> None:
         _check_key(controls, row)
         left = await leftovers(controls, id)
     except LeaderTimeout as unanswered:
-        raise ApiError(503, f"cannot check the calls of {id}: {unanswered}; try again") from None
+        raise ApiError(503, f"cannot check the invocations: {unanswered}; try again") from None
     if running := next((one for one in left if one.status != "completed"), None):
         raise ApiError(409, f"{id} is not restarted: wait for its call {running.id}, or kill it")
     if left:
