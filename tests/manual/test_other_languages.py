@@ -26,12 +26,15 @@ BUILT_WITHIN_S = 3600
 WITHIN_S = 120.0
 
 
-def build(language: str, directory: Path) -> tuple[list[str], dict[str, str]]:
-    """Write the files, and run all commands but the last. Returns that one, and its variables."""
+def build(language: str, directory: Path, source: str = "") -> tuple[list[str], dict[str, str]]:
+    """Write the files, and run all commands but the last. Returns that one, and its variables.
+
+    `source` replaces the page's service, which is its first file.
+    """
     text = section(manual_page("languages"), language)
-    for content, name in FILE.findall(text):
+    for number, (content, name) in enumerate(FILE.findall(text)):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(content)
+        (directory / name).write_text(source if source and not number else content)
     variables = {
         "PATH": node_js(directory / "programs"),
         "CARGO_TARGET_DIR": os.environ.get("CARGO_TARGET_DIR", str(ROOT / "build/tools/cargo")),
