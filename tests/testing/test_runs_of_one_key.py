@@ -93,6 +93,23 @@ async def attaches(ctx) -> None:
         raise
 
 
+async def saga_above(ctx) -> None:
+    await step(ctx, "charge")
+    try:
+        await ctx.workflow_call(run, "child", "releases")
+    except sdk.TerminalError:
+        await step(ctx, "refund")
+        raise
+
+
+async def releases(ctx) -> None:
+    try:
+        await calls(ctx)
+    except sdk.TerminalError:
+        await step(ctx, "release")
+        raise
+
+
 async def calls(ctx) -> None:
     await ctx.service_call(do, "ship")
 
@@ -223,6 +240,15 @@ async def test_an_attached_callee_does_not_ship_alone(restate: Cluster) -> None:
     [question] = await answer(restate, RETRY, Selection(service="Bank"), OVER)
     await sent.attach()
     assert "its caller" in question and done == {"charge": 2, "refund": 1, "ship": 1}
+
+
+async def test_the_outermost_caller_is_asked_about_first(restate: Cluster) -> None:
+    """Goal: a caller in the middle does not start over below a refund."""
+    sent = await failed(restate, saga_above)
+    [leaf] = (one.id for one in await restate.invocations() if one.target == "Bank/do")
+    [question] = await answer(restate, RETRY, leaf, OVER)
+    await sent.attach()
+    assert "'refund'" in question and done == {"charge": 2, "refund": 1, "release": 1, "ship": 1}
 
 
 async def test_runs_with_the_same_choices_share_a_question(restate: Cluster) -> None:
