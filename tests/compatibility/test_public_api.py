@@ -9,6 +9,8 @@ import pytest
 from tests.compatibility.public_api import public_api
 
 RECORDED = Path(__file__).with_name("public_api_0.15.0.txt")
+REMOVED = ["restatectl invocations restart: --from"]
+"""On purpose. The changelog has the step for each."""
 
 
 @pytest.mark.medium
@@ -21,4 +23,4 @@ def test_the_public_api_of_the_last_release_is_there() -> None:
         missing += [owner] * (owner not in today)
         missing += [f"{owner}: {name}" for name in set(names.split()) - today.get(owner, set())]
     assert "--dry-run" in today["restatectl invocations purge"]
-    assert missing == []
+    assert missing == REMOVED

@@ -35,7 +35,33 @@ LEFT_OUT = {
     "test_mixed_releases": "it unpacks another release, and this tree has no history",
 }
 """With the reason. It is never that a user's program has broken."""
-CHANGED: dict[str, str] = {}
+CHANGED: dict[str, str] = {
+    **dict.fromkeys(
+        (
+            "test_failures_are_restarted_once_each",
+            "test_a_restart_that_fails_is_restarted",
+            "test_workflows_continue_under_new_keys",
+            "test_text_stays_text",
+            "test_failures_page",
+        ),
+        "a restart takes no --from",
+    ),
+    **dict.fromkeys(
+        (
+            "test_the_command_of_a_refusal_works",
+            "test_a_kept_call_with_other_bytes_is_not_made",
+            "test_a_stopped_retry_does_not_fail_its_caller",
+            "test_a_deadline_that_fired_before_the_end_is_refused",
+            "test_an_open_call_is_not_repeated",
+            "test_a_refund_needs_a_decision",
+            "test_an_expired_deadline_is_refused",
+            "test_a_refunded_order_does_not_ship",
+            "test_a_callee_without_a_journal_begins_anew",
+            "test_callees_write_no_old_state",
+        ),
+        "a retry asks questions, does not go back behind a success, and does not stop with 412",
+    ),
+}
 """The tests of a default that has changed on purpose. The changelog has the step for each."""
 
 
