@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+import restate
 from playwright.sync_api import Page, expect
 
 from tests.process.node_processes import NodeProcess
-from tests.web_ui.shop import PEAR, call, limit, rows, send, wait_for_rows
+from tests.process.sdk_services import serve_here
+from tests.web_ui.shop import PEAR, call, limit, register, rows, send, wait_for_rows
 from tests.web_ui.steps import answering, auth, confirm, lost_answers, press, see
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
@@ -41,7 +43,17 @@ def test_enter_twice_makes_one_call(page: Page, node: NodeProcess, focus: str) -
 
 def test_a_lost_answer_makes_no_second_retry(page: Page, node: NodeProcess) -> None:
     """Goal: although the invocation has failed again by then."""
-    sent = send(node, "Cart/empty/checkout")
+    carrier = restate.Service("Carrier")
+
+    async def refuse() -> None:
+        raise restate.TerminalError("no truck")
+
+    @carrier.handler()
+    async def ship(ctx: restate.Context) -> None:
+        await ctx.run_typed("book", refuse)
+
+    register(node, serve_here(carrier))
+    sent = send(node, "Carrier/ship")
     [failed] = wait_for_rows(node, f"id = '{sent}' and status = 'completed'")
     auth(page, node, f"invocations/{sent}")
     press(page, "Retry…")

@@ -67,7 +67,7 @@ def test_register_and_call(page: Page) -> None:
 
 
 def test_find_and_repair_failures(page: Page, node: NodeProcess) -> None:
-    """Goal: search, open a row, act on it, go back, act on all, and retry a failed one."""
+    """Goal: search, open a row, act on it, go back, act on all, and answer a question."""
     faults["kim"] = "no such card"
     for _ in range(3):
         send(node, "Payment/charge", "kim")
@@ -88,8 +88,9 @@ def test_find_and_repair_failures(page: Page, node: NodeProcess) -> None:
     page.keyboard.type(f"/{failed}\n")
     see(page, "the cart is empty")
     choose(page, "Retry…")
-    choose(page, "Retry")
-    see(page, "It continues on the newest code")
+    choose(page, "Start over, and run all its steps again")
+    choose(page, "Restart")
+    see(page, "This is the new run")
 
 
 def test_edit_a_state_and_query_it(page: Page, node: NodeProcess) -> None:

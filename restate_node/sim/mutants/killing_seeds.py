@@ -49,8 +49,6 @@ FIRST_SEEDS: Final = {
     "restart-loses-state": 4,
     "retry-forgets-kept-calls": 38,
     "retry-keeps-refunds": 39,
-    "restarts-share-a-seed": 39,
-    "callee-keeps-its-seed": 39,
     "rot-unnoticed": 72,
     "schedule-continues-from-now": 14,
     "schedule-resumes-at-last-run": 14,

@@ -155,7 +155,7 @@ const questionBlock = ({ ids, text, choices }, choose) =>
     h(
       "details",
       h("summary", "As commands"),
-      choices.map(({ answer, commands }) => [h("small", answer), snippet(commands.join("\n"))]),
+      choices.map(({ answer, commands }) => [h("small", answer), commands.map(snippet)]),
     ),
   );
 
