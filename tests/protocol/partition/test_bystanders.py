@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.commands.reservations import PERIOD_MS, RENEWALS_MAX
+from restate_node.protocol.partition.effects import SlotNeededByCaller
 from restate_node.protocol.partition.invocations.inboxes import SKIPPED_MAX
 from restate_node.protocol.partition.invocations.open_calls import (
     POSTPONED_MS_MIN,
@@ -27,8 +28,10 @@ from restate_node.types.execution.invocations import (
     id_text,
     raw_id,
 )
-from restate_node.types.execution.journal import AwaitPoint
-from restate_node.types.execution.progress import Postponed, ProposedEntry, Suspended
+from restate_node.types.execution.journal import CANCEL_SIGNAL, AwaitPoint
+from restate_node.types.execution.progress import Completed, Postponed, ProposedEntry, Suspended
+from restate_node.types.execution.retries import RetryPlan
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from tests.protocol.partition import ledger as sdk
@@ -144,6 +147,20 @@ def test_the_calls_of_one_caller_keep_their_order(kind: str, end: str) -> None:
     assert (contest.scope.started[2:], contest.leftovers) == (expected, [])
 
 
+def test_a_retry_waits_for_the_postponed_call_of_its_caller() -> None:
+    """Goal: also if the key is free, it joins the line like any other call."""
+    contest = Contest("key")
+    failed, postponed = contest.call(ANN), contest.call(ANN)
+    contest.postpone(postponed)
+    contest.scope.report(failed, sdk.failure(500, "no"), end=Completed())
+    record = contest.scope.record(failed)
+    plan = RetryPlan(record.random_seed, record.completed_at_ms, 2, 1, (), {}, (), False, None)
+    contest.scope.write(KEY, wal.Retry(b"", failed, ControlAction.RETRY, plan=plan))
+    assert contest.scope.stage(failed) is Stage.INBOXED
+    contest.kill(postponed)
+    assert contest.runs(failed)
+
+
 def test_a_postponed_call_that_waits_for_a_slot_frees_its_key() -> None:
     """Goal: an object of a scope is not blocked by the limit of a stopped tenant."""
     contest = Contest("both")
@@ -225,6 +242,34 @@ def test_other_tenants_get_the_slots_of_a_reservation() -> None:
         contest.scope.finish(other)
         contest.scope.order(KILL, call)
     assert not set(own) & set(contest.scope.started)
+
+
+def test_a_reservation_leaves_the_slots_of_other_limit_keys_alone() -> None:
+    """Goal: tenants that share no limit do not notice a stop. How: even its widest reservation."""
+    contest = Contest("slot")
+    contest.scope.rule("s")
+    contest.scope.rule("s/*", concurrency=1)
+    holder, own = (contest.call(ANN, limit_key="ann") for _ in range(2))
+    contest.kill(holder, BELOW_BULK)
+    assert (contest.runs(own), contest.runs(contest.call(BOB, limit_key="bob"))) == (False, True)
+
+
+def test_a_slot_for_a_cancelled_caller_goes_to_none_of_its_calls() -> None:
+    """Goal: not even to one whose postponement is on its way. How: both holders suspend."""
+    scope = Contest("slot").scope
+    scope.rule("s", concurrency=2)
+    caller = scope.add()
+    callees = [raw_id(KEY, 1000 + number) for number in range(SENT_AT_ONCE_MAX + 1)]
+    calls = (scoped_call(one, 2 * at + 1) for at, one in enumerate(callees))
+    scope.report(caller, *calls)
+    scope.report(caller, end=Suspended(AwaitPoint((2,), (CANCEL_SIGNAL,))))
+    scope.order(CANCEL, caller)
+    for _, message in scope.outbox()[:2]:
+        scope.write(KEY, message.command)
+    assert [effect.invocation for effect in scope.of(SlotNeededByCaller)] == callees[:2]
+    for holder in callees[:2]:
+        scope.report(holder, sdk.sleep(1 << 50, 1), end=Suspended(AwaitPoint((1,))))
+    assert scope.started == [caller, *callees[:2], caller]
 
 
 def test_a_reservation_keeps_only_the_freed_slots() -> None:

@@ -19,7 +19,7 @@ in an outbox or for the log. Many of them then arrive at once, with times that a
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final, TypeAlias
 
@@ -63,7 +63,7 @@ TICK_MS: Final = SLACK_MS // 2
 ROOT_ID: Final = RawInvocationId(bytes(RAW_ID_BYTES))
 _TIMER_NUMBERS: Final = 1 << 32
 
-IsHeld: TypeAlias = Callable[[RawInvocationId, bytes, int], bool]
+IsHeld: TypeAlias = Callable[[RawInvocationId, bytes, Mapping[bytes, int]], bool]
 """Whether an invocation must leave the free slots to others: see `reservations.holds_queue`."""
 
 
@@ -135,9 +135,13 @@ class Scheduler:
             self._leave(queue, ticket)
         self._update_queue(queue, slots=(phase is Phase.RUNNING) - (former is Phase.RUNNING))
 
+    def counters_of(self, invocation: RawInvocationId) -> list[Counter]:
+        """The counters on which an invocation counts, from its scope down."""
+        return self._tree.counters(self._tree.get(Queue, self.ticket(invocation).queue))
+
     def is_awaited(self, invocation: RawInvocationId) -> bool:
         """Whether any call waits for a slot in the scope of this invocation."""
-        return self._counters_of(invocation)[0].waiting_queues > 0
+        return self.counters_of(invocation)[0].waiting_queues > 0
 
     def reserve(self, invocation: RawInvocationId) -> bytes | None:
         """Count the slots of a running invocation once more, as a reservation of format 13 does.
@@ -146,7 +150,7 @@ class Scheduler:
         """
         if not self.is_awaited(invocation):
             return None
-        counters = self._counters_of(invocation)
+        counters = self.counters_of(invocation)
         for counter in counters:
             counter.running += 1
         return counters[-1].key
@@ -256,9 +260,6 @@ class Scheduler:
         queue.returned.left -= 1
         queue.last_returned = queue.last_returned or key
 
-    def _counters_of(self, invocation: RawInvocationId) -> list[Counter]:
-        return self._tree.counters(self._tree.get(Queue, self.ticket(invocation).queue))
-
     def _first_in_line(self) -> tuple[list[Counter], Queue, QueueEntry]:
         counters: list[Counter] = []
         row = self._first_of(self._root)
@@ -331,10 +332,10 @@ class Scheduler:
             self._rules[counter.key] = find_rule(self._rows, counter.path).limits
         return self._rules[counter.key]
 
-    def _free_slots(self, counters: list[Counter]) -> int | None:
-        """The fewest free slots of these counters. None if none has a concurrency limit."""
-        limits = ((self._limits(counter).concurrency, counter.running) for counter in counters)
-        return min((most - taken for most, taken in limits if most is not None), default=None)
+    def _free_slots(self, counters: list[Counter]) -> dict[bytes, int]:
+        """The free slots of each counter that has a concurrency limit, by its key."""
+        limits = ((counter, self._limits(counter).concurrency) for counter in counters)
+        return {counter.key: most - counter.running for counter, most in limits if most is not None}
 
     def _has_room(self, counter: Counter) -> bool:
         return not counter.is_throttled and not counter.is_full(self._limits(counter))

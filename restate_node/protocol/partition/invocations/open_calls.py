@@ -117,7 +117,7 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
     if record.waiters or record.stage is Stage.SCHEDULED:
         return
     if record.stage is Stage.INVOKED and record.target.scope:
-        _ask_for_slot(context, invocation, record.target.scope, command.caller)
+        _ask_for_slot(context, invocation, record, command.caller)
     if record.entries > 1:
         # After a cancellation, its calls may undo work.
         if command.is_deep and not has_cancel_signal(context.rows, invocation):
@@ -140,13 +140,19 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
 
 
 def _ask_for_slot(
-    context: ApplyContext, callee: RawInvocationId, scope: str, caller: RawInvocationId
+    context: ApplyContext,
+    callee: RawInvocationId,
+    running: InvocationRecord,
+    caller: RawInvocationId,
 ) -> None:
     """A caller in the same scope may have given its slot to this callee. Without a slot, it cannot
     cancel the callee, which would go on to its next steps.
     """
-    record = read_invocation(context.rows, caller)
-    if record and record.target.scope == scope and record.stage in (Stage.SUSPENDED, Stage.READY):
+    record, scope = read_invocation(context.rows, caller), running.target.scope
+    if record is None or scope is None or record.target.scope != scope:
+        return
+    if record.stage in (Stage.SUSPENDED, Stage.READY) and context.has(Feature.OWN_CALLS):
+        reserve_slot(context, callee, running, OF_CALLER)
         context.effects.append(SlotNeededByCaller(callee, (scope, *levels_of(record.limit_key))))
 
 

@@ -34,7 +34,7 @@ slots of nodes and workers are no rows: the leader reserves those (`ReserveSlot`
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -167,16 +167,22 @@ def holding_key(
 
 
 def holds_queue(
-    context: ApplyContext, invocation: RawInvocationId, queue_key: bytes, free_slots: int
+    context: ApplyContext,
+    invocation: RawInvocationId,
+    queue_key: bytes,
+    free_slots: Mapping[bytes, int],
 ) -> bool:
-    """Whether all free slots are kept from the first call of a queue. If so, the reservation notes
-    the queue, and its release lets the queue go on.
+    """Whether all free slots of a counter are kept from the first call of a queue. If so, the
+    reservation notes the queue, and its release lets the queue go on.
     """
     record = read_invocation(context.rows, invocation)
     assert record is not None, "an invocation that waits in a queue exists"
     for identity in _applying_to(invocation, record):
+        is_short = any(
+            read_freed_slots(context.rows, identity, counter) >= free
+            for counter, free in free_slots.items()
+        )
         # The stop has reached a cancelled call, which needs the slot to undo its work.
-        is_short = read_freed_slots(context.rows, identity) >= free_slots
         if is_short and not has_cancel_signal(context.rows, invocation):
             context.put(with_queue(identity, queue_key))
             return True
@@ -212,7 +218,8 @@ def reserve_slot(
         # The queues that the reservation holds back already do not count as waiting.
         elif context.flow.is_awaited(invocation) or read_reservation(context.rows, identity):
             _open(context, identity, stop)
-            context.put(with_freed_slot(context.rows, identity))
+            for counter in context.flow.counters_of(invocation):
+                context.put(with_freed_slot(context.rows, identity, counter.key))
 
 
 def defer_key(context: ApplyContext, holder: RawInvocationId, owner: StateOwner) -> None:

@@ -3,7 +3,7 @@
     rs | reservation                  Reservation
     rs | reservation | 0 | lock       the key of that row of `queue_table`        nothing
     rs | reservation | 1 | counter    slots that this row of `flow.tree` counts   their number u32
-    rs | reservation | 2              slots that are free for other calls         their number u32
+    rs | reservation | 2 | counter    slots of that row, free for other calls     their number u32
     rs | reservation | 3 | queue      a row of `flow.tree` that is held back      nothing
 
 Only format 13 writes kind 1, and only later formats write the kinds 2 and 3.
@@ -108,14 +108,14 @@ def with_counted_slot(tables: TableReader, identity: RawInvocationId, counter: b
     return _counted_up(tables, RESERVATION + identity + _COUNTED + counter)
 
 
-def with_freed_slot(tables: TableReader, identity: RawInvocationId) -> Mutation:
-    """Add one slot to those that the calls of a reservation must leave free."""
-    return _counted_up(tables, RESERVATION + identity + _FREED)
+def with_freed_slot(tables: TableReader, identity: RawInvocationId, counter: bytes) -> Mutation:
+    """Add one slot of a counter to those that the calls of a reservation must leave free."""
+    return _counted_up(tables, RESERVATION + identity + _FREED + counter)
 
 
-def read_freed_slots(tables: TableReader, identity: RawInvocationId) -> int:
-    """How many slots the calls of a reservation must leave free. 0 without such a reservation."""
-    return int.from_bytes(tables.get(RESERVATION + identity + _FREED) or b"")
+def read_freed_slots(tables: TableReader, identity: RawInvocationId, counter: bytes) -> int:
+    """How many slots of a counter the calls of a reservation must leave free."""
+    return int.from_bytes(tables.get(RESERVATION + identity + _FREED + counter) or b"")
 
 
 def with_queue(identity: RawInvocationId, queue_key: bytes) -> Mutation:
