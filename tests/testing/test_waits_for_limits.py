@@ -167,7 +167,9 @@ async def test_only_a_waiting_caller_in_the_way_is_suspended(
 
 @pytest.mark.restate(app=APP)
 @pytest.mark.parametrize("depth", [1, 2])
-async def test_a_cancelled_caller_gets_its_slot_back(restate: Cluster, depth: int) -> None:
+async def test_a_cancelled_caller_does_not_wait_for_its_callees(
+    restate: Cluster, depth: int
+) -> None:
     """Goal: the callees that hold all slots begin no further step."""
     await restate.set_rule("model", concurrency=2)
     caller = await restate.send("Model/album", depth, scope="model")

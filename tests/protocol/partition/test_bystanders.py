@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.commands.reservations import PERIOD_MS, RENEWALS_MAX
-from restate_node.protocol.partition.effects import SlotNeededByCaller
 from restate_node.protocol.partition.invocations.inboxes import SKIPPED_MAX
 from restate_node.protocol.partition.invocations.open_calls import (
     POSTPONED_MS_MIN,
@@ -147,6 +146,19 @@ def test_the_calls_of_one_caller_keep_their_order(kind: str, end: str) -> None:
     assert (contest.scope.started[2:], contest.leftovers) == (expected, [])
 
 
+def test_the_calls_behind_a_postponed_one_keep_their_places() -> None:
+    """Goal: they do not wait for the object's backlog again, one after the other."""
+    contest = Contest("key")
+    holder, postponed = contest.call(None), contest.call(ANN)
+    sent = [contest.call(ANN, awaits=False) for _ in range(2)]
+    others = [contest.call(None) for _ in range(2)]
+    contest.postpone(postponed)
+    contest.scope.finish(holder)
+    contest.kill(postponed)
+    contest.run_all()
+    assert contest.scope.started == [holder, others[0], *sent, others[1]]
+
+
 def test_a_retry_waits_for_the_postponed_call_of_its_caller() -> None:
     """Goal: also if the key is free, it joins the line like any other call."""
     contest = Contest("key")
@@ -254,22 +266,19 @@ def test_a_reservation_leaves_the_slots_of_other_limit_keys_alone() -> None:
     assert (contest.runs(own), contest.runs(contest.call(BOB, limit_key="bob"))) == (False, True)
 
 
-def test_a_slot_for_a_cancelled_caller_goes_to_none_of_its_calls() -> None:
-    """Goal: not even to one whose postponement is on its way. How: both holders suspend."""
+@pytest.mark.parametrize("holder", ["its callee", "another call"])
+def test_a_cancelled_caller_shares_the_slot_of_its_callee(holder: str) -> None:
+    """Goal: it need not wait for the call that it must cancel, but for any other call."""
     scope = Contest("slot").scope
-    scope.rule("s", concurrency=2)
-    caller = scope.add()
-    callees = [raw_id(KEY, 1000 + number) for number in range(SENT_AT_ONCE_MAX + 1)]
-    calls = (scoped_call(one, 2 * at + 1) for at, one in enumerate(callees))
-    scope.report(caller, *calls)
+    caller, callee = scope.add(), raw_id(KEY, 1000)
+    first = scope.add() if holder == "another call" else callee
+    scope.report(caller, scoped_call(callee, 1))
     scope.report(caller, end=Suspended(AwaitPoint((2,), (CANCEL_SIGNAL,))))
+    later = scope.add()
     scope.order(CANCEL, caller)
-    for _, message in scope.outbox()[:2]:
-        scope.write(KEY, message.command)
-    assert [effect.invocation for effect in scope.of(SlotNeededByCaller)] == callees[:2]
-    for holder in callees[:2]:
-        scope.report(holder, sdk.sleep(1 << 50, 1), end=Suspended(AwaitPoint((1,))))
-    assert scope.started == [caller, *callees[:2], caller]
+    assert scope.started[1:] == ([callee, caller] if first == callee else [first])
+    scope.finish(first)
+    assert later not in scope.started
 
 
 def test_a_reservation_keeps_only_the_freed_slots() -> None:

@@ -8,7 +8,8 @@ It is the first one, unless a stop holds that call back (since format 14):
     may belong to a stop that freed the key the key stays with the stop's reservation
 
 So a postponed call holds up no other caller. When the first call of a line has ended, the second
-one returns to the inbox. `queue_table` has the rows. `lifecycle` starts and postpones the calls.
+one returns to its place in the inbox. `queue_table` has the rows. `lifecycle` starts and postpones
+the calls.
 """
 
 from __future__ import annotations
@@ -100,22 +101,23 @@ def begin_line(
 
 def leave_line(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
-) -> RawInvocationId | None:
-    """Remove a call that ends from its caller's line. If it was the first, returns the call that
-    is the first now, which the caller MUST enqueue.
+) -> bool:
+    """Remove a call that ends from its caller's line. Returns whether the next call of that line
+    is back in the inbox, so that a free key MUST be passed on.
     """
     caller = record.caller and record.caller.invocation
     if caller is None or (first := read_line(context.rows, owner, caller)) is None:
-        return None
+        return False
     if first != invocation:
         if record.inbox_number is not None:
             context.put(write_follower(owner, caller, record.inbox_number, None))
-        return None
+        return False
     number, following = first_follower(context.rows, owner, caller) or (None, None)
-    if number is not None:
-        context.put(write_follower(owner, caller, number, None))
     context.put(write_line(owner, caller, following))
-    return following
+    if number is None:
+        return False
+    context.put(write_follower(owner, caller, number, None), write_inbox(owner, number, following))
+    return True
 
 
 def _offer(

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from restate_node.protocol.partition.apply_context import ApplyContext
-from restate_node.protocol.partition.effects import PostponeRun, SlotNeededByCaller, StopRun
+from restate_node.protocol.partition.effects import PostponeRun, StopRun
 from restate_node.protocol.partition.invocations.lifecycle import (
     delay,
     enqueue,
@@ -52,7 +52,6 @@ from restate_node.types.execution.journal import (
     SignalIndex,
 )
 from restate_node.types.execution.journal_commands import Call, SendSignal
-from restate_node.types.execution.scopes import levels_of
 from restate_node.types.wal import Command, PostponeCall
 
 SENT_AT_ONCE_MAX: Final = 32
@@ -116,8 +115,6 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
         return
     if record.waiters or record.stage is Stage.SCHEDULED:
         return
-    if record.stage is Stage.INVOKED and record.target.scope:
-        _ask_for_slot(context, invocation, record, command.caller)
     if record.entries > 1:
         # After a cancellation, its calls may undo work.
         if command.is_deep and not has_cancel_signal(context.rows, invocation):
@@ -139,21 +136,20 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
         offer_key(context, invocation, owner_of(invocation, record))
 
 
-def _ask_for_slot(
-    context: ApplyContext,
-    callee: RawInvocationId,
-    running: InvocationRecord,
-    caller: RawInvocationId,
-) -> None:
-    """A caller in the same scope may have given its slot to this callee. Without a slot, it cannot
-    cancel the callee, which would go on to its next steps.
-    """
-    record, scope = read_invocation(context.rows, caller), running.target.scope
-    if record is None or scope is None or record.target.scope != scope:
-        return
-    if record.stage in (Stage.SUSPENDED, Stage.READY) and context.has(Feature.OWN_CALLS):
-        reserve_slot(context, callee, running, OF_CALLER)
-        context.effects.append(SlotNeededByCaller(callee, (scope, *levels_of(record.limit_key))))
+def has_lent_slot(context: ApplyContext, caller: RawInvocationId, scope: str | None) -> bool:
+    """Whether a call below this caller holds a slot, and the whole chain is in this scope."""
+    callers, seen = [caller], {caller}
+    while callers:
+        for callee in (one for one in open_calls(context, callers.pop()) if one not in seen):
+            seen.add(callee)
+            record = read_invocation(context.rows, callee)  # A scope lives on one partition.
+            if record is None or record.target.scope != scope:
+                continue
+            if record.stage is Stage.INVOKED:
+                return True
+            if record.stage in (Stage.SUSPENDED, Stage.READY):
+                callers.append(callee)
+    return False
 
 
 def give_way(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
