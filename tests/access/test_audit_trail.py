@@ -41,7 +41,7 @@ def test_methods_that_change_are_audited() -> None:
     services = [one for one in vars(methods).values() if isinstance(one, type)]
     names = {one.name for of in services for one in vars(of).values() if isinstance(one, Method)}
     audited = {name for name in names if not READS.match(name)}
-    assert {"Put", "Delete", "TrimLog", "RetireNode", "RebuildReplica", "Resume"} <= audited
+    assert {"Put", "Delete", "TrimLog", "RetireNode", "RebuildReplica", "AddNode"} <= audited
     assert not {"Get", "GetIdent", "Status", "Query", "ClusterHealth", "ListLogs"} & audited
     assert not READS.match("Readmit")
 

@@ -22,7 +22,7 @@ archive = sdk.VirtualObject("Archive")
 review = sdk.Workflow("Review")
 
 
-@archive.handler()
+@archive.handler(inactivity_timeout=2 * LONG)  # So it keeps its slot while it sleeps.
 async def keep(ctx: sdk.ObjectContext, value: str) -> None:
     await ctx.sleep(LONG)
     ctx.set("value", value)

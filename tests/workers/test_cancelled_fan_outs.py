@@ -131,7 +131,7 @@ def test_a_retry_ends_the_postponement() -> None:
         await fan_out.stop("kill")
         await asyncio.sleep(RESERVED_S)
         await world.connect(fan_out.apps[1], name="mail")
-        await fan_out.stop("retry")
+        await fan_out.stop("retry?repeat=deliver")
         await until(lambda: set(fan_out.begun) == {0, 1, 2}, 10)
 
     run(scenario)

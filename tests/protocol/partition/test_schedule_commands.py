@@ -198,4 +198,4 @@ def test_a_conditional_update_replaces_only_the_definition_that_was_read() -> No
     assert replica.schedule.schedule == OTHER_BODY
     assert replica.change(ConditionalUpdate(OTHER_BODY, second)).schedule.schedule == OTHER_TIMES
     record = encode_record(replica.log[-1])
-    assert (record[0], decode_record(record)) == (12, replica.log[-1])
+    assert (record[0], decode_record(record)) == (13, replica.log[-1])
