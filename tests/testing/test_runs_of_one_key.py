@@ -164,6 +164,18 @@ async def tree(ctx) -> None:
         raise
 
 
+@bank.handler()
+async def approve(ctx: sdk.Context) -> str:
+    id, answered = ctx.awakeable()
+    await ctx.run_typed("ask", lambda: asked.append(id))
+    await saga(ctx)
+    return await answered
+
+
+async def calls_approve(ctx) -> str:
+    return await ctx.service_call(approve, None)
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -387,6 +399,16 @@ async def test_a_kill_stops_a_retry_at_any_depth(restate: Cluster, monkeypatch) 
     await restate.time.advance(HOUR)
     assert {one.status for one in await restate.invocations()} == {"completed"}
     assert done["ship"] - before <= 3 and before < 20 and not done["refund"]
+
+
+async def test_an_old_callback_answers_no_repeated_callee(restate: Cluster) -> None:
+    """Goal: a callee without a key starts over under its id, with new awakeables."""
+    sent = await failed(restate, calls_approve)
+    await answer(restate, RETRY, sent.id, OVER)
+    await restate.time.advance(HOUR)
+    for id, value in zip(asked, ("old", "new"), strict=True):
+        await restate.resolve_awakeable(id, value)
+    assert await sent.attach() == "new"
 
 
 class TestBesideAnOldNode:
