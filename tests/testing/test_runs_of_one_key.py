@@ -176,6 +176,11 @@ async def calls_approve(ctx) -> str:
     return await ctx.service_call(approve, None)
 
 
+@bank.handler()
+async def ship_or_note(ctx: sdk.Context) -> None:
+    await notes(ctx)
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -409,6 +414,17 @@ async def test_an_old_callback_answers_no_repeated_callee(restate: Cluster) -> N
     for id, value in zip(asked, ("old", "new"), strict=True):
         await restate.resolve_awakeable(id, value)
     assert await sent.attach() == "new"
+
+
+async def test_other_handlers_get_their_own_question(restate: Cluster) -> None:
+    """Goal: an answer about one handler does not count for another with the same flags."""
+    runs = [await failed(restate, shape) for shape in (notes, "Bank/ship_or_note")]
+    request = BatchRequest(RETRY, Selection(tuple(one.id for one in runs)))
+    questions = (await run_batch(restate, request)).questions
+    assert {one.ids: one.text.rpartition(" ")[2] for one in questions} == {
+        (runs[0].id,): "'Order/run'.",
+        (runs[1].id,): "'Bank/ship_or_note'.",
+    }
 
 
 class TestBesideAnOldNode:
