@@ -181,6 +181,15 @@ async def ship_or_note(ctx: sdk.Context) -> None:
     await notes(ctx)
 
 
+async def trial(ctx) -> None:
+    charge = await ctx.service_send(do, "charge", send_delay=DAY).invocation_id()
+    try:
+        await step(ctx, "ship")
+    except sdk.TerminalError:
+        ctx.cancel_invocation(charge)
+        raise
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -425,6 +434,15 @@ async def test_other_handlers_get_their_own_question(restate: Cluster) -> None:
         (runs[0].id,): "'Order/run'.",
         (runs[1].id,): "'Bank/ship_or_note'.",
     }
+
+
+async def test_a_cancelled_send_may_be_a_compensation(restate: Cluster) -> None:
+    """Goal: the retry does not ship without the charge that the handler has cancelled."""
+    sent = await failed(restate, trial)
+    await restate.time.advance(HOUR)
+    [question] = await answer(restate, RETRY, sent.id, OVER)
+    await restate.time.advance(2 * DAY)
+    assert "'(cancel)'" in question and done == {"charge": 1, "ship": 1}
 
 
 class TestBesideAnOldNode:

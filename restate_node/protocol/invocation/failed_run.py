@@ -9,6 +9,7 @@ earlier steps would get the keys and random values that they have used. Used by 
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final
 
 from restate_node.protocol.invocation.recorded_commands import RecordedCommand, recorded_commands
@@ -99,8 +100,13 @@ class FailedRun:
         return None if any(last.index < at < end for at in self.events) else last
 
     def with_effects(self, commands: list[RecordedCommand]) -> list[RecordedCommand]:
-        """Those of the commands whose effect a retry cannot take back."""
-        return [one for one in commands if effect_of(one, self.journal.target) is not None]
+        """Those of the commands whose effect a retry cannot take back.
+
+        The cancellation of an awaited call is none of them, since a retry reaches that callee.
+        """
+        awaited = {one.callee for one in self.commands if one.completion is not None}
+        effects = (one for one in commands if effect_of(one, self.journal.target) is not None)
+        return [one for one in effects if not _cancels(one, awaited)]
 
     def _is_error(self, outcome: object) -> bool:
         error = self._error
@@ -114,13 +120,19 @@ def result_index(command: RecordedCommand) -> int:
     return command.result or 0
 
 
+def _cancels(command: RecordedCommand, callees: Container[object]) -> bool:
+    sent = command.meaning
+    is_signal = isinstance(sent, does.SendSignal)
+    return is_signal and sent.signal == CANCEL and sent.invocation in callees
+
+
 def effect_of(command: RecordedCommand, target: Target) -> str | None:
     """The name of a command whose effect a retry cannot take back. None for any other."""
     match command.meaning:
         case does.Call():
             return command.handler
         case does.SendSignal(signal=signal):
-            return None if signal == CANCEL else "(signal)"
+            return "(cancel)" if signal == CANCEL else "(signal)"
         case does.CompletePromise():
             return "(promise)"
         case does.SetState() | does.ClearState() | does.ClearAllState():
