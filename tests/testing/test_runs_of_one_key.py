@@ -190,6 +190,14 @@ async def trial(ctx) -> None:
         raise
 
 
+async def sends_its_refund(ctx) -> None:
+    try:
+        await plain(ctx)
+    except sdk.TerminalError:
+        ctx.service_send(do, "refund", send_delay=HOUR)
+        raise
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -443,6 +451,18 @@ async def test_a_cancelled_send_may_be_a_compensation(restate: Cluster) -> None:
     [question] = await answer(restate, RETRY, sent.id, OVER)
     await restate.time.advance(2 * DAY)
     assert "'(cancel)'" in question and done == {"charge": 1, "ship": 1}
+
+
+async def test_a_restart_waits_for_the_sends_of_its_run(restate: Cluster) -> None:
+    """Goal: a late compensation does not undo the work of the new run."""
+    sent = await failed(restate, sends_its_refund)
+    await restate.time.advance(HOUR / 2)
+    [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
+    assert "wait for its call" in refusal.error
+    await restate.time.advance(HOUR)
+    await answer(restate, RESTART, sent.id)
+    await sent.attach()
+    assert done == {"charge": 2, "refund": 1, "ship": 1}
 
 
 class TestBesideAnOldNode:
