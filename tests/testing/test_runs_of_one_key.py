@@ -198,6 +198,17 @@ async def sends_its_refund(ctx) -> None:
         raise
 
 
+async def wires(ctx) -> None:
+    for who in ("ship", "b", "ship"):
+        try:
+            await ctx.run_typed("wire", pay, what=who, key=str(ctx.uuid()))
+        except sdk.TerminalError:
+            if await ctx.get("has_paid_by_cheque"):
+                raise
+            await step(ctx, "cheque")
+            ctx.set("has_paid_by_cheque", True)
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -463,6 +474,14 @@ async def test_a_restart_waits_for_the_sends_of_its_run(restate: Cluster) -> Non
     await answer(restate, RESTART, sent.id)
     await sent.attach()
     assert done == {"charge": 2, "refund": 1, "ship": 1}
+
+
+async def test_a_failure_with_a_fallback_stays_caught(restate: Cluster) -> None:
+    """Goal: nobody is paid in two ways, although both failures have the same name and error."""
+    sent = await failed(restate, wires)
+    await answer(restate, RETRY, sent.id)
+    await sent.attach()
+    assert done == {"cheque": 1, "b": 1, "ship": 1}
 
 
 class TestBesideAnOldNode:

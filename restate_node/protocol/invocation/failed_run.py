@@ -85,11 +85,19 @@ class FailedRun:
         return min((cut, *(at for at in map(result_index, failed) if at > since)))
 
     def _causes(self, failed: list[RecordedCommand]) -> list[RecordedCommand]:
-        """All failures of the step whose error has ended the run, or else that has failed last."""
+        """The failures of the step whose error has ended the run, or else that has failed last."""
         if not failed or self.output is None or self.cancellations or self.rejection:
             return []
         cause = ([one for one in failed if self._is_error(one.failure)] or failed)[-1]
-        return [one for one in failed if one.label == cause.label]
+        alike = [one for one in failed if one.label == cause.label]
+        if self.has_own_error:
+            return alike
+        # A failure that successful work has followed was handled, as by a fallback. Calls of the
+        # same handler do not show that: they may be the rest of a fan-out.
+        work = (x for x in self.with_effects(self.commands) if x.index < cause.index)
+        done = (x.index for x in work if not x.failure and x.handler != cause.label)
+        since = max(done, default=0)
+        return [one for one in alike if result_index(one) > since]
 
     def last_success(self) -> RecordedCommand | None:
         """The step or call that may run again, since no work and no answer has followed it."""
