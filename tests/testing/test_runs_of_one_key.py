@@ -209,6 +209,15 @@ async def wires(ctx) -> None:
             ctx.set("has_paid_by_cheque", True)
 
 
+async def refunds_by_a_note(ctx) -> None:
+    await step(ctx, "charge")
+    try:
+        await ctx.service_call(ship_or_note, None)
+    except sdk.TerminalError:
+        await step(ctx, "note")
+        raise
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -482,6 +491,16 @@ async def test_a_failure_with_a_fallback_stays_caught(restate: Cluster) -> None:
     await answer(restate, RETRY, sent.id)
     await sent.attach()
     assert done == {"cheque": 1, "b": 1, "ship": 1}
+
+
+@pytest.mark.parametrize(("given", "charges"), [("Yes for 'Order/run'", 2), (GO_ON, 1)])
+async def test_a_question_names_all_that_its_flags_cover(restate, given, charges) -> None:
+    """Goal: a no for the callee's step does not silently count for the caller's of that name."""
+    sent = await failed(restate, refunds_by_a_note)
+    [question] = await answer(restate, RETRY, sent.id, given)
+    await sent.attach()
+    assert f"Also, {sent.id} went on with 'note'" in question
+    assert done == {"charge": charges, "note": 2, "ship": 1}
 
 
 class TestBesideAnOldNode:
