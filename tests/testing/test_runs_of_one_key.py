@@ -218,6 +218,18 @@ async def refunds_by_a_note(ctx) -> None:
         raise
 
 
+async def collects(ctx) -> None:
+    try:
+        await calls(ctx)
+    finally:
+        await ctx.service_call(bonus, None)
+
+
+@bank.handler()
+async def bonus(ctx: sdk.Context) -> None:
+    await step(ctx, "bonus")
+
+
 @order.main()
 async def run(ctx: sdk.WorkflowContext, shape: str):
     return await globals()[shape](ctx)
@@ -501,6 +513,15 @@ async def test_a_question_names_all_that_its_flags_cover(restate, given, charges
     await sent.attach()
     assert f"Also, {sent.id} went on with 'note'" in question
     assert done == {"charge": charges, "note": 2, "ship": 1}
+
+
+@pytest.mark.parametrize(("given", "bonuses"), [("No, keep the results of", 1), (GO_ON, 2)])
+async def test_a_later_call_is_kept_or_repeated(restate: Cluster, given, bonuses) -> None:
+    """Goal: one answer does not pay a second time for a call that has succeeded."""
+    sent = await failed(restate, collects)
+    await answer(restate, RETRY, sent.id, given)
+    await sent.attach()
+    assert done == {"ship": 1, "bonus": bonuses}
 
 
 class TestBesideAnOldNode:
