@@ -14,6 +14,7 @@ Driven by `roles.worker.snapshots.snapshotter`, once a second on leaders that ha
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 import msgspec
@@ -27,6 +28,9 @@ JITTER_RATIO_MAX: Final = 0.1
 exported together."""
 URGENT_INTERVAL_MS: Final = 10_000
 DEFAULT_INTERVAL_MS: Final = 3_600_000
+DEFAULT_DELAY_MS: Final = 300_000
+"""How long a replica runs before it takes a snapshot by the default interval. Until then, a
+repository has only what operators have asked for, as with Restate."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +39,15 @@ class SnapshotPolicy:
 
     interval_ms: int | None
     records: int | None
+    delay_ms: int = 0
 
     @staticmethod
     def of(options: SnapshotOptions) -> SnapshotPolicy:
         """The configured policy. Without any condition, the logs would never be trimmed."""
         interval_ms, records = options.snapshot_interval_ms, options.snapshot_interval_num_records
-        is_unset = options.destination and interval_ms is None and records is None
-        return SnapshotPolicy(DEFAULT_INTERVAL_MS if is_unset else interval_ms, records)
+        if options.destination and interval_ms is None and records is None:
+            return SnapshotPolicy(DEFAULT_INTERVAL_MS, None, DEFAULT_DELAY_MS)
+        return SnapshotPolicy(interval_ms, records)
 
     @property
     def is_manual(self) -> bool:
@@ -63,10 +69,11 @@ def is_due(
     *,
     now_ms: int,
     jitter: float,
+    running_ms: float = inf,
 ) -> bool:
     """Whether a snapshot is due. `jitter` is in 0…1 and constant between two snapshots."""
     assert 0.0 <= jitter <= 1.0, jitter
-    if policy.is_manual:
+    if policy.is_manual or running_ms < policy.delay_ms:
         return False
     since = INVALID_LSN if newest is None else newest.min_applied_lsn
     if applied <= since:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.snapshot_policy import (
+    DEFAULT_DELAY_MS,
     NewestSnapshot,
     SnapshotPolicy,
     allows_trim,
     is_due,
 )
 from restate_node.types.log.offsets import Lsn
+from restate_node.types.options.snapshots import SnapshotOptions
 
 NEVER = SnapshotPolicy(None, None)
 RECORDS = SnapshotPolicy(None, 10)
@@ -68,3 +70,10 @@ def test_snapshots_for_a_trim(
     """Goal: only with new records, after a trim to the newest one, and not often. How: a table."""
     snapshot = None if newest is None else NewestSnapshot(newest, 50_000)
     assert allows_trim(applied, snapshot, trim_point, now_ms=50_000 + age_ms) == allows
+
+
+@pytest.mark.parametrize(("running_ms", "due"), [(0, False), (DEFAULT_DELAY_MS, True)])
+def test_the_default_interval_begins_after_a_delay(running_ms: int, due: bool) -> None:
+    """Goal: a new cluster writes nothing to its repository unasked, but is trimmed soon."""
+    policy = SnapshotPolicy.of(SnapshotOptions(destination="s3://snapshots/shop"))
+    assert is_due(policy, Lsn(9), None, now_ms=0, jitter=0, running_ms=running_ms) is due
