@@ -87,6 +87,7 @@ def test_a_rule_does_not_conflict_with_its_own_change(page: Page, node: NodeProc
     page.get_by_label("At a time").fill("2")
     page.get_by_label("Starts").fill("5")
     assert repeat("Save", "Saved.") == [2]
+    see(page, "5 per second")  # The button deletes the version that its row shows.
     press(page, "Delete…")
     assert repeat("Delete", "Deleted.") == []
 
